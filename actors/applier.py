@@ -565,6 +565,7 @@ class Applier(Actor):
         """Do what can't be done in one: under load the next is open before the batch is over."""
         if self._held is None:
             self._log_restarts.go_on(self._store)
+            self._store.read_ahead()
             self._vacuum_once()
 
     def _vacuum_once(self) -> None:

@@ -14,6 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
+from trouped.storage.read_ahead import begin_reading
+
 RECORD_VARIABLE = "TROUPED_RECORD_IO"
 FAULT_VARIABLE = "TROUPED_FAULT_IO"
 ACTOR_VARIABLE = "TROUPED_ACTOR"
@@ -42,6 +44,10 @@ class Files(Protocol):
 
     def pread(self, descriptor: int, length: int, offset: int) -> bytes:
         """Read up to `length` bytes from `offset`; fewer only at the end of the file."""
+        ...
+
+    def begin_reading(self, descriptor: int, start: int, end: int) -> None:
+        """Hint that these bytes are needed soon; waits for nothing and raises nothing."""
         ...
 
     def pwrite(self, descriptor: int, parts: Sequence[bytes], offset: int) -> int:
@@ -116,6 +122,10 @@ class OsFiles:
                 break
             data += more
         return data
+
+    def begin_reading(self, descriptor: int, start: int, end: int) -> None:
+        """See Files."""
+        begin_reading(descriptor, start, end)
 
     def pwrite(self, descriptor: int, parts: Sequence[bytes], offset: int) -> int:
         """See Files."""

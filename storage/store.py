@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import apsw
@@ -20,6 +21,7 @@ from trouped.raft.state import ConfState
 from trouped.storage.database import BUSY_MILLISECONDS, log_bytes
 from trouped.storage.failures import DISK_ERRORS, is_for_space
 from trouped.storage.queries import Queries
+from trouped.storage.read_ahead import ReadAhead, begin_reading_at
 from trouped.storage.schema import V2_EXISTS, signed, unsigned
 from trouped.storage.sessions import SessionTable
 
@@ -44,7 +46,7 @@ _PROGRESS: Final = (
 class SqliteStore(SessionTable):
     """Implements kv.store.Store on the writer's connection."""
 
-    __slots__ = ("_connection", "_frames", "executemany", "page_bytes")
+    __slots__ = ("_connection", "_frames", "_read_ahead", "executemany", "page_bytes")
 
     def __init__(self, connection: apsw.Connection) -> None:
         super().__init__(connection)
@@ -52,6 +54,7 @@ class SqliteStore(SessionTable):
         self.executemany: Callable[..., Any] = connection.executemany
         self._frames = 0
         self.page_bytes: int = connection.pragma("page_size")
+        self._read_ahead = ReadAhead(partial(begin_reading_at, self._path() + b"-wal"))
         connection.set_wal_hook(self._committed)
 
     def _committed(self, connection: apsw.Connection, name: str, frames: int) -> int:
@@ -100,6 +103,10 @@ class SqliteStore(SessionTable):
     def wal_bytes(self) -> int:
         """Return the same in bytes."""
         return log_bytes(self._frames, self.page_bytes)
+
+    def read_ahead(self) -> None:
+        """Have the part of the -wal file fetched that the next commits write over."""
+        self._read_ahead.follow(self.wal_bytes())
 
     def restart_wal(self) -> bool:
         """Have the next commit write to the start of the -wal; False if that can't be done now.

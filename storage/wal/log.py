@@ -24,6 +24,7 @@ from time import monotonic_ns
 from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.files import Files
+from trouped.storage.read_ahead import ReadAhead
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError, WalSyncError
 from trouped.storage.wal.index import to_word
 from trouped.storage.wal.record import (
@@ -95,6 +96,7 @@ class Wal:
         self._next = following
         self._directory = segments[-1].path.parent
         self._descriptor = segments[-1].descriptor
+        self._read_ahead = ReadAhead(self._begin_reading)
         self._lock = threading.Lock()  # the index, the list of segments, what a sync has to do
         self._sync_lock = threading.Lock()  # an error is told to one of two concurrent syncs only
         self._error: WalDiskError | None = None
@@ -394,6 +396,7 @@ class Wal:
             previous=self._previous,
         )
         offset = self._offset
+        self._read_ahead.follow(offset)
         started = monotonic_ns()
         try:
             written = self._files.pwrite(self._descriptor, parts, offset)
@@ -405,6 +408,9 @@ class Wal:
         self._sequence += 1
         self.bytes_written += written
         return offset
+
+    def _begin_reading(self, start: int, end: int) -> None:
+        self._files.begin_reading(self._descriptor, start, end)
 
     def _roll(self) -> None:
         """Go on in the next segment; makes it here, with one sync, if it is not ready.

@@ -78,6 +78,9 @@ class SimStore(MemoryStore):
 
     wal_bytes = wal_frames
 
+    def read_ahead(self) -> None:
+        """There is no cache to fill."""
+
     def pruned_to(self) -> int:
         """See SqliteStore."""
         return -1

@@ -73,6 +73,9 @@ class SimFiles:
         """See Files."""
         return len(self._open[descriptor].cache)
 
+    def begin_reading(self, descriptor: int, start: int, end: int) -> None:
+        """There is no cache to fill."""
+
     def pread(self, descriptor: int, length: int, offset: int) -> bytes:
         """See Files."""
         return bytes(self._open[descriptor].cache[offset : offset + length])
