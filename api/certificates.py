@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 from trouped.api.cipher_suites import openssl_ciphers
+from trouped.api.client_ca_list import name_authorities
 from trouped.api.go_syntax import quote
 from trouped.raft.message import field_names, frozen
 
@@ -78,6 +79,8 @@ def make_context(settings: TlsSettings) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_TICKET  # of TLS 1.2
     context.num_tickets = 0
     _set_up(context, settings)
+    if settings.trusted_ca_file:
+        name_authorities(context, settings.trusted_ca_file)
     return context
 
 

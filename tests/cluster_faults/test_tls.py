@@ -16,6 +16,7 @@ from tests.cluster_faults.test_kill import judge, kill_actors, kill_leader
 from tests.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.starved import fair, fed
 from tests.stopwatch import Stopwatch
+from trouped.api import client_ca_list
 from trouped.kv.version import CLUSTER_VERSION, VERSION
 from trouped.pytest_trouped.client import CallError
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -82,6 +83,7 @@ def test_openssl_sees_the_members_certificate(cluster: Cluster, authority: Autho
 
     assert "subject=CN = member" in shown
     assert "Verification: OK" in shown
+    assert ("Acceptable client certificate CA names" in shown) == bool(client_ca_list.openssl())
 
 
 @pytest.mark.long
