@@ -321,7 +321,7 @@ class Machine:
         revision = progress.revision
         if revision + len(requests) > REVISION_MAX:
             raise RevisionOverflowError(f"revision {revision} is the last one")
-        parse = PutRequest.FromString
+        put, parse = Op.PUT, PutRequest.FromString
         note = self._writer.changes.append
         noted = self._writer.changes
         guards = self._guards(callers, len(ops))
@@ -331,7 +331,7 @@ class Machine:
             self._v2.look_ahead(changes)
             set_value = self._v2.set_value if guards is None else None
         for op, data in zip(ops, requests, strict=True):
-            if op == Op.PUT and not self._alarmed:
+            if op == put and not self._alarmed:
                 request = parse(data)
                 if not (
                     request.lease or request.prev_kv or request.ignore_value or request.ignore_lease

@@ -113,12 +113,11 @@ class HistoryWriter:
             return
         changes, self.changes = self.changes, []
         self.attached.clear()
-        known = self._store.latest({change[1] for change in changes})
-        get = known.get
+        latest = self._store.latest({change[1] for change in changes})
+        get = latest.get
         history: list[HistoryRow] = []
         add = history.append
         hashed: list[bytes] = []
-        latest: dict[bytes, Latest] = {}
         deleted = deleted_bytes = 0
         for row, key, value, lease in changes:
             previous, create_revision, version, _ = get(key, NO_ROW)
@@ -131,7 +130,7 @@ class HistoryWriter:
                 version += 1
             else:
                 create_revision, version = row >> SUB_BITS, 1
-            latest[key] = known[key] = (row, create_revision, version, lease)
+            latest[key] = (row, create_revision, version, lease)
             add((row, key, previous, create_revision, version, lease, value))
             hashed += (_HASHED(row, create_revision, version, lease, len(key)), key, value)
         data = b"".join(hashed)

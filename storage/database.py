@@ -42,7 +42,7 @@ BUSY_MILLISECONDS: Final = 5000
 STATEMENTS_KEPT: Final = 100
 STATEMENTS_KEPT_WRITING: Final = 200
 """Prepared statements of a connection. apsw keeps one in a new place after each row of executemany,
-so those of a batch of some 90 puts push each other out of fewer; looking through more takes time.
+so those of a batch of some 90 v2 puts push each other out of fewer; more take long to search.
 """
 
 _NAME: Final = re.compile(r"db\.(\d+)-(\d+)")

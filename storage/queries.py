@@ -171,5 +171,6 @@ class Queries:
             (only,) = keys
             rows = self.execute(_LATEST_ONE, (only,)).fetchall()
             return {only: rows[0]} if rows else {}
-        found = self.execute(_LATEST_MANY, (apsw.carray(tuple(keys)),)).fetchall()
+        # In order, neighbours share their way down the tree while the processor has it cached.
+        found = self.execute(_LATEST_MANY, (apsw.carray(tuple(sorted(keys))),)).fetchall()
         return {key: (row, create, version, lease) for key, row, create, version, lease in found}

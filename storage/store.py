@@ -18,6 +18,7 @@ from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
 from trouped.kv.store import HistoryRow, Latest, Progress, State
 from trouped.raft.state import ConfState
+from trouped.storage.bulk_insert import BulkInsert
 from trouped.storage.database import BUSY_MILLISECONDS, log_bytes
 from trouped.storage.failures import DISK_ERRORS, is_for_space
 from trouped.storage.queries import Queries
@@ -32,10 +33,13 @@ AUTH: Final = "auth"
 """In the table meta: State.auth."""
 RELEASE: Final = "release"
 """In the table meta: State.release."""
-_INSERT_HISTORY: Final = "INSERT INTO history VALUES (?, ?, ?, ?, ?, ?, ?)"
-_UPSERT_KEY: Final = (
-    "INSERT INTO key VALUES (?, ?, ?, ?, ?) ON CONFLICT (key) DO UPDATE SET id = excluded.id, "
-    "create_revision = excluded.create_revision, version = excluded.version, lease = excluded.lease"
+# OR FAIL spares SQLite a journal for the statement: after an error all is rolled back anyway.
+_INSERT_HISTORY: Final = BulkInsert("INSERT OR FAIL INTO history VALUES {}", columns=7)
+_UPSERT_KEY: Final = BulkInsert(
+    "INSERT INTO key VALUES {} ON CONFLICT (key) DO UPDATE SET id = excluded.id, "
+    "create_revision = excluded.create_revision, version = excluded.version, "
+    "lease = excluded.lease",
+    columns=5,
 )
 _PROGRESS: Final = (
     "UPDATE progress SET applied_index = ?, applied_term = ?, revision = ?, "
@@ -196,9 +200,9 @@ class SqliteStore(SessionTable):
         )
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
-        """See Store."""
-        self.executemany(_INSERT_HISTORY, history)
-        self.executemany(_UPSERT_KEY, [(key, *row) for key, row in latest.items()])
+        """See Store. Keys first and in order: `latest` has just been on the same pages."""
+        _UPSERT_KEY.run(self.execute, [(key, *latest[key]) for key in sorted(latest)])
+        _INSERT_HISTORY.run(self.execute, history)
 
     def save_conf_state(self, conf_state: ConfState) -> None:
         """See Store."""

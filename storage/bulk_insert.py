@@ -1,0 +1,41 @@
+"""Many rows by few statements.
+
+`executemany` runs a statement for each row: it opens its cursors anew, and takes another place in
+apsw's cache, so that a large batch pushes out all that were prepared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import chain
+from typing import Any, Final
+
+ROWS: Final = (32, 8, 1)
+"""Of one statement. Few sizes, for each is prepared and kept."""
+
+
+class BulkInsert:
+    """An INSERT for any number of rows."""
+
+    __slots__ = ("_single", "_statements")
+
+    def __init__(self, statement: str, columns: int) -> None:
+        """`statement` has `{}` where the rows of its VALUES belong."""
+        row = f"({','.join('?' * columns)})"
+        self._single = statement.format(row)
+        self._statements = [
+            (count * columns, statement.format(",".join([row] * count))) for count in ROWS
+        ]
+
+    def run(self, execute: Callable[..., Any], rows: Sequence[Sequence[Any]]) -> None:
+        """Insert rows in their order. After an error some may be there: roll back."""
+        if len(rows) == 1:
+            execute(self._single, rows[0])
+            return
+        values = tuple(chain.from_iterable(rows))
+        start = 0
+        for size, statement in self._statements:
+            while start + size <= len(values):
+                execute(statement, values[start : start + size])
+                start += size
+        assert start == len(values), "a row has other columns than the statement"

@@ -1,0 +1,36 @@
+"""Many rows by few statements."""
+
+import apsw
+
+from trouped.storage.bulk_insert import BulkInsert
+from trouped.storage.database import open_or_create
+from trouped.storage.store import SqliteStore
+
+
+def test_any_number_of_rows_arrives_whole_and_in_order():
+    connection = apsw.Connection(":memory:")
+    connection.execute("CREATE TABLE pairs (number, text)")
+    insert = BulkInsert("INSERT INTO pairs VALUES {}", columns=2)
+
+    for count in range(100):
+        rows = [(-number, b"x" * number) for number in range(count)]
+        connection.execute("DELETE FROM pairs")
+        insert.run(connection.execute, rows)
+
+        assert connection.execute("SELECT * FROM pairs ORDER BY rowid").fetchall() == rows
+
+
+def test_large_batches_leave_the_writers_statements_prepared(tmp_path):
+    connection = open_or_create(tmp_path / "db")
+    store = SqliteStore(connection)
+    misses = []
+
+    for first in range(1, 10_000, 1001):
+        history = [(row, b"%d" % row, 0, 1, 1, 0, b"") for row in range(first, first + 1001)]
+        store.begin()
+        store.write(history, {key: (row, 1, 1, 0) for row, key, *_ in history})
+        store.commit()
+        misses.append(connection.cache_stats()["misses"])
+    store.close()
+
+    assert misses[0] == misses[-1]
