@@ -32,7 +32,7 @@ from trouped.api.handshake_errors import reason_of
 from trouped.transport.log import Logger
 from trouped.transport.peers.address import look_up
 from trouped.transport.peers.direct import RefusedError
-from trouped.transport.peers.door import DoorSettings
+from trouped.transport.peers.door import ENDED, DoorSettings
 
 MARK: Final = Path("member", "peer-tls")
 """In the data directory of a member whose peers all speak TLS."""
@@ -164,9 +164,10 @@ class PeerTls:
             return f"tls: failed to parse certificate from peer: {error}"
         return refusal
 
-    def reason(self, error: ssl.SSLError) -> str:
-        """Say in words why TLS has failed."""
-        return reason_of(error)
+    def reason(self, error: OSError) -> str:
+        """Say in words why TLS has failed; "" if the connection has only ended."""
+        is_refusal = isinstance(error, ssl.SSLError) and not isinstance(error, ENDED)
+        return reason_of(error) if is_refusal else ""
 
     def page(self, head: bytes) -> bytes:
         """Return the answer to an HTTP request."""

@@ -10,10 +10,8 @@ comes in looks as if the transport had brought it.
 
 from __future__ import annotations
 
-import socket
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
@@ -24,16 +22,12 @@ from trouped.actors.messages import PeerMessages
 from trouped.actors.metrics import PEER_SLOTS, DirectMetric, RaftMetric
 from trouped.raft.message import slotted
 from trouped.transport.counters import Board, Cell
+from trouped.transport.log import Logger
 from trouped.transport.peers.connection import Poll, Timing
-from trouped.transport.peers.direct import (
-    GREETING,
-    Inbound,
-    Outbound,
-    Place,
-    inbox_path,
-)
+from trouped.transport.peers.direct import Inbound, Outbound, Place
 from trouped.transport.peers.handshakes import Dialled, Handshakes
 from trouped.transport.peers.lanes import Lane
+from trouped.transport.peers.refusal_log import GUEST_REFUSED, remote_of
 
 if TYPE_CHECKING:
     from trouped.transport.peers.door import Security
@@ -46,6 +40,7 @@ LASTING_SECONDS: Final = 1.0
 STRANGERS_MAX: Final = 64
 """Connections whose first frame has not come yet."""
 PER_MEMBER_MAX: Final = 8
+MALFORMED: Final = "malformed: not a frame of a raft node, or out of its order"
 _END: Final = int(zmq.POLLIN)
 _ROOM_OR_END: Final = int(zmq.POLLIN | zmq.POLLOUT)
 # Plain numbers where every message comes by, as in transport/links.py.
@@ -70,6 +65,8 @@ class _Way:
 
 class Owner(Protocol):
     """The raft node."""
+
+    log: Logger
 
     def may_be_direct(self) -> bool:
         """Whether no fault is set that only the transport can carry out."""
@@ -107,14 +104,9 @@ class Direct:
         self._places: tuple[Place, ...] = ()
         self._ways: dict[int, list[_Way]] = {}
         self._guests: list[Inbound] = []
-        self._handshakes = Handshakes(*identity, timing, security)
+        self._handshakes = Handshakes(identity, run_dir, timing, security)
         self._poll.watch(self._handshakes.descriptor, self._take_made)
-        self._inbox = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._inbox.setblocking(False)
-        path = inbox_path(run_dir)
-        path.unlink(missing_ok=True)
-        self._inbox.bind(str(path))
-        self._poll.watch(self._inbox.fileno(), self._handed)
+        self._poll.watch(self._handshakes.inbox, self._handed)
         for slot in range(PEER_SLOTS):  # as the incarnation before has left them
             word = self._first + slot * len(DirectMetric)
             self._words[word + DirectMetric.OUTBOUND] = 0
@@ -223,6 +215,7 @@ class Direct:
 
     def tick(self, now: float) -> None:
         """Dial who can be dialled, drop what has waited too long. For every heartbeat interval."""
+        self._handshakes.refusals.write(self._owner.log)
         if not self._owner.may_be_direct():
             self.hang_up()
             return
@@ -270,25 +263,8 @@ class Direct:
 
     def _handed(self) -> None:
         """Take who has dialled this member from the transport."""
-        with suppress(BlockingIOError):
-            while True:
-                said, descriptors, _, _ = socket.recv_fds(
-                    self._inbox, 1, 1, socket.MSG_CMSG_CLOEXEC
-                )
-                for descriptor in descriptors:
-                    self._greeted(socket.socket(fileno=descriptor), is_secure=said == b"\1")
-
-    def _greeted(self, guest: socket.socket, *, is_secure: bool) -> None:
-        guest.setblocking(False)
-        greeting = b""
-        with suppress(OSError):
-            greeting = guest.recv(len(GREETING))
-        if greeting != GREETING or not self._owner.may_be_direct():
-            guest.close()
-        elif is_secure:
-            self._handshakes.receive(guest)
-        else:
-            self._admit(Inbound(guest))
+        for guest in self._handshakes.handed(takes=self._owner.may_be_direct()):
+            self._admit(guest)
 
     def _admit(self, guest: Inbound) -> None:
         strangers = [each for each in self._guests if not each.sender]
@@ -321,6 +297,8 @@ class Direct:
                 if len(of_sender) > PER_MEMBER_MAX:
                     self._forget(of_sender[0])
         if not goes_on:
+            if guest.is_malformed:
+                self._handshakes.refusals.note(GUEST_REFUSED, MALFORMED, *remote_of(guest.socket))
             self._forget(guest)
         if payloads:
             self._owner.received(sender, guest.lane, payloads, size)

@@ -15,10 +15,13 @@ import pytest
 
 from tests.cluster_faults.history import History
 from tests.cluster_faults.load import PATIENT_SECONDS, Load, Probe
+from tests.cluster_faults.test_direct_links import are_joined, wait_joined
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.starved import fair
 from tests.stopwatch import Stopwatch
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.transport.peers import direct
+from trouped.transport.peers.wire import encode_frame
 
 pytestmark = pytest.mark.e2e
 
@@ -58,8 +61,28 @@ def huge_frame(chance: Random) -> bytes:
     return handshake + b"\x02" + struct.pack(">Q", 3 << 30) + chance.randbytes(65536)
 
 
+def raft_node_that_is_silent(_: Random) -> bytes:
+    return direct.GREETING
+
+
+def raft_node_with_garbage(chance: Random) -> bytes:
+    return direct.GREETING + random_bytes(chance)
+
+
+def raft_node_with_a_huge_frame(chance: Random) -> bytes:
+    return direct.GREETING + (400 << 20).to_bytes(4, "little") + chance.randbytes(65536)
+
+
+def raft_node_of_another_cluster(chance: Random) -> bytes:
+    route = (chance.getrandbits(64), 1, 2, 3)
+    frames = [encode_frame(0, route, 1, []), encode_frame(0, route, 2, [random_bytes(chance)])]
+    return direct.GREETING + b"".join(len(one).to_bytes(4, "little") + one for one in frames)
+
+
 ATTACKS: tuple[Callable[[Random], bytes], ...] = (
     random_bytes, http, silence, half_greeting, greeting_and_garbage, huge_frame,
+    raft_node_that_is_silent, raft_node_with_garbage, raft_node_with_a_huge_frame,
+    raft_node_of_another_cluster,
 )  # fmt: skip
 
 
@@ -87,6 +110,8 @@ def resident_bytes(member: ClusterMember) -> int:
 @fair
 def test_garbage_at_the_peer_ports_changes_nothing(cluster: Cluster, history: History) -> None:
     chance = Random(9)
+    if cluster.is_trouped:
+        wait_joined(cluster)
     leader, term = cluster.leader(), cluster.term()
     before = [member.actors() for member in cluster.members]
     lines = [member.log.count(REJECTED) for member in cluster.members]
@@ -132,6 +157,8 @@ def test_garbage_at_the_peer_ports_changes_nothing(cluster: Cluster, history: Hi
     assert max(grown) < 256 << 20
     if cluster.is_trouped:
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
+        assert any("not a frame of a raft node" in member.log for member in cluster.members)
+        assert are_joined(cluster)
 
 
 @pytest.mark.long

@@ -181,7 +181,7 @@ class Inbound:
     """What one member says on one lane."""
 
     __slots__ = (
-        *("_buffer", "_counter", "_is_wrong", "_needed", "_not_now", "_route"),
+        *("_buffer", "_counter", "_is_stranger", "_is_wrong", "_needed", "_not_now", "_route"),
         *("lane", "sender", "socket"),
     )
 
@@ -197,7 +197,13 @@ class Inbound:
         self._needed = _LENGTH_BYTES
         self._is_wrong = False
         """Whether a frame was not as it must be."""
+        self._is_stranger = False
         self._not_now = _not_now(connection)
+
+    @property
+    def is_malformed(self) -> bool:
+        """Whether it has said what no raft node says; one that is not known here yet has not."""
+        return self._is_wrong and not self._is_stranger
 
     def read(self, admits: Callable[[int, int, int], bool]) -> tuple[list[bytes], int, bool]:
         """Return (payloads that have come, bytes of their frames, whether more may come).
@@ -270,6 +276,7 @@ class Inbound:
             if header.lane not in (0, 1):
                 return None
             if not admits(header.cluster_id, header.sender, header.receiver):
+                self._is_stranger = True
                 return None
             self._route, self.lane, self.sender = frame[_ROUTE], header.lane, header.sender
             with suppress(OSError):  # it is over then, as the next read tells

@@ -28,12 +28,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from trouped.raft.message import frozen, slotted
 from trouped.transport.log import Logger
 from trouped.transport.peers.direct import GREETING, RefusedError, hand_over
 from trouped.transport.peers.pump import NO_ROOM, PIECE_BYTES, Pair, Pump
+from trouped.transport.peers.refusal_log import GUEST_REFUSED, PEER_REFUSED, RefusalLog, remote_of
 
 HANDSHAKE_HEARTBEATS: Final = 20
 BULK_PATIENCE: Final = 10
@@ -45,9 +46,7 @@ NICENESS: Final = 5
 GUEST_SECONDS: Final = 5.0
 REFUSED_SECONDS: Final = 0.5
 """Who was refused, or does not trust us, is dialled again after this."""
-TOLD_SECONDS: Final = 60.0
-"""The same of the same host is told again after this."""
-TOLD_MAX: Final = 256
+PLACES_MAX: Final = 256
 GREETING_SECONDS: Final = 0.1
 """Who speaks plaintext does so at once; a server of TLS never speaks first."""
 TRY_TLS_SECONDS: Final = 10.0
@@ -59,8 +58,9 @@ HEAD_BYTES_MAX: Final = 16 * 1024
 ZMTP: Final = b"\xff"
 _GREETING: Final = ZMTP + bytes(8) + b"\x7f"
 _HANDSHAKE: Final = b"\x16"
+ENDED: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
+"""What TLS raises when the other side has only hung up."""
 _NOT_NOW: Final = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
-_ENDED: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
 _NO_HANDSHAKE: Final = "tls: first record does not look like a TLS handshake"
 _HUNG_UP: Final = "the peer has hung up after the handshake: its log says why"
 
@@ -77,8 +77,8 @@ class Security(Protocol):
     def refusal(self, tls: ssl.SSLSocket, host: str) -> str:
         """Return why somebody is not trusted although the handshake has succeeded, or ""."""
 
-    def reason(self, error: ssl.SSLError) -> str:
-        """Say in words why TLS has failed."""
+    def reason(self, error: OSError) -> str:
+        """Say in words why TLS has failed; "" if the connection has only ended."""
 
     def page(self, head: bytes) -> bytes:
         """Return the answer to an HTTP request."""
@@ -154,9 +154,8 @@ class Door:
         self._calls: dict[socket.socket, None] = {}
         self._guests: dict[socket.socket, None] = {}
         self._plain_guests: list[_PlainGuest] = []
-        self._lines: deque[tuple[str, dict[str, Any]]] = deque()
+        self._refusals = RefusalLog()
         self._resting: deque[Callable[[], None]] = deque()
-        self._told: dict[tuple[str, str], float] = {}
         self._turns: defaultdict[tuple[str, int], threading.Lock] = defaultdict(threading.Lock)
         self._failure: BaseException | None = None
         self._pump = Pump(_NOT_NOW)
@@ -189,9 +188,7 @@ class Door:
         if failure is not None:
             raise failure
         self._go_on()
-        while self._lines:
-            msg, fields = self._lines.popleft()
-            log.warning(msg, **fields)
+        self._refusals.write(log)
         now = time.monotonic()
         if self.plaintext and now >= self._next_tries:
             self._next_tries = now + TRY_TLS_SECONDS
@@ -204,7 +201,7 @@ class Door:
     def way(self, place: tuple[str, str, int], patience: int) -> Way:
         """Return a new way to (host name, its address, port); see Channel for `patience`."""
         self._numbers += 1
-        if len(self._turns) > TOLD_MAX:  # of strangers, mostly
+        if len(self._turns) > PLACES_MAX:  # of strangers, mostly
             self._turns.clear()
         path = self._settings.folder / f"tls-{self._numbers}"
         path.unlink(missing_ok=True)
@@ -238,7 +235,7 @@ class Door:
             if now >= guest.tell_at:
                 guest.tell_at = math.inf
                 why = "somebody who may be a member does not speak TLS"
-                self._tell("plaintext is not refused yet", guest.host, why, guest.host, guest.port)
+                self._refusals.note("plaintext is not refused yet", why, guest.host, guest.port)
 
     def _lead(self, way: Way, near: socket.socket) -> None:
         """Join a connection of ZeroMQ with the member that it is for."""
@@ -252,7 +249,7 @@ class Door:
                 far, first = self._reach(way, near)
         except RefusedError as error:
             way.trouble = str(error)
-            self._tell("refused to link with a peer", way.host, way.trouble, way.address, way.port)
+            self._refusals.note(PEER_REFUSED, way.trouble, way.address, way.port)
             self._closing.wait(REFUSED_SECONDS)
             near.close()
         except OSError as error:
@@ -285,7 +282,7 @@ class Door:
                 if not self.plaintext:
                     raise
                 told = "no TLS with a peer: speaking plaintext"
-                self._tell(told, way.host, str(error), way.address, way.port)
+                self._refusals.note(told, str(error), way.address, way.port)
             far = self._connect(way)
             with self._judging(far):
                 far.sendall(greeting)
@@ -313,7 +310,7 @@ class Door:
                 try:
                     tls.sendall(greeting)
                     first = tls.recv(PIECE_BYTES)
-                except (*_ENDED, ConnectionError):
+                except (*ENDED, ConnectionError):
                     first = b""
                 if not first:
                     raise RefusedError(_HUNG_UP)
@@ -338,14 +335,13 @@ class Door:
             with self._judging(guest):
                 guest.settimeout(GUEST_SECONDS)
                 guest.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                host, port = guest.getpeername()[:2]
-                host = host.removeprefix("::ffff:")
+            host, port = remote_of(guest)
             try:
                 self._let_in(guest, host, port)
             except RefusedError as error:
                 with self._lock:
                     self.refused += 1
-                self._tell("rejected connection on peer endpoint", host, str(error), host, port)
+                self._refusals.note(GUEST_REFUSED, str(error), host, port)
 
     def _let_in(self, guest: socket.socket, host: str, port: int) -> None:
         with self._judging(guest):
@@ -404,12 +400,12 @@ class Door:
         """Close a connection if anything fails on it; what TLS complains of is a refusal."""
         try:
             yield
-        except ssl.SSLError as error:
+        except OSError as error:
             connection.close()
-            if isinstance(error, _ENDED):
-                raise
-            raise RefusedError(self._security.reason(error)) from None
-        except (OSError, RefusedError):
+            if why := self._security.reason(error):
+                raise RefusedError(why) from None
+            raise
+        except RefusedError:
             connection.close()
             raise
 
@@ -473,18 +469,6 @@ class Door:
         with self._lock:
             self._threads.add(thread)
         thread.start()
-
-    def _tell(self, msg: str, whom: str, why: str, address: str, port: int) -> None:
-        """Have it written down, unless it was a moment ago."""
-        now = time.monotonic()
-        with self._lock:
-            if now < self._told.get((whom, msg + why), 0.0):
-                return
-            if len(self._told) >= TOLD_MAX:
-                self._told.clear()
-            self._told[whom, msg + why] = now + TOLD_SECONDS
-        place = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
-        self._lines.append((msg, {"remote-addr": place, "error": why}))
 
 
 def _hang_up(connection: socket.socket) -> None:

@@ -1,7 +1,8 @@
-"""Makes the connections of a raft node (direct.py), each on a thread of its own.
+"""Makes the connections of a raft node (direct.py): dials, and takes what the transport hands over.
 
-A place may not answer, and TLS takes milliseconds of CPU: no heartbeat waits for either. What has
-become of a try is told through `descriptor`, on the thread that waits for it.
+A place may not answer, and TLS takes milliseconds of CPU: each has a thread of its own, so that no
+heartbeat waits. What has become of a try is told through `descriptor`, on the thread that waits for
+it.
 """
 
 from __future__ import annotations
@@ -11,12 +12,21 @@ import socket
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from trouped.raft.message import frozen
 from trouped.transport.peers.connection import CHANNELS, Timing
-from trouped.transport.peers.direct import GREETING, Inbound, Outbound, Place, RefusedError
+from trouped.transport.peers.direct import (
+    GREETING,
+    Inbound,
+    Outbound,
+    Place,
+    RefusedError,
+    inbox_path,
+)
+from trouped.transport.peers.refusal_log import GUEST_REFUSED, PEER_REFUSED, RefusalLog, remote_of
 
 if TYPE_CHECKING:
     from trouped.transport.peers.door import Security
@@ -38,12 +48,25 @@ class Handshakes:
     """See the module docstring. One thread uses it."""
 
     def __init__(
-        self, cluster_id: int, member_id: int, timing: Timing, security: Callable[[], Security]
+        self,
+        identity: tuple[int, int],
+        run_dir: Path,
+        timing: Timing,
+        security: Callable[[], Security],
     ) -> None:
-        """`security()` is asked by threads, where TLS is spoken."""
+        """`identity` is (cluster id, own id); threads ask `security()`, where TLS is spoken."""
+        self._inbox = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._inbox.setblocking(False)
+        path = inbox_path(run_dir)
+        path.unlink(missing_ok=True)
+        self._inbox.bind(str(path))
+        self.inbox = self._inbox.fileno()
+        """Readable when `handed` has something."""
         self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         """Readable when `made` has something."""
-        self._own = (cluster_id, member_id)
+        self.refusals = RefusalLog()
+        """Whom TLS has refused, and who has refused this member."""
+        self._own = identity
         self._timing = timing
         self._security = security
         self._made: SimpleQueue[Dialled | Inbound | None] = SimpleQueue()
@@ -70,7 +93,30 @@ class Handshakes:
         """Begin to dial a member."""
         self._start(lambda: self._tell(Dialled(place, lane, self._reach(place, lane))))
 
-    def receive(self, guest: socket.socket) -> None:
+    def handed(self, *, takes: bool) -> list[Inbound]:
+        """Return who has dialled this member in plaintext; who speaks TLS comes out of `made`.
+
+        Unless it `takes` them all are hung up on.
+        """
+        found: list[Inbound] = []
+        for _ in range(GUESTS_MAX):  # a crowd does not keep the actor from its other work
+            try:
+                said, descriptors, _, _ = socket.recv_fds(
+                    self._inbox, 1, 1, socket.MSG_CMSG_CLOEXEC
+                )
+            except BlockingIOError:
+                break
+            for descriptor in descriptors:
+                guest = socket.socket(fileno=descriptor)
+                if not (_has_greeted(guest) and takes):
+                    guest.close()
+                elif said == b"\1":
+                    self._receive(guest)
+                else:
+                    found.append(Inbound(guest))
+        return found
+
+    def _receive(self, guest: socket.socket) -> None:
         """Begin TLS with somebody who has dialled this member and greeted."""
         if self._guests >= GUESTS_MAX:
             guest.close()
@@ -112,20 +158,30 @@ class Handshakes:
             route = (*self._own, place.member, session)
             outbound = Outbound(far, lane, route, patience=self._timing.election_seconds)
             outbound.begin()
-        except (OSError, RefusedError):
+        except (OSError, RefusedError) as error:
             far.close()
+            if place.is_secure:
+                self._note(PEER_REFUSED, error, place.address, place.port)
             return None
         return outbound
 
     def _let_in(self, guest: socket.socket) -> Inbound | None:
+        remote = remote_of(guest)
         try:
             guest.settimeout(HANDSHAKE_HEARTBEATS * self._timing.unit_ms / 1000)
             guest = self._shake_hands(guest, "")
             guest.setblocking(False)
-        except (OSError, RefusedError):
+        except (OSError, RefusedError) as error:
             guest.close()
+            self._note(GUEST_REFUSED, error, *remote)
             return None
         return Inbound(guest)
+
+    def _note(self, msg: str, error: OSError | RefusedError, address: str, port: int) -> None:
+        """Have the log say what TLS has against a connection; one that just ended is no news."""
+        why = str(error) if isinstance(error, RefusedError) else self._security().reason(error)
+        if why:
+            self.refusals.note(msg, why, address, port)
 
     def _shake_hands(self, connection: socket.socket, host: str) -> socket.socket:
         """Return the connection as TLS has it. Raises OSError and RefusedError."""
@@ -139,3 +195,12 @@ class Handshakes:
             tls.close()  # it has taken the descriptor
             raise
         return tls
+
+
+def _has_greeted(guest: socket.socket) -> bool:
+    """Read what the transport has only looked at."""
+    guest.setblocking(False)
+    try:
+        return guest.recv(len(GREETING)) == GREETING
+    except OSError:
+        return False

@@ -20,6 +20,7 @@ from trouped.transport.log import Logger
 from trouped.transport.peers.address import adopt, bind
 from trouped.transport.peers.auth import Gate, Keys, PeerKeyError
 from trouped.transport.peers.connection import Context, Poll, Timing, next_event
+from trouped.transport.peers.refusal_log import GUEST_REFUSED
 from trouped.transport.peers.usher import Usher
 from trouped.transport.peers.wire import Reason
 
@@ -177,7 +178,7 @@ class Listener:
         if total > self._told and now >= self._next_log:
             self._next_log = now + LOG_SECONDS
             self._log.warning(
-                "rejected connection on peer endpoint",
+                GUEST_REFUSED,
                 count=total - self._told,
                 last=self._example,
                 total={reason.name.lower(): self.rejected[reason] for reason in Reason},

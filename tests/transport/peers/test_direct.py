@@ -124,6 +124,8 @@ def test_a_stranger_is_turned_away(
     payloads, _, goes_on = inbound.read(admits)
 
     assert (payloads, goes_on) == ([], False), why
+    well_formed = ("another cluster", "no member", "for another member")
+    assert inbound.is_malformed == (why not in well_formed)
 
 
 @pytest.mark.parametrize(
@@ -153,3 +155,4 @@ def test_a_frame_that_does_not_belong_ends_the_connection(
 
     payloads, _, goes_on = inbound.read(admits)
     assert (payloads, goes_on) == ([], False)
+    assert inbound.is_malformed

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import select
 import socket
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,8 +22,8 @@ def no_tls() -> Any:
     raise AssertionError("nobody speaks TLS here")
 
 
-def test_without_a_free_descriptor_a_try_has_failed_and_nothing_else() -> None:
-    handshakes = Handshakes(0xC1, 1, Timing(), no_tls)
+def test_without_a_free_descriptor_a_try_has_failed_and_nothing_else(tmp_path: Path) -> None:
+    handshakes = Handshakes((0xC1, 1), tmp_path, Timing(), no_tls)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
         place = Place(2, "127.0.0.1", "127.0.0.1", listener.getsockname()[1], False)
