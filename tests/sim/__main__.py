@@ -26,6 +26,9 @@ from tests.sim.cluster import Report, run_seed
 POINTS: Final = (
     "answer looked up",
     "call failed: etcdserver: request timed out",
+    "connection full",
+    "connection made",
+    "connection timed out",
     "database fell back",
     "gateway waits for more",
     "killed in the middle of a turn: applier",

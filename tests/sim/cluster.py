@@ -69,9 +69,12 @@ class Cluster:
     sizes: tuple[int, ...] = (1, 3, 3, 3, 5)
     faults: tuple[str, ...] = ()
     """Names of those that the nemesis is to choose from; empty: each seed has its own."""
+    direct_links: bool | None = None
+    """Whether raft nodes have connections of their own; None: they have in odd seeds."""
 
     def __init__(self, seed: int, *, tracing: bool = False) -> None:
         self.world = World(seed, tracing=tracing)
+        self.has_direct_links = bool(seed % 2) if self.direct_links is None else self.direct_links
         chance = self.world.chance
         self.invariants = Invariants(self.world)
         self.config: dict[str, Any] = {

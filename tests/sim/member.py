@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from tests.sim.connections import SimHandshakes
 from tests.sim.database import Database
 from tests.sim.disk import SimFiles
 from tests.sim.edges import Edges
@@ -55,6 +56,8 @@ class Member:
         self.database.on_rows = cluster.invariants.rows
         self.database.on_commit = self._around_commit
         self.edges = Edges(self)
+        self.handshakes: SimHandshakes | None = None
+        """The raft node's, once it has connections of its own."""
         makers: dict[str, Callable[[Process], Any]] = {
             "raft-node": lambda p: cluster.raft_node(context_of(p, self.config)),
             "applier": lambda p: cluster.applier(context_of(p, self.config)),
@@ -145,6 +148,9 @@ class Member:
             actor.lost()
         if process.name == "raft-node":
             self.epoch_of_log += 1
+            if self.handshakes is not None:
+                self.handshakes.die(silently=not self.power and self.world.often(0.5))
+                self.handshakes = None
         if process.name == "transport":
             self.cluster.network.forget(self.id)
         if self.power:

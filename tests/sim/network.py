@@ -73,6 +73,11 @@ class Network:
         world = self._world
         return (sender, receiver) not in self._cuts and not world.often(self.loss)
 
+    def delay(self) -> float:
+        """Return how long something is under way that is sent now."""
+        chance = self._world.chance
+        return chance.uniform(2e-4, 2e-3) + self.slowness * chance.random()
+
     # --- messages ---------------------------------------------------------------------------------
 
     def send(self, sender: Member, receiver: int, message: PeerReceived) -> None:
@@ -109,8 +114,7 @@ class Network:
     def _travel(
         self, sender: int, receiver: int, from_epoch: int, to_epoch: int, message: PeerReceived
     ) -> None:
-        chance = self._world.chance
-        delay = chance.uniform(2e-4, 2e-3) + self.slowness * chance.random()
+        delay = self.delay()
         self._world.after(delay, self._arrive, sender, receiver, from_epoch, to_epoch, message)
 
     def _arrive(

@@ -1,9 +1,9 @@
 """Processes of a simulated member, and what stands in for the machine under its actors.
 
 The actors are the real ones, raft node and applier: only their base class's constructor, their
-clock, their chance, the sync thread and the database file are replaced, by name, while `installed`
-lasts. A process takes turns as transport.mailbox does: a Tick if one is due, what it was sent, what
-it watches, then a Flush.
+clock, their chance, the sync thread, sockets and the database file are replaced, by name, while
+`installed` lasts. A process takes turns as transport.mailbox does: a Tick if one is due, what it
+was sent, what it watches, then a Flush.
 
 A process may be killed at any moment it shows itself to others: before each change of a file,
 before each send, around a commit. `die_in` counts these moments down.
@@ -18,8 +18,9 @@ from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from tests.sim.connections import SimHandshakes
 from tests.sim.database import SimReader
 from tests.sim.world import InvariantBrokenError
 from trouped.actors import admission, applier, boottime
@@ -28,7 +29,7 @@ from trouped.actors.cpu_wait import SPACING_MAX
 from trouped.actors.gateway import early_results
 from trouped.actors.peer_words import PeerWords
 from trouped.actors.raft_node import actor as raft_node
-from trouped.actors.raft_node import changes, core, elections, feed, reads, ready
+from trouped.actors.raft_node import changes, core, direct, elections, feed, reads, ready
 from trouped.actors.raft_node import log as raft_log
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
@@ -77,6 +78,13 @@ class SimBoard:
         self.words[self.block(name) + Cell.METRICS + metric] = value
 
 
+class Source(Protocol):
+    """Stands in for a descriptor."""
+
+    def is_ready(self, events: int) -> bool:
+        """Whether there is something to read, or room if `events` ask for that too."""
+
+
 class Inbox:
     """What actors do with their mailbox besides receiving."""
 
@@ -84,19 +92,35 @@ class Inbox:
         self._process = process
         self.next_tick = 0.0
         self.watched: Callable[[], None] | None = None
+        """What the sync thread wakes."""
+        self.sources: dict[Source, tuple[Callable[[], None], int]] = {}
+        """Of the raft node's own connections, with what they are watched for."""
 
     def wake_at(self, when: float) -> None:
         """See transport.mailbox.Mailbox."""
         self.next_tick = min(self.next_tick, when)
         self._process.plan_tick()
 
-    def watch(self, source: int, callback: Callable[[], None]) -> None:
+    def watch(self, source: int | Source, callback: Callable[[], None], events: int = 0) -> None:
         """See transport.mailbox.Mailbox."""
-        self.watched = callback
+        if isinstance(source, int):
+            self.watched = callback
+        else:
+            self.sources[source] = callback, events
+
+    def unwatch(self, source: Source) -> None:
+        """See transport.mailbox.Mailbox."""
+        del self.sources[source]
+
+    def ready(self) -> list[Source]:
+        """Return what epoll would."""
+        return [source for source, (_, events) in self.sources.items() if source.is_ready(events)]
 
 
 class SimLinks:
     """What actors do with their streams."""
+
+    faults = None
 
     def __init__(self, process: Process) -> None:
         self._process = process
@@ -113,6 +137,9 @@ class SimLinks:
         """See transport.links.Links."""
         self._process.moment()
         return self._process.member.edges.send(self._process.name, receiver, body)
+
+    def note_sent(self, receiver: str, body: object, items: int) -> None:
+        """There is no recorder."""
 
 
 class Process:
@@ -216,7 +243,7 @@ class Process:
             self._take(actor)
         if self.actor is actor:
             self.plan_tick()
-            if self.queue:
+            if self.queue or self.inbox.ready():
                 self.poke()
             self.member.checked(self)
 
@@ -229,6 +256,9 @@ class Process:
             actor.on_receive(self.queue.popleft())
         if self.inbox.watched is not None and self.member.syncer_has_news(self):
             self.inbox.watched()
+        for source in self.inbox.ready():
+            if source in self.inbox.sources:
+                self.inbox.sources[source][0]()
         actor.on_receive(Flush())
 
 
@@ -447,7 +477,12 @@ def _read_tail(opening: Any) -> Any:
 def context_of(process: Process, config: dict[str, Any]) -> SimpleNamespace:
     """Return what an actor is constructed with."""
     return SimpleNamespace(
-        process=process, name=process.name, config=config, data_dir=Path("/sim"), member_name="m"
+        process=process,
+        name=process.name,
+        config=config,
+        data_dir=Path("/sim"),
+        run_dir=Path("/sim/run"),
+        member_name="m",
     )
 
 
@@ -506,6 +541,7 @@ def installed() -> Iterator[None]:
         (elections, "random", chance),
         (reads, "random", chance),
         (raft_log, "SyncThread", SimSyncer),
+        (direct, "Handshakes", lambda identity, *_: SimHandshakes(MACHINE.process, identity)),
         (wal_log, "os", elsewhere),
         (replay, "os", elsewhere),
         (replay.Opening, "_read_tail", _read_tail),
@@ -531,7 +567,7 @@ def installed() -> Iterator[None]:
     replaced += [(core, name, getattr(core, name)) for name in sizes]
     replaced.append((applier, "APPLY_SECONDS_MAX", inf))  # of a real clock
     replaced.append((raft_log, "time", _DiskTime()))
-    timed = (raft_node, ready, elections, feed, boottime)
+    timed = (raft_node, ready, direct, elections, feed, boottime)
     replaced += [(module, "time", MACHINE) for module in timed]
     before = [(where, name, getattr(where, name)) for where, name, _ in replaced]
     for where, name, value in replaced:

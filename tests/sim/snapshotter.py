@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from trouped.actors.messages import (
     Durable,
     PeerMessages,
+    PeerPlaces,
     PeerReceived,
     SendSnapshot,
     SnapshotReceived,
@@ -31,10 +32,10 @@ if TYPE_CHECKING:
 class SimTransport:
     """Passes messages on to the network. What is under way when it dies is lost."""
 
-    tick_seconds = 1e6
-
     def __init__(self, process: Process) -> None:
         self._member = process.member
+        self._is_direct = process.member.cluster.has_direct_links
+        self.tick_seconds = 0.3 if self._is_direct else 1e6
 
     def on_start(self) -> None:
         """Nothing to do."""
@@ -44,8 +45,13 @@ class SimTransport:
         return 0
 
     def on_receive(self, message: object) -> None:
-        """Send what the raft node has for others."""
-        if isinstance(message, PeerMessages):
+        """Send what the raft node has for others; tell it whom it can dial."""
+        if isinstance(message, Tick) and self._is_direct:
+            others = [id_ for id_ in self._member.cluster.members if id_ != self._member.id]
+            count = len(others)
+            places = PeerPlaces(others, [""] * count, [""] * count, [0] * count, [False] * count)
+            self._member.processes["raft-node"].deliver(places)
+        elif isinstance(message, PeerMessages):
             network = self._member.cluster.network
             for to, lane, payload in zip(message.to, message.lanes, message.payloads, strict=True):
                 network.send(self._member, to, PeerReceived([self._member.id], [lane], [payload]))

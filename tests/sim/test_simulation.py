@@ -30,28 +30,40 @@ QUICK: Final = {
 """Mutants of the default run, with a seed that caught each: it is tried before the others."""
 
 
-class Divided(Cluster):
+class ByTransports(Cluster):
+    """Raft nodes have no connections of their own: messages come twice, and out of order."""
+
+    direct_links = False
+
+
+class Directly(Cluster):
+    """They have, and use the transports while one is down."""
+
+    direct_links = True
+
+
+class Divided(ByTransports):
     """Five members: a leader may be left with one of them, which is no quorum."""
 
     sizes = (5,)
     faults = ("partition", "isolate_leader")
 
 
-class LosesItsLog(Cluster):
+class LosesItsLog(ByTransports):
     """What the log had not synced is lost, what a checkpoint has is not."""
 
     sizes = (3,)
     faults = ("slow_disk", "slow_disk", "lose_power", "lose_power_soon", "leave_behind")
 
 
-class AloneWithALearner(Cluster):
+class AloneWithALearner(ByTransports):
     """The leader is the only voter."""
 
     sizes = (1,)
     faults = ("freeze", "freeze", "weather")
 
 
-class NewGateways(Cluster):
+class NewGateways(ByTransports):
     """Gateways follow each other while answers are on their way."""
 
     sizes = (1, 3, 3)
@@ -69,17 +81,23 @@ RARE: Final = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", some(sorted({*range(4), *FAILED_ONCE}), 2))
-def test_a_bad_world_breaks_nothing_and_the_cluster_recovers(seed: int) -> None:
-    report = run_seed(seed)
+@pytest.mark.parametrize("make", [ByTransports, Directly])
+def test_a_bad_world_breaks_nothing_and_the_cluster_recovers(
+    seed: int, make: type[Cluster]
+) -> None:
+    report = run_seed(seed, make=make)
 
     assert not report.error, report.error
     assert report.operations
 
 
-def test_a_seed_replays_exactly() -> None:
-    first, second = run_seed(2, tracing=True), run_seed(2, tracing=True)
+@pytest.mark.parametrize("make", [ByTransports, Directly])
+def test_a_seed_replays_exactly(make: type[Cluster]) -> None:
+    first, second = (run_seed(2, tracing=True, make=make) for _ in range(2))
 
     assert first.log
+    assert not first.error
+    assert bool(first.points["connection made"]) == (make is Directly)
     assert first.log == second.log
     assert first.events == second.events
 
@@ -94,7 +112,7 @@ def test_two_thousand_bad_worlds(block: int) -> None:
 
 
 def caught_at(mutant: Callable[[], list[Change]], seeds: Iterable[int]) -> int | None:
-    make = RARE.get(mutant.__name__, Cluster)
+    make = RARE.get(mutant.__name__, ByTransports)
     with planted(mutant()):
         for seed in seeds:
             if run_seed(seed, make=make).error:

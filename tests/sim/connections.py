@@ -1,0 +1,257 @@
+"""TCP between raft nodes: bytes in order, late or never, cut anywhere.
+
+What speaks over it is real (actors.raft_node.direct, transport.peers.direct). A packet that the
+network loses is sent again; a connection on which nothing gets through for long ends for its
+sender, and its receiver is not told.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Self
+
+import zmq
+
+from trouped.transport.peers.connection import CHANNELS, Timing
+from trouped.transport.peers.direct import TAKEN, Inbound, Outbound, Place
+from trouped.transport.peers.handshakes import Dialled
+from trouped.transport.peers.refusal_log import RefusalLog
+
+if TYPE_CHECKING:
+    from tests.sim.process import Process
+
+TIMING: Final = Timing()
+RESEND_SECONDS: Final = 0.2
+USER_TIMEOUT_SECONDS: Final = 0.5
+HANDSHAKE_SECONDS: Final = 2.0
+WINDOWS: Final = (600, 1 << 20)
+"""Bytes that may be sent and not read; one of these."""
+_FIN: Final = b""
+
+
+class End:
+    """One end of a connection, as a socket of TLS that does not wait."""
+
+    other: End
+
+    def __init__(self, process: Process, window: int, patience: float) -> None:
+        self._process = process
+        self._world = process.world
+        self._window = window
+        self._patience = patience
+        self._unsent: deque[bytes] = deque()
+        self._owed = 0  # bytes that the other end has not read
+        self._unread = bytearray()
+        self._is_ended = False  # by the other side, behind what is unread
+        self._is_reset = False
+        self.is_closed = False
+        self.on_news: Callable[[], None] = process.poke
+
+    def fileno(self) -> Self:
+        """Return what is watched."""
+        return self
+
+    def getpeername(self) -> str:
+        """It has no address."""
+        return ""
+
+    def is_ready(self, events: int) -> bool:
+        """See process.Source."""
+        has_room = bool(events & zmq.POLLOUT) and self._owed < self._window
+        return bool(self._unread) or self._is_ended or self._is_reset or has_room
+
+    def send(self, data: bytes | memoryview) -> int:
+        """Take as much as there is room for."""
+        assert not self.is_closed
+        self._process.moment()
+        if self._is_reset:
+            raise BrokenPipeError
+        piece = bytes(data[: self._window - self._owed])
+        if not piece:
+            self._world.point("connection full")
+            raise ssl.SSLWantWriteError
+        self._owed += len(piece)
+        self._queue(piece)
+        return len(piece)
+
+    def recv(self, size: int) -> bytes:
+        """Return what has come, b"" at the end."""
+        assert not self.is_closed
+        if self._is_reset:
+            raise ConnectionResetError
+        if not (self._unread or self._is_ended):
+            raise ssl.SSLWantReadError
+        data = bytes(self._unread[:size])
+        del self._unread[:size]
+        was_full = self.other._owed >= self.other._window
+        self.other._owed -= len(data)
+        if was_full:
+            self.other._tell()
+        return data
+
+    def close(self) -> None:
+        """What was sent is still delivered, then the end."""
+        if not self.is_closed:
+            self.is_closed = True
+            self._queue(_FIN)
+
+    def vanish(self) -> None:
+        """The machine is gone: nothing more is sent."""
+        self.is_closed = True
+        self._unsent.clear()
+
+    def _queue(self, piece: bytes) -> None:
+        self._unsent.append(piece)
+        if len(self._unsent) == 1:
+            self._later()
+
+    def _later(self) -> None:
+        network = self._process.member.cluster.network
+        self._world.after(network.delay(), self._carry, self._world.now)
+
+    def _carry(self, since: float) -> None:
+        """Bring over what is unsent, or the first part of it."""
+        world, unsent, other = self._world, self._unsent, self.other
+        network = self._process.member.cluster.network
+        if not unsent:
+            return
+        if not network.passes(self._process.member.id, other._process.member.id):
+            if world.now - since < self._patience or network.holding:
+                world.after(RESEND_SECONDS, self._carry, since)
+            else:
+                world.point("connection timed out")
+                self._reset()
+            return
+        if other.is_closed or other._is_reset:
+            self._reset()
+            return
+        if len(unsent[0]) > 1 and world.often(0.05):
+            cut = world.chance.randrange(1, len(unsent[0]))
+            other._unread += unsent[0][:cut]
+            unsent[0] = unsent[0][cut:]
+            self._later()
+        else:
+            other._unread += b"".join(unsent)
+            other._is_ended = unsent[-1] == _FIN
+            unsent.clear()
+        other._tell()
+
+    def _reset(self) -> None:
+        self._is_reset = True
+        self._unsent.clear()
+        self._tell()
+
+    def _tell(self) -> None:
+        if not self.is_closed:
+            self.on_news()
+
+
+class _Queue(list):
+    """What a descriptor tells of."""
+
+    __hash__ = object.__hash__
+    __eq__ = object.__eq__
+
+    def is_ready(self, events: int) -> bool:
+        return bool(self)
+
+    def take(self) -> list:
+        taken = list(self)
+        self.clear()
+        return taken
+
+
+class SimHandshakes:
+    """Stands in for transport.peers.handshakes.Handshakes, of one incarnation of a raft node."""
+
+    def __init__(self, process: Process, identity: tuple[int, int]) -> None:
+        self._process = process
+        self._world = process.world
+        self._identity = identity
+        self._window = self._world.chance.choice(WINDOWS)
+        self._ends: list[End] = []
+        self._is_dead = False
+        self.descriptor = _Queue()
+        self.inbox = _Queue()
+        self.refusals = _NoRefusals()
+        process.member.handshakes = self
+
+    def made(self) -> list[Dialled]:
+        """See Handshakes."""
+        return self.descriptor.take()
+
+    def handed(self, *, takes: bool) -> list[Inbound]:
+        """See Handshakes."""
+        assert takes
+        return self.inbox.take()
+
+    def dial(self, place: Place, lane: int) -> None:
+        """See Handshakes."""
+        self._world.after(self._process.member.cluster.network.delay(), self._reach, place, lane)
+
+    def die(self, *, silently: bool) -> None:
+        """The process has ended, and its connections with it; others may not hear of that."""
+        self._is_dead = True
+        for end in self._ends:
+            if silently:
+                end.vanish()
+            else:
+                end.close()
+
+    def _end(self, patience: float) -> End:
+        self._ends = [end for end in self._ends if not end.is_closed]
+        self._ends.append(End(self._process, self._window, patience))
+        return self._ends[-1]
+
+    def _reach(self, place: Place, lane: int) -> None:
+        """The other member's transport takes the connection and hands it over."""
+        if self._is_dead:
+            return
+        own = self._process.member
+        member, network = own.cluster.members[place.member], own.cluster.network
+        there = member.handshakes
+        passes = network.passes(own.id, member.id) and network.passes(member.id, own.id)
+        if there is None or not passes or not member.processes["transport"].alive:
+            self._world.after(TIMING.silence_seconds, self._tell, Dialled(place, lane, None))
+            return
+        patience = USER_TIMEOUT_SECONDS * CHANNELS[lane].patience
+        near, far = self._end(patience), there._end(patience)
+        near.other, far.other = far, near
+        there.inbox.append(Inbound(far))
+        there._process.poke()
+        route = (*self._identity, place.member, self._world.chance.getrandbits(64))
+        outbound = Outbound(near, lane, route, patience=TIMING.election_seconds)
+        self._begin(Dialled(place, lane, outbound), near)
+
+    def _begin(self, made: Dialled, near: End) -> None:
+        """Do what Outbound.begin does, without waiting."""
+
+        def answered() -> None:
+            if near.is_closed or near.on_news is not answered:
+                return
+            near.on_news = self._process.poke
+            with suppress(OSError):
+                if near.recv(len(TAKEN)) == TAKEN:
+                    self._world.point("connection made")
+                    self._tell(made)
+                    return
+            near.close()
+            self._tell(Dialled(made.place, made.lane, None))
+
+        near.on_news = answered
+        self._world.after(HANDSHAKE_SECONDS, answered)
+        with self._process.running():
+            made.outbound.send(self._process.member.local_now(), [])
+
+    def _tell(self, made: Dialled) -> None:
+        if not self._is_dead:
+            self.descriptor.append(made)
+            self._process.poke()
+
+
+class _NoRefusals(RefusalLog):
+    def note(self, msg: str, why: str, address: str, port: int) -> None:
+        raise AssertionError(f"a raft node was not understood: {why}")
