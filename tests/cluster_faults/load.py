@@ -18,7 +18,7 @@ from typing import Final, Self
 from tests.cluster_faults.history import History, Kind, Operation, Outcome
 from trouped.pytest_trouped.client import Answer, Client
 
-KEYS: Final = 5
+KEYS: Final = tuple(b"key/%d" % number for number in range(5))
 PROBE_KEYS: Final = 4
 CALL_SECONDS: Final = 2.0
 PROBE_SECONDS: Final = 2.0
@@ -52,8 +52,10 @@ class Load:
         pinned: bool = False,
         pause: float = 0.0,
         seconds: float = CALL_SECONDS,
+        keys: Sequence[bytes] = KEYS,
     ) -> None:
         self.history = history
+        self._keys = keys
         self.endpoints = list(endpoints)
         self.errors: Counter[str] = Counter()
         self.writes: list[tuple[float, str]] = []  # (returned, endpoint) of acknowledged writes
@@ -112,7 +114,7 @@ class Load:
         try:
             while not self._ending.is_set():
                 sequence += 1
-                operation = _choose(chance, f"{name}-{sequence}".encode(), seen)
+                operation = _choose(chance, self._keys, f"{name}-{sequence}".encode(), seen)
                 self._attempt(clients[turn], operation)
                 _learn(seen, operation)
                 if operation.outcome is not Outcome.OK:
@@ -136,8 +138,10 @@ class Load:
             self.writes.append((operation.returned, operation.endpoint))
 
 
-def _choose(chance: Random, value: bytes, seen: dict[bytes, int]) -> Operation:
-    kind, key = chance.choice(_KINDS), b"key/%d" % chance.randrange(KEYS)
+def _choose(
+    chance: Random, keys: Sequence[bytes], value: bytes, seen: dict[bytes, int]
+) -> Operation:
+    kind, key = chance.choice(_KINDS), chance.choice(keys)
     if kind in (Kind.GET, Kind.DELETE, Kind.SCAN):
         value = b""
     return Operation(kind, key, value, seen.get(key, 0) if kind is Kind.SWAP else 0)

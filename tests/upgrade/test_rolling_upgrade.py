@@ -4,22 +4,30 @@ from __future__ import annotations
 
 import socket
 import subprocess
-import threading
-import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.certificates import Authority
+from tests.cluster_faults.history import History
+from tests.cluster_faults.load import Load
+from tests.cluster_faults.test_direct_links import wait_joined
+from tests.cluster_faults.test_links import keyed
 from tests.packaging.environment import ROOT, Environment
+from tests.watch.following import Followings
+from tests.watch.history import PREFIX, read
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.cluster import Cluster
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import trouped_binary
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 FIRST_RELEASE = "cc446c7"
 REFUSES_PLAINTEXT = "plaintext is refused from now on"
+KEYS = [PREFIX + b"%02d" % number for number in range(20)]
+PAUSE_SECONDS = 0.02
+WRITES = 100
 
 
 @pytest.fixture(scope="module")
@@ -35,26 +43,32 @@ def first_release(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(environment.bin("trouped"))
 
 
-class Writer(threading.Thread):
-    """Puts one key after the other; remembers what was acknowledged."""
+@contextmanager
+def observed(cluster: Cluster) -> Iterator[Load]:
+    """Have clients write, read and watch at all members; then check all that they were told."""
+    history = History()
+    first = cluster.client(cluster.leader()).put(KEYS[0], b"begin")
+    history.begin(cluster.client(cluster.leader()))
+    with closing(Followings(cluster.endpoints, seed=1, streams=6)) as watchers:
+        watchers.wait_created()
+        with Load(history, cluster.endpoints, pause=PAUSE_SECONDS, keys=KEYS) as load:
+            yield load
+            load.wait_for(WRITES)
+        cluster.wait_applied()
+        client = cluster.client(cluster.leader())
+        last = history.check(client)
+        watchers.finish(read(client, first, last), compacted=0)
+    events = sum(len(events) for each in watchers.followers for _, events in each.told)
+    print(f"\n{history.checked} operations linearizable, {events} events")  # noqa: T201
+    assert events > last - first > WRITES
+    assert all(each.resumed for each in watchers.followers)
+    assert len(cluster.hashes()) == 1
 
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__(daemon=True)
-        self._cluster = cluster
-        self.acknowledged: list[bytes] = []
-        self.done = threading.Event()
 
-    def run(self) -> None:
-        number = 0
-        while not self.done.is_set():
-            number += 1
-            key = b"/writes/%08d" % number
-            for member in self._cluster.members:
-                with Client(member.endpoint) as client:
-                    if client.answer(pb.PutRequest(key=key, value=key), timeout=2.0).ok:
-                        self.acknowledged.append(key)
-                        break
-            time.sleep(0.005)
+def of_release(cluster: Cluster, binary: str) -> Cluster:
+    for member in cluster.members:
+        member.binary = binary
+    return cluster
 
 
 def add_role(cluster: Cluster) -> str:
@@ -64,50 +78,30 @@ def add_role(cluster: Cluster) -> str:
     return str(cluster.client(cluster.members[0]).raw(path, request))
 
 
-def replace_all(cluster: Cluster, binary: str, writer: Writer) -> None:
+def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
     """Stop each member and start it as another version; the others go on taking writes."""
-    for member in cluster.members:
+    for member in members:
+        load.wait_for(WRITES)
         member.terminate(30)
-        before = len(writer.acknowledged)
-        cluster.wait_for(lambda n=before: len(writer.acknowledged) > n, "a write", 30)
+        load.wait_for(WRITES)
         member.binary = binary
         member.spawn()
         member.wait_ready(60)
 
 
+@pytest.mark.parametrize("has_keys", [False, True], ids=["plaintext", "keys"])
 def test_an_upgrade_under_load_loses_nothing_and_neither_does_the_way_back(
-    first_release: str, tmp_path: Path
+    first_release: str, tmp_path: Path, *, has_keys: bool
 ) -> None:
-    cluster = Cluster(tmp_path)
-    for member in cluster.members:
-        member.binary = first_release
-    with cluster:
-        writer = Writer(cluster)
-        writer.start()
-        for binary in (trouped_binary(), first_release):
-            replace_all(cluster, binary, writer)
-            if binary != first_release:
-                cluster.members[1].terminate(30)
-                cluster.members[1].binary = first_release
-                cluster.members[1].spawn()
-                cluster.members[1].wait_ready(60)
-                assert "upgrade them" in add_role(cluster)
-        writer.done.set()
-        writer.join()
+    made = keyed(tmp_path, ["m1", "m2", "m3"]) if has_keys else Cluster(tmp_path)
+    with of_release(made, first_release) as cluster, observed(cluster) as load:
+        replace(cluster.members, trouped_binary(), load)
+        if not has_keys:
+            wait_joined(cluster)
 
-        for member in cluster.members:
-            every = pb.RangeRequest(key=b"/writes/", range_end=b"/writes0")
-            found = cluster.client(member).call(every, pb.RangeResponse)
-            assert {kv.key for kv in found.kvs} >= set(writer.acknowledged)
-            assert all(kv.version == 1 for kv in found.kvs)
-        hashes = {
-            cluster.client(member)
-            .call(pb.HashKVRequest(revision=found.header.revision), pb.HashKVResponse)
-            .hash
-            for member in cluster.members
-        }
-        assert len(hashes) == 1
-    assert len(writer.acknowledged) > 100
+        replace(cluster.members[1:2], first_release, load)
+        assert "upgrade them" in add_role(cluster)
+        replace(cluster.members, first_release, load)
 
 
 def test_members_with_flags_of_peer_tls_come_to_speak_it_and_can_go_back(
@@ -117,30 +111,20 @@ def test_members_with_flags_of_peer_tls_come_to_speak_it_and_can_go_back(
     pair = authority.issue("member")
     flags = [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
     flags += [f"--peer-trusted-ca-file={authority.path}", "--peer-client-cert-auth"]
-    cluster = Cluster(tmp_path, flags=flags)
-    for member in cluster.members:
-        member.binary = first_release
-    with cluster:
-        writer = Writer(cluster)
-        writer.start()
-        replace_all(cluster, trouped_binary(), writer)
+    made = Cluster(tmp_path, flags=flags)
+    with of_release(made, first_release) as cluster, observed(cluster) as load:
+        replace(cluster.members, trouped_binary(), load)
         for member in cluster.members:
             cluster.wait_for(lambda one=member: REFUSES_PLAINTEXT in one.log, member.name, 60)
             assert is_refused(member.peer_port)
+        wait_joined(cluster)
 
         for member in cluster.members:
             member.flags.append("--unsafe-peer-plaintext")
-        replace_all(cluster, trouped_binary(), writer)
+        replace(cluster.members, trouped_binary(), load)
         for member in cluster.members:
             member.flags.remove("--unsafe-peer-plaintext")
-        replace_all(cluster, first_release, writer)
-        writer.done.set()
-        writer.join()
-
-        every = pb.RangeRequest(key=b"/writes/", range_end=b"/writes0", keys_only=True)
-        for member in cluster.members:
-            found = cluster.client(member).call(every, pb.RangeResponse)
-            assert {kv.key for kv in found.kvs} >= set(writer.acknowledged)
+        replace(cluster.members, first_release, load)
 
 
 def is_refused(port: int) -> bool:
@@ -158,17 +142,11 @@ def test_members_of_the_first_release_are_not_accused_of_corruption(
 ) -> None:
     flags = ["--corrupt-check-time=500ms", "--compact-hash-check-time=500ms"]
     flags += ["--feature-gates=CompactHashCheck=true,InitialCorruptCheck=true"]
-    cluster = Cluster(tmp_path, flags=flags)
-    for member in cluster.members:
-        member.binary = first_release
-    with cluster:
-        writer = Writer(cluster)
-        writer.start()
-        for member in cluster.members[:2]:
-            member.terminate(30)
-            member.binary = trouped_binary()
-            member.spawn()
-            member.wait_ready(60)
+    with (
+        of_release(Cluster(tmp_path, flags=flags), first_release) as cluster,
+        Load(History(), cluster.endpoints, pause=PAUSE_SECONDS) as load,
+    ):
+        replace(cluster.members[:2], trouped_binary(), load)
         while (leader := cluster.leader()).binary == first_release:
             leader.restart()
         client = cluster.client(leader)
@@ -178,8 +156,6 @@ def test_members_of_the_first_release_are_not_accused_of_corruption(
             "was not able to check all peers",
         ):
             cluster.wait_for(lambda text=text: text in leader.log, text, 60)
-        writer.done.set()
-        writer.join()
 
         assert client.call(pb.AlarmRequest(), pb.AlarmResponse).alarms == []
         assert "actor crashed" not in cluster.members[2].log
