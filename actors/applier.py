@@ -55,6 +55,7 @@ from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation, operations_of
 from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.message import slotted
+from trouped.raft.size import payload_size
 from trouped.raft.state import Entry, EntryType
 from trouped.storage.compaction import prune_slice
 from trouped.storage.database import (
@@ -321,8 +322,9 @@ class Applier(Actor):
             self._watch_log(held)
         while self._held is not None and self._held.entries[-1].index <= self._committed:
             self._commit(self._held)
-            self._between_transactions()
-            self._hold()
+            if self._waiting:
+                self._between_transactions()
+                self._hold()
 
     def _hold(self) -> None:
         """Carry out all entries that wait, in a transaction that stays open."""
@@ -406,14 +408,14 @@ class Applier(Actor):
                 self._send_applied(gateway, own)
         if held.lease_facts:
             self._tell_lessor(held.lease_facts)
-        self._note_progress()
+        self._note_counts()
         self.metric(ApplierMetric.NO_SPACE, not self._ballast.present)
         self.count(ApplierMetric.REQUESTS, self._uncounted)
         self._uncounted = 0
         self._commit_took.observe(held.took)
         if held.took > self._slow_ns:
             self._tell_slow(held)
-        self._untold_bytes += sum(len(entry.data) for entry in held.entries)
+        self._untold_bytes += payload_size(held.entries)
         if held.conf_changed or self._untold_bytes >= TOLD_BYTES:
             self._tell_raft_node()
         if machine.compact_revision != held.compact_revision:
@@ -626,6 +628,10 @@ class Applier(Actor):
         self.metric(ApplierMetric.GENERATION, index)
 
     def _note_progress(self) -> None:
+        self._note_counts()
+        self._note_place()
+
+    def _note_counts(self) -> None:
         machine = self._machine
         counts = machine.counts
         self.count(ApplierMetric.PUTS, counts.puts)
@@ -633,7 +639,6 @@ class Applier(Actor):
         self.count(ApplierMetric.DELETES, counts.deletes)
         self.count(ApplierMetric.TXNS, counts.txns)
         counts.puts = counts.put_bytes = counts.deletes = counts.txns = 0
-        self._note_place()
         self.metric(ApplierMetric.APPLIED_TERM, machine.applied_term)
         self.metric(ApplierMetric.COMPACT_REVISION, max(0, machine.compact_revision))
 

@@ -6,7 +6,7 @@ are never reused and messages only grow at their end: an older member ignores wh
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
@@ -52,6 +52,7 @@ _PLAIN: Final[dict[int, type]] = {
     14: MsgReadIndexResp,
 }
 _codec: Final = Codec(_PLAIN)
+_pack: Final[Callable[[tuple[Any, ...]], bytes]] = msgpack.Packer().pack
 _TYPES: Final[dict[str, type]] = {"int": int, "bool": bool, "bytes": bytes}
 _HINTS: Final = {
     cls: {name: _TYPES[text] for name, text in cls.__annotations__.items()}
@@ -84,10 +85,10 @@ def encode_peer(message: PeerMessage) -> bytes:
     if isinstance(message, MsgApp):
         m = message
         numbers = (_APP, m.to, m.from_, m.term, m.log_term, m.index, m.commit)
-        return _pack((*numbers, *_columns(m.entries)))
+        return _pack((*numbers, *columns(m.entries)))
     if isinstance(message, MsgProp):
         head = (_PROP, message.to, message.from_, message.term)
-        return _pack((*head, *_columns(message.entries)))
+        return _pack((*head, *columns(message.entries)))
     assert isinstance(message, MsgSnap)
     metadata, conf = message.snapshot.metadata, message.snapshot.metadata.conf_state
     head = (_SNAP, message.to, message.from_, message.term)
@@ -108,14 +109,14 @@ def decode_peer(data: bytes) -> PeerMessage:
         fields = msgpack.unpackb(data, use_list=False)
         tag = fields[0]
         if tag == _APP:
-            to, from_, term, log_term, index, commit, *columns = fields[1:10]
+            to, from_, term, log_term, index, commit, *rest = fields[1:10]
             _check_numbers((to, from_, term, log_term, index, commit))
-            entries = _entries(*columns, first_index=index + 1)
+            entries = _entries(*rest, first_index=index + 1)
             return MsgApp(to, from_, term, log_term, index, entries, commit)
         if tag == _PROP:
-            to, from_, term, *columns = fields[1:7]
+            to, from_, term, *rest = fields[1:7]
             _check_numbers((to, from_, term))
-            return MsgProp(to, from_, term, _entries(*columns, first_index=0))
+            return MsgProp(to, from_, term, _entries(*rest, first_index=0))
         if tag == _SNAP:
             to, from_, term, held, index, snapshot_term, conf = fields[1:8]
             conf_state = ConfState(*conf[:5])
@@ -126,7 +127,7 @@ def decode_peer(data: bytes) -> PeerMessage:
         message: PeerMessage = _codec.rebuilt(fields)
         fields_of, kinds = _FIELDS[type(message)]
         _check_types(fields_of(message), kinds)
-        _check_signs(_NUMBERS[type(message)](message))
+        _check_numbers(_NUMBERS[type(message)](message))
     except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
         raise PeerMessageError(f"not a message of raft: {error}") from error
     return message
@@ -168,17 +169,14 @@ def _may_be_proposed(entry: Entry) -> bool:
     return True
 
 
-def _pack(fields: tuple[Any, ...]) -> bytes:
-    data: bytes = msgpack.packb(fields)
-    return data
-
-
-def _columns(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[bytes]]:
-    return (
-        [entry.term for entry in entries],
-        [int(entry.type) for entry in entries],
-        [entry.data for entry in entries],
-    )
+def columns(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[bytes]]:
+    """Return terms, types and data of entries, as they travel."""
+    terms, kinds, datas = [], [], []
+    for entry in entries:
+        terms.append(entry.term)
+        kinds.append(int(entry.type))
+        datas.append(entry.data)
+    return terms, kinds, datas
 
 
 def _check_types(values: Sequence[object], kinds: tuple[type, ...]) -> None:
@@ -188,30 +186,22 @@ def _check_types(values: Sequence[object], kinds: tuple[type, ...]) -> None:
 
 def _check_numbers(values: Sequence[Any]) -> None:
     """Indexes, terms and ids are whole and not negative."""
-    _check_types(values, (int,) * len(values))
-    _check_signs(values)
-
-
-def _check_signs(values: Sequence[int]) -> None:
-    if values and min(values) < 0:
-        raise PeerMessageError(f"{min(values)} where no number is negative")
+    for value in values:
+        if type(value) is not int or value < 0:
+            raise PeerMessageError(f"{value!r:.40} is no index, term or id")
 
 
 def _entries(
     terms: Sequence[int], kinds: Sequence[int], datas: Sequence[bytes], *, first_index: int
 ) -> tuple[Entry, ...]:
     """Return entries; those of a proposal have no index yet (first_index 0)."""
-    if not len(terms) == len(kinds) == len(datas):
-        raise PeerMessageError(f"{len(terms)} terms for {len(datas)} entries")
-    _check_numbers(terms)
-    _check_numbers(kinds)
-    _check_types(datas, (bytes,) * len(datas))
-    if not _KINDS.issuperset(kinds):
-        raise PeerMessageError(f"entries of the types {set(kinds)}")
-    step = 1 if first_index else 0
-    return tuple(
-        [
-            Entry(term, first_index + step * place, data, kind)
-            for place, (term, kind, data) in enumerate(zip(terms, kinds, datas, strict=True))
-        ]
-    )
+    entries = []
+    index, step = first_index, 1 if first_index else 0
+    for term, kind, data in zip(terms, kinds, datas, strict=True):
+        if type(term) is not int or term < 0 or type(data) is not bytes:
+            raise PeerMessageError("an entry without a term, or without data")
+        if type(kind) is not int or kind not in _KINDS:
+            raise PeerMessageError(f"an entry of the type {kind!r:.40}")
+        entries.append(Entry(term, index, data, kind))
+        index += step
+    return tuple(entries)

@@ -139,7 +139,7 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
     ):
         return
     _advance_state(r, progress, message)
-    if maybe_commit(r):
+    if message.index > r.log.committed and maybe_commit(r):
         release_pending_reads(r)
         bcast_append(r)
     elif message.from_ != r.id and progress.can_bump_commit(r.log.committed):

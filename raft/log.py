@@ -83,13 +83,15 @@ class RaftLog:
 
     def term(self, index: int) -> int:
         """Return the term at `index`. Raises CompactedError, UnavailableError."""
-        term = self.unstable.maybe_term(index)
-        if term is not None:
-            return term
-        if index > self.last_index():
-            raise UnavailableError
-        if index + 1 < self.first_index():
-            raise CompactedError
+        unstable = self.unstable
+        if index >= unstable.offset or unstable.snapshot is not None:
+            term = unstable.maybe_term(index)
+            if term is not None:
+                return term
+            if index > self.last_index():
+                raise UnavailableError
+            if index + 1 < self.first_index():
+                raise CompactedError
         return self.storage.term(index)
 
     def term_or_zero(self, index: int) -> int:
@@ -103,9 +105,6 @@ class RaftLog:
         """Tell whether the entry at `index` is there and has this term."""
         if index > self.last_index():
             return False
-        ours = self.unstable.maybe_term(index)
-        if ours is not None:
-            return ours == term
         try:
             return self.term(index) == term
         except (CompactedError, UnavailableError):
@@ -160,14 +159,16 @@ class RaftLog:
 
     def find_conflict(self, entries: Sequence[Entry]) -> int:
         """Return the index of the first entry we lack or hold with another term, else 0."""
+        last = self.last_index()
         for entry in entries:
+            if entry.index > last:
+                return entry.index
             if not self.match_term(entry.index, entry.term):
-                if entry.index <= self.last_index():
-                    self.trace(
-                        INFO,
-                        f"found conflict at index {entry.index} [existing term: "
-                        f"{self.term_or_zero(entry.index)}, conflicting term: {entry.term}]",
-                    )
+                self.trace(
+                    INFO,
+                    f"found conflict at index {entry.index} [existing term: "
+                    f"{self.term_or_zero(entry.index)}, conflicting term: {entry.term}]",
+                )
                 return entry.index
         return 0
 
@@ -285,8 +286,9 @@ class RaftLog:
 
     def entries(self, index: int, max_size: int) -> tuple[Entry, ...]:
         """Return entries from `index` on, within `max_size` bytes. Raises CompactedError."""
-        if index > self.last_index():
-            return ()
+        unstable = self.unstable
+        if index >= unstable.offset:
+            return limit_size(tuple(unstable.entries[index - unstable.offset :]), max_size)
         return self.slice(index, self.last_index() + 1, max_size)
 
     def slice(self, lo: int, hi: int, max_size: int) -> tuple[Entry, ...]:

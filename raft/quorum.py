@@ -57,7 +57,8 @@ def joint_committed_index(
     incoming: Collection[int], outgoing: Collection[int], acked: Mapping[int, int]
 ) -> int:
     """Return the highest index committed in both halves."""
-    return min(majority_committed_index(incoming, acked), majority_committed_index(outgoing, acked))
+    index = majority_committed_index(incoming, acked)
+    return min(index, majority_committed_index(outgoing, acked)) if outgoing else index
 
 
 def joint_vote_result(

@@ -43,11 +43,14 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
     if progress.is_paused():
         return False
     prev_index = progress.next - 1
+    has_all = prev_index == r.log.last_index()
+    if has_all and not send_if_empty:
+        return False
     entries: tuple[Entry, ...] = ()
     try:
         prev_term = r.log.term(prev_index)
         # A full window lets an empty MsgApp pass, so that the commit index is still told.
-        if progress.state is not REPLICATE or not progress.inflights.full():
+        if not has_all and (progress.state is not REPLICATE or not progress.inflights.full()):
             entries = r.log.entries(progress.next, r.max_msg_size)
     except (CompactedError, UnavailableError):
         return _maybe_send_snapshot(r, to, progress)

@@ -102,11 +102,12 @@ class _Queue:
         items, ops, requests, answers = self._items, batch.ops, batch.requests, batch.answers
         size, before, waited = batch.size, len(items), self.bytes
         if not requests and before <= room and waited < BATCH_BYTES_MAX:  # all fit, as most do
-            kept = [item for item in items if not item[2].closed]
+            for op, request, answer in items:
+                if not answer.closed:
+                    ops.append(op)
+                    requests.append(request)
+                    answers.append(answer)
             items.clear()
-            ops += bytes([op for op, _, _ in kept])
-            requests += [request for _, request, _ in kept]
-            answers += [answer for _, _, answer in kept]
             batch.size, self.bytes = waited, 0
             self._taken += before
             return
@@ -214,8 +215,9 @@ class Proposals:
         with it (gathering.py, also for `spacing`); 0.0 when nothing does.
         """
         if self.open and not self._urgent:
-            pause = self._gathering.pause(len(self._queue), now, spacing)
-            if pause:
+            waiting = len(self._queue)
+            pause = self._gathering.pause(waiting, now, spacing)
+            if pause or not waiting:
                 return pause
         while self.open and self._queued and self._outstanding < CREDIT_REQUESTS:
             if self._outstanding_bytes >= CREDIT_BYTES:

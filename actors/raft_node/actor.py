@@ -288,9 +288,12 @@ class RaftNode(ReadyActor):
     @handles(Flush)
     def flush(self, _: Flush) -> None:
         """Append and sync once for all that came, then hand on what is committed."""
-        if self._log.has_synced:
+        log, intake = self._log, self._intake
+        if log.has_synced:
             self._synced()
-        self._note_applied(min(self._words[self._applied_word], self._storage.last_index()))
+        applied = self._words[self._applied_word]
+        if applied > self._applied_index:
+            self._note_applied(min(applied, self._storage.last_index()))
         for response in self._feed.applied(self._applied_index):
             self._node.step(response)
         if not self._sole_voter and len(self._conf_state.voters) == 1:
@@ -300,9 +303,10 @@ class RaftNode(ReadyActor):
             self._transport_is_new = False
             if self._elections.connected():
                 self.log.info("campaigning at once: led this term a moment ago", term=self._term)
-        self._take_up()
+        if intake.has_work:
+            self._take_up()
         self._advance()
-        if self._intake:  # raft may have a leader now, or a round may be over
+        if intake.has_work:  # raft may have a leader now, or a round may be over
             self._take_up()
             self._advance()
         self._tell_committed()
@@ -310,7 +314,7 @@ class RaftNode(ReadyActor):
             self._send_outbox()  # first: the leader waits for it
         self._pull()
         self._send_outbox()
-        if self._log.tell_when_synced(wanted=self._waits_for_sync()):
+        if not log.settled and log.tell_when_synced(wanted=self._waits_for_sync()):
             self.actor_inbox.wake_at(time.monotonic())
         if self._requests or not self._sole_voter:
             # A lone client of the only voter asks again as soon as it is answered.
@@ -328,7 +332,7 @@ class RaftNode(ReadyActor):
         own = progress.get(self._id)
         if own is None or not self._node.is_leader:
             return True
-        return any(other.match > own.match for other in progress.values())
+        return max([other.match for other in progress.values()]) > own.match
 
     def _pull(self) -> None:
         if self._feed.rests:

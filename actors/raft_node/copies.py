@@ -50,7 +50,7 @@ class Copies:
             names.clear()
             order.clear()
         applied, last = log.applied, log.last_index()
-        for entry in log.slice(max(self._noted, applied) + 1, last + 1, NO_LIMIT):
+        for entry in log.entries(max(self._noted, applied) + 1, NO_LIMIT):
             name = _name(entry)
             if name is not None:
                 names[name] = entry.index

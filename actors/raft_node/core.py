@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from trouped.actors.raft_node.feed import APPLY_BYTES_MAX
 from trouped.raft.config import Config
 from trouped.raft.raw_node import RawNode
+from trouped.raft.size import NO_LIMIT
 from trouped.raft.storage import MemoryStorage
 
 MSG_BYTES_MAX: Final = 512 << 10
@@ -37,7 +37,7 @@ def make_core(
             applied=applied_index,
             async_storage_writes=True,
             max_size_per_msg=MSG_BYTES_MAX,
-            max_committed_size_per_ready=APPLY_BYTES_MAX,
+            max_committed_size_per_ready=NO_LIMIT,  # the applier pulls what it can take (feed.py)
             max_inflight_msgs=INFLIGHT_MAX,
             max_inflight_bytes=INFLIGHT_BYTES_MAX,
             check_quorum=True,

@@ -14,6 +14,7 @@ from math import inf
 from typing import Final
 
 from trouped.actors.messages import Apply, CommittedTo, InstallSnapshot, TakeBack
+from trouped.actors.peer_codec import columns
 from trouped.raft.messages import MsgStorageApply, MsgStorageApplyResp
 from trouped.raft.state import Entry
 from trouped.raft.storage import MemoryStorage
@@ -21,6 +22,7 @@ from trouped.raft.storage import MemoryStorage
 APPLY_BYTES_MAX: Final = 16 << 20
 TELL_SECONDS: Final = 0.02  # a sync that took too long for it was told of at once
 UNHURRIED_SECONDS: Final = 0.02
+UNHURRIED_SECONDS_MAX: Final = 0.1  # while more is committed all the time
 UNHURRIED_ENTRIES_MAX: Final = 1000
 
 
@@ -45,7 +47,8 @@ class Feed:
         self._responses: deque[tuple[int, MsgStorageApplyResp]] = deque()
         self._told = 0
         self._tell_at: float | None = None
-        self._pulled_at = 0.0
+        self._pulled_at = self._grown_at = self._due = 0.0
+        self._grown_to = 0
 
     @property
     def idle(self) -> bool:
@@ -97,9 +100,13 @@ class Feed:
         may_apply = self.may_apply
         if self.sent_index >= may_apply:
             return inf
-        due = self._pulled_at + UNHURRIED_SECONDS
-        if not hurry and now < due and may_apply - self.sent_index <= UNHURRIED_ENTRIES_MAX:
-            return due
+        if may_apply > self._grown_to:
+            is_steady = now < self._grown_at + UNHURRIED_SECONDS
+            self._grown_to, self._grown_at = may_apply, now
+            latest = self._pulled_at + UNHURRIED_SECONDS_MAX
+            self._due = min(now + UNHURRIED_SECONDS, latest) if is_steady else now
+        if not hurry and now < self._due and may_apply - self.sent_index <= UNHURRIED_ENTRIES_MAX:
+            return self._due
         self._pulled_at = now
         while self.sent_index < may_apply and self.outstanding_bytes < APPLY_BYTES_MAX:
             first = self.sent_index + 1
@@ -108,10 +115,8 @@ class Feed:
 
     def send_entries(self, entries: Sequence[Entry], *, contested: bool = False) -> None:
         """Send entries that follow those sent before."""
-        datas = [entry.data for entry in entries]
+        terms, kinds, datas = columns(entries)
         size = sum(map(len, datas))
-        terms = [entry.term for entry in entries]
-        kinds = [int(entry.type) for entry in entries]
         apply = Apply(self.may_apply, entries[0].index, terms, kinds, datas, contested)
         sent = self._send(apply, len(entries))
         assert sent, "the edge to the applier is full, though its bytes are bounded"

@@ -4,12 +4,14 @@ Some things are held back for a moment, since most of the time something follows
 needless or takes them along, which saves every member a round of messages:
 
 - news of a commit alone: entries follow soon, and they carry it too;
-- entries for a member that a quorum does not need (quorum.py): they leave with the next ones;
+- entries for a member that a quorum does not need (quorum.py): they leave with the next ones, and
+  wait longer while these keep coming and are committed without it;
 - to such a member also heartbeats that only confirm leadership for reads: mostly the others have
   confirmed it before one is due. One leaves in each heartbeat interval all the same;
 - where CPUs are busy, such heartbeats also to a member that asks for reads itself: its next request
   confirms ours as well (raft/read_only.py);
-- an answer that says what the one before it said, as every answer to news of a commit does.
+- an answer that says what the one before it said. Every answer to news of a commit does, and waits
+  longer: nobody needs it, unless the one before was lost.
 
 Entries are not held from a member that has clients, which it says by forwarding proposals or
 reads (clients.py).
@@ -27,11 +29,14 @@ from trouped.actors.messages import PeerMessages
 from trouped.actors.peer_codec import encode_peer, lane_of
 from trouped.raft.message import slotted
 from trouped.raft.messages import MsgApp, MsgAppResp, MsgHeartbeat, PeerMessage
+from trouped.raft.size import payload_size
 
 HOLD_SECONDS: Final = 0.002
 SPARE_SECONDS: Final = 0.02
+SPARE_SECONDS_MAX: Final = 0.1
 CONFIRM_SECONDS: Final = 0.01
 REPEAT_SECONDS: Final = 0.01
+NEWS_SECONDS: Final = 0.05
 CLIENTS_SECONDS: Final = 1.0
 SPARE_BYTES_MAX: Final = 256 << 10
 _OF_LEADERS: Final = frozenset({MsgApp, MsgHeartbeat})
@@ -65,6 +70,9 @@ class _Held:
     append: MsgApp | None = None
     append_bytes: int = 0
     append_due: float = inf
+    append_since: float = inf
+    awaited: int = 0
+    """The index that a quorum has to commit by `append_due`; 0 while no entry is held."""
     beat: MsgHeartbeat | None = None
     beat_due: float = inf
     beat_round: int = 0
@@ -73,6 +81,8 @@ class _Held:
     asks_until: float = -inf
     answered: MsgAppResp | None = None
     """The last answer that was sent, if it was no rejection."""
+    committed: int = 0
+    """The commit index when the last answer was made."""
     repeat: MsgAppResp | None = None
     repeat_due: float = inf
 
@@ -181,7 +191,8 @@ class Outbox:
         held = self._held.get(member)
         if held is None:
             held = self._held[member] = _Held()
-        before, size = held.append, sum([len(entry.data) for entry in message.entries])
+        before, size = held.append, payload_size(message.entries)
+        first = message.index + 1 if message.entries else 0
         if before is not None:
             if (
                 before.index + len(before.entries) != message.index
@@ -205,8 +216,13 @@ class Outbox:
             pause = 0.0
         else:
             pause = self._pause(member, held, entries=bool(message.entries), now=now)
-        held.append = message
-        held.append_due = min(held.append_due, now + pause)
+        held.append, due = message, now + pause
+        held.append_since = min(held.append_since, now)
+        if first and held.awaited <= message.commit:  # it was not needed for what is held
+            if held.append_due > now and due <= held.append_since + SPARE_SECONDS_MAX:
+                held.awaited, held.append_due = first, due
+            held.awaited = held.awaited or first
+        held.append_due = min(held.append_due, due)
 
     def _pause(self, member: int, held: _Held, *, entries: bool, now: float) -> float:
         """Return for how long a MsgApp may wait for others to go with."""
@@ -227,7 +243,8 @@ class Outbox:
     def _release(held: _Held, leaving: list[PeerMessage]) -> None:
         assert held.append is not None
         leaving.append(held.append)
-        held.append, held.append_bytes, held.append_due = None, 0, inf
+        held.append, held.append_bytes, held.awaited = None, 0, 0
+        held.append_due = held.append_since = inf
 
     # --- heartbeats ------------------------------------------------------------------------------
 
@@ -252,8 +269,10 @@ class Outbox:
         held = self._held.get(message.to)
         if held is None:
             held = self._held[message.to] = _Held()
+        before, held.committed = held.committed, self._followers.committed
         if message == held.answered:
-            held.repeat_due = min(held.repeat_due, now + REPEAT_SECONDS)
+            pause = NEWS_SECONDS if held.committed > before else REPEAT_SECONDS
+            held.repeat_due = min(held.repeat_due, now + pause)
             held.repeat = message
             return
         held.answered = None if message.reject else message
@@ -265,13 +284,10 @@ class Outbox:
     def _look(self, member: int, held: _Held, now: float, leaving: list[PeerMessage]) -> None:
         """Release what is due, and drop a heartbeat whose reads are confirmed."""
         if held.append is not None and now >= held.append_due:
-            append = held.append
-            if append.entries and append.entries[0].index > self._followers.committed:
+            if held.awaited > self._followers.committed:
                 self._missed(member)
             self._release(held, leaving)
-        if held.repeat is not None and (
-            now >= held.repeat_due or any(message.to == member for message in leaving)
-        ):
+        if held.repeat is not None and now >= held.repeat_due:
             leaving.append(held.repeat)
             held.repeat, held.repeat_due = None, inf
         beat = held.beat

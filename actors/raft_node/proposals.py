@@ -27,22 +27,21 @@ class Proposals:
 
     def __init__(self) -> None:
         self._batches: list[bytes] = []
+        self.size = 0
+        """Bytes of all batches."""
 
     def __len__(self) -> int:
         return len(self._batches)
 
-    @property
-    def size(self) -> int:
-        """Bytes of all batches."""
-        return sum(map(len, self._batches))
-
     def add(self, batch: bytes, *, urgent: bool = False) -> None:
         """Take one batch; an urgent one goes before all others."""
         self._batches.insert(0 if urgent else len(self._batches), batch)
+        self.size += len(batch)
 
     def leave_out(self, copies: Copies) -> None:
         """Forget what the leader's log holds already."""
         self._batches = copies.left_out(self._batches)
+        self.size = sum(map(len, self._batches))
 
     def propose(self, proposer: Proposer) -> int:
         """Propose all; what can't be proposed now waits as far as there is room.
@@ -56,9 +55,10 @@ class Proposals:
             except ProposalDroppedError:
                 if self.size <= WAITING_BYTES_MAX:
                     return 0
-                dropped, self._batches = len(self._batches), []
+                dropped, self._batches, self.size = len(self._batches), [], 0
                 return dropped
             del self._batches[: len(portion)]
+            self.size -= sum(map(len, portion))
         return 0
 
     def _portion(self) -> list[bytes]:

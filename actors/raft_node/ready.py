@@ -51,6 +51,7 @@ from trouped.raft.messages import (
     MsgStorageApply,
 )
 from trouped.raft.raw_node import Ready
+from trouped.raft.size import payload_size
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.context import ActorContext
 from trouped.transport.counters import Cell
@@ -218,10 +219,10 @@ class ReadyActor(Actor):
         if not (log.settled and (alone or fast)):
             if self._node.is_leader:
                 self._send_outbox()  # first: what is written may leave, and others take longer
-            log.sync_behind(order.responses)
             # While others are asked, for a lone client: with many, all processors are busy anyway.
             if len(entries) == 1 and 0 < self._requests <= WATCHED_REQUESTS_MAX:
                 self._send_ahead(entries)
+            log.sync_behind(order.responses)  # last: its thread could only wait for the GIL
             self._count_written(entries)
             return
         if self._sole_voter:
@@ -238,7 +239,7 @@ class ReadyActor(Actor):
     def _count_written(self, entries: Sequence[Entry]) -> None:
         if entries:
             self.count(RaftMetric.WAL_ENTRIES, len(entries))
-            self.count(RaftMetric.WAL_BYTES, sum([len(entry.data) for entry in entries]))
+            self.count(RaftMetric.WAL_BYTES, payload_size(entries))
             self.metric(RaftMetric.LAST_INDEX, entries[-1].index)
 
     def _synced(self) -> None:

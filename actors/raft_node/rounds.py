@@ -23,6 +23,7 @@ from trouped.actors.raft_node.proposals import Proposals
 from trouped.actors.raft_node.reads import ReadsAsked
 from trouped.raft.messages import Message, MsgProp, MsgReadIndex
 from trouped.raft.raw_node import RawNode
+from trouped.raft.size import payload_size
 from trouped.raft.state import Entry, EntryType
 
 HOLD_SECONDS: Final = 0.005  # rounds closer together carry less, and take all CPUs there are
@@ -95,21 +96,11 @@ class Intake:
         self._asked: list[MsgReadIndex] = []
         self._vouched: list[MsgReadIndex] = []
 
-    def __len__(self) -> int:
-        forwarded = len(self._props) + len(self._asked) + len(self._vouched)
-        return len(self.proposals) + len(self.reads.new) + forwarded
-
     @property
-    def _in_rounds(self) -> bool:
-        """Whether entries go round: the only voter's cost nobody else anything."""
-        return self._node.is_leader and not self._node.raft.tracker.singleton
-
-    @property
-    def _waiting(self) -> int:
-        """Bytes of proposals, copies included."""
-        return self.proposals.size + sum(
-            len(entry.data) for prop in self._props for entry in prop.entries
-        )
+    def has_work(self) -> bool:
+        """Whether anything waits for `take_up`."""
+        forwarded = self._props or self._asked or self._vouched
+        return bool(forwarded or self.reads.new or self.proposals)
 
     def forwarded(self, received: MsgProp | MsgReadIndex, now: float) -> None:
         """Another member passes on what its clients ask for."""
@@ -137,15 +128,23 @@ class Intake:
         Returns how many proposals were dropped for lack of room, and when to call again at the
         latest; inf when nothing is held.
         """
-        if not self:
-            return 0, inf
         leads = self._node.is_leader
         raft = self._node.raft
         dropped, again = 0, inf
-        if self.proposals or self._props:
-            due = self._entries_due(now)
+        if self._props or self.proposals:
+            # The only voter's entries cost nobody else anything.
+            in_rounds = leads and not raft.tracker.singleton
+            waiting = self.proposals.size
+            for prop in self._props:
+                waiting += payload_size(prop.entries)
+            due = self._entries_due(now, waiting) if in_rounds else now
             if now >= due:
-                dropped = self._take_up_entries(now, leads=leads)
+                before = raft.log.last_index()
+                dropped = self._take_up_entries(leads=leads)
+                if in_rounds and (last := raft.log.last_index()) > before:
+                    self._cpu.look(now)
+                    self._entry_rounds.begun(last, now, self._cpu.spacing)
+                    self._carried += waiting
             else:
                 again = due
         if self.reads.new or self._asked:
@@ -162,22 +161,18 @@ class Intake:
             self._step(request)
         return dropped, again
 
-    def _entries_due(self, now: float) -> float:
-        """When entries may go on: after the round before, and who was answered by it."""
+    def _entries_due(self, now: float, waiting: int) -> float:
+        """When so many bytes may go on: after the round before, and who was answered by it."""
         rounds, committed = self._entry_rounds, self._node.raft.log.committed
-        if not self._in_rounds:
-            return now
         if not rounds.is_over(committed):
             return rounds.due(committed)
         if self._carried:  # what comes back may be a little shorter, in fewer batches
             self._gathering.answered(self._carried * 7 // 8)
             self._carried = 0
-        return now + self._gathering.pause(self._waiting, now, self._cpu.spacing)
+        return now + self._gathering.pause(waiting, now, self._cpu.spacing)
 
-    def _take_up_entries(self, now: float, *, leads: bool) -> int:
-        log = self._node.raft.log
-        waiting = self._waiting if self._in_rounds else 0
-        before, copies = log.last_index(), self.copies.dropped
+    def _take_up_entries(self, *, leads: bool) -> int:
+        log, copies = self._node.raft.log, self.copies.dropped
         if leads:
             self.copies.look(self._node.raft)
             self.proposals.leave_out(self.copies)
@@ -190,10 +185,6 @@ class Intake:
                     self._outbox.forwarded(prop.from_, log.last_index())
             else:
                 self._step(prop)
-        if self._in_rounds and log.last_index() > before:
-            self._cpu.look(now)
-            self._entry_rounds.begun(log.last_index(), now, self._cpu.spacing)
-            self._carried += waiting
         if self.copies.dropped > copies:
             self._remind()
         return dropped

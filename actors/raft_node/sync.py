@@ -37,6 +37,7 @@ class SyncThread:
         self.wakes = True
         """Whether `descriptor` tells of a success too. Who sets it looks at `done` after that."""
         self._took_ns = 0
+        self._signalled = self._seen = 0  # to read an empty descriptor costs an exception
         self._error: WalDiskError | None = None
         self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         """Readable when `outcome` has something new to tell."""
@@ -51,8 +52,9 @@ class SyncThread:
 
     def outcome(self) -> tuple[int, int]:
         """Return (last submission that is durable, ns the last sync took); raises its error."""
-        with suppress(BlockingIOError):
-            os.eventfd_read(self.descriptor)
+        if self._seen < self._signalled:
+            with suppress(BlockingIOError):  # it is about to be written
+                self._seen += os.eventfd_read(self.descriptor)
         if self._error is not None:
             raise self._error
         return self.done, self._took_ns
@@ -75,9 +77,13 @@ class SyncThread:
                 self._sync()
             except WalDiskError as failed:  # raised again on the raft node's own thread
                 self._error = failed
-                os.eventfd_write(self.descriptor, 1)
+                self._signal()
                 return
             self._took_ns = time.monotonic_ns() - started
             self.done = target
             if self.wakes:
-                os.eventfd_write(self.descriptor, 1)
+                self._signal()
+
+    def _signal(self) -> None:
+        self._signalled += 1
+        os.eventfd_write(self.descriptor, 1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -15,6 +16,7 @@ from tests.actors.boards import make_board
 from trouped.actors.messages import PeerMessages
 from trouped.actors.metrics import PEER_SLOTS
 from trouped.actors.raft_node.direct import Direct
+from trouped.transport.log import Logger
 from trouped.transport.peers.connection import Timing
 from trouped.transport.peers.direct import GREETING, Place, hand_over
 from trouped.transport.peers.lanes import Lane
@@ -33,6 +35,7 @@ class Node:
         self.member = member
         self.members = {1, 2}
         self.faulty = False
+        self.log = Logger(sys.stderr.fileno(), "raft-node")
         self.got: list[tuple[int, int, list[bytes]]] = []
         self.lost: list[int] = []
         self._listener = socket.create_server(("127.0.0.1", 0))

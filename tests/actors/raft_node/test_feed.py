@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from trouped.actors.messages import Apply, CommittedTo, InstallSnapshot, TakeBack
-from trouped.actors.raft_node.feed import UNHURRIED_SECONDS, Feed
+from trouped.actors.raft_node.feed import UNHURRIED_SECONDS, UNHURRIED_SECONDS_MAX, Feed
 from trouped.raft.messages import LOCAL_APPLY_THREAD, MsgStorageApply, MsgStorageApplyResp
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
 from trouped.raft.storage import MemoryStorage
@@ -177,11 +177,36 @@ def test_where_nobody_waits_entries_go_together_after_a_while() -> None:
 
     due = feed.pull(10.001, hurry=False)
 
-    assert due == 10.0 + UNHURRIED_SECONDS
+    assert due == 10.001 + UNHURRIED_SECONDS
     assert applier.indexes() == [1]
     feed.pull(due, hurry=False)
     assert applier.indexes() == [1, 2, 3]
     assert len(applier.sent) == 2
+
+
+def test_while_entries_keep_coming_they_go_in_larger_batches_and_not_much_later() -> None:
+    storage = log_of(100)
+    feed, applier = feed_of(storage)
+
+    for index in range(1, 101):
+        feed.allow(order(storage, index, index))
+        now = 10.0 + index * 0.003
+        due = feed.pull(now, hurry=False)
+        assert due == inf or due <= now + UNHURRIED_SECONDS
+        assert (index - applier.indexes()[-1]) * 0.003 < UNHURRIED_SECONDS_MAX
+
+    assert len(applier.sent) == 3
+
+
+def test_entries_that_come_seldom_go_at_once() -> None:
+    storage = log_of(5)
+    feed, applier = feed_of(storage)
+
+    for index in range(1, 6):
+        feed.allow(order(storage, index, index))
+        assert feed.pull(10.0 + index * 1.5 * UNHURRIED_SECONDS, hurry=False) == inf
+
+    assert len(applier.sent) == 5
 
 
 def test_whoever_waits_has_them_at_once() -> None:

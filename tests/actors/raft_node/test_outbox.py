@@ -9,16 +9,17 @@ from trouped.actors.peer_codec import decode_peer
 from trouped.actors.raft_node.outbox import (
     CONFIRM_SECONDS,
     HOLD_SECONDS,
+    NEWS_SECONDS,
     REPEAT_SECONDS,
     SPARE_BYTES_MAX,
     SPARE_SECONDS,
+    SPARE_SECONDS_MAX,
     Outbox,
 )
 from trouped.raft.messages import (
     MsgApp,
     MsgAppResp,
     MsgHeartbeat,
-    MsgProp,
     MsgTimeoutNow,
     PeerMessage,
 )
@@ -206,10 +207,45 @@ def test_a_spare_member_gets_entries_together_in_one_message() -> None:
     outbox.flush(10.001)
     assert wire.sent[1:] == [entries(2, 7, 9, 6)]
 
-    outbox.flush(10.0 + SPARE_SECONDS)
+    wire.committed = 9
+    outbox.flush(10.001 + SPARE_SECONDS)
 
     assert wire.sent[2:] == [entries(3, 6, 9, 9)]
     assert wire.spare == {3}
+
+
+def test_it_waits_longer_while_entries_are_committed_without_it_and_not_for_ever() -> None:
+    wire = Wire()
+    wire.spare = {3}
+    outbox = wire.outbox()
+
+    for index in range(1, 101):
+        wire.committed = index - 1
+        outbox.add(entries(3, index, index, index - 1))
+        outbox.flush(10.0 + index * 0.003)
+        had = wire.sent[-1].entries[-1].index if wire.sent else 0
+        assert (index - had - 1) * 0.003 < SPARE_SECONDS_MAX
+
+    assert len(wire.sent) == 2
+    assert wire.spare == {3}
+
+
+def test_it_waits_no_longer_when_commits_stop_and_entries_do_not() -> None:
+    wire = Wire()
+    wire.spare = {3}
+    wire.committed = 6
+    outbox = wire.outbox()
+    outbox.add(entries(3, 6, 6, 5))
+    outbox.flush(10.0)
+    outbox.add(entries(3, 7, 7, 6))
+    outbox.flush(10.005)
+    outbox.add(entries(3, 8, 8, 6))
+
+    assert outbox.flush(10.010) == (set(), 10.005 + SPARE_SECONDS)
+    outbox.flush(10.005 + SPARE_SECONDS)
+
+    assert wire.sent == [entries(3, 6, 8, 6)]
+    assert wire.spare == {2}
 
 
 def test_a_spare_member_that_is_needed_is_asked_first_from_then_on() -> None:
@@ -414,12 +450,14 @@ def test_an_answer_that_could_not_be_sent_is_news_once_more() -> None:
     assert wire.sent == [answer(5)]
 
 
-def test_an_answer_that_waits_goes_along_with_what_leaves() -> None:
+def test_an_answer_to_news_of_a_commit_waits_longer_than_one_to_a_probe() -> None:
     wire = Wire()
     outbox = wire.outbox()
-    forwarded = MsgProp(1, 2, 1, (Entry(1, 0, b"x"),))
-    for message in (answer(5), answer(5), forwarded):
-        outbox.add(message)
-        outbox.flush(100.0)
+    outbox.add(answer(5))
+    outbox.flush(100.0)
 
-    assert wire.sent == [answer(5), forwarded, answer(5)]
+    wire.committed = 5
+    outbox.add(answer(5))
+    assert outbox.flush(100.001) == (set(), 100.001 + NEWS_SECONDS)
+    outbox.add(answer(5))
+    assert outbox.flush(100.002) == (set(), 100.002 + REPEAT_SECONDS)

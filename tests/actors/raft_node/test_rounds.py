@@ -53,8 +53,8 @@ class Core:
             self.last += 1
             self.held.append(Entry(self.term, self.last, data))
 
-    def slice(self, low: int, high: int, _: int) -> list[Entry]:
-        return self.held[low - 1 : high - 1]
+    def entries(self, first: int, _: int) -> list[Entry]:
+        return self.held[first - 1 :]
 
     def step(self, message: Message) -> None:
         self.stepped.append(message)
@@ -200,7 +200,7 @@ def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> N
     desk.intake.forwarded(prop(2, b"c", b"d"), SOON)
 
     assert desk.intake.take_up(SOON) == (0, LATE)
-    assert len(desk.intake) == 2
+    assert desk.intake.has_work
     assert desk.core.proposed == [b"a"]
 
     desk.core.committed = 6
@@ -210,7 +210,7 @@ def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> N
     assert desk.core.proposed == [b"a", b"b"]
     assert desk.has_clients_at == [(2, SOON)]
     assert desk.told == [(2, 9)]
-    assert not desk.intake
+    assert not desk.intake.has_work
 
 
 def test_a_commit_that_does_not_come_holds_nobody_up_for_long() -> None:
@@ -240,7 +240,7 @@ def test_reads_wait_for_the_confirmation_under_way_and_entries_do_not() -> None:
     assert desk.intake.take_up(SOON) == (0, inf)
 
     assert desk.core.asked == 3
-    assert not desk.intake
+    assert not desk.intake.has_work
 
 
 def test_a_read_that_needs_no_round_is_answered_at_once_and_after_our_own() -> None:
@@ -250,7 +250,7 @@ def test_a_read_that_needs_no_round_is_answered_at_once_and_after_our_own() -> N
     request = MsgReadIndex(1, 3, 0, b"theirs", follows=2)
     desk.intake.forwarded(request, SOON)
 
-    assert len(desk.intake) == 1
+    assert desk.intake.has_work
     assert desk.intake.take_up(SOON) == (0, inf), "it does not wait for our round"
     assert desk.core.stepped == [request]
 
@@ -317,7 +317,7 @@ def test_without_a_leader_proposals_wait() -> None:
 
     assert desk.intake.take_up(NOW) == (0, inf)
 
-    assert len(desk.intake) == 1
+    assert desk.intake.has_work
 
 
 def test_an_answer_is_one_to_all_that_was_asked_before() -> None:
