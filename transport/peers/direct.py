@@ -38,6 +38,8 @@ SOCKET_NAME: Final = "raft-node.in"
 """Where in the run directory a raft node is handed the sockets that are for it."""
 PIECE_BYTES: Final = 64 << 10
 """Above the longest record of TLS: nothing stays behind in OpenSSL, where epoll does not see it."""
+RECORD_BYTES: Final = 16 << 10
+"""Of TLS, which gives one record at a time and does not read ahead."""
 PIECES_PER_TURN: Final = 16
 FRAME_BYTES_MAX: Final = 512 << 20
 _LENGTH_BYTES: Final = 4
@@ -233,8 +235,8 @@ class Inbound:
                     self._buffer += data[used:]
             if self._is_wrong:
                 return payloads, size, False
-            if len(data) < PIECE_BYTES and self._not_now is _PLAIN:
-                break  # there is no more
+            if len(data) < (PIECE_BYTES if self._not_now is _PLAIN else RECORD_BYTES):
+                break  # mostly there is no more; else epoll tells, for less than an exception
         return payloads, size, True
 
     def _parse(

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import select
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
+from tests.certificates import Authority
 from trouped.transport.peers.direct import TAKEN, Inbound, Outbound
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.wire import encode_frame
@@ -66,6 +70,31 @@ def test_payloads_of_all_sizes_arrive_in_order(ends: tuple[socket.socket, socket
     assert got == sent
     assert (inbound.sender, inbound.lane) == (1, Lane.APPEND)
     assert not outbound.is_full
+
+
+def test_what_tls_has_not_given_yet_keeps_the_socket_readable(
+    ends: tuple[socket.socket, socket.socket], tmp_path: Path
+) -> None:
+    pair = Authority(tmp_path).issue("member")
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(pair.cert, pair.key)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    near = client.wrap_socket(ends[0], do_handshake_on_connect=False)
+    thread = threading.Thread(target=near.do_handshake)
+    thread.start()
+    with near, server.wrap_socket(ends[1], server_side=True) as far:
+        thread.join()
+        outbound, inbound = joined(near, far)
+        sent = [b"a", b"b", bytes(40_000), b"c"]
+        for payload in sent:
+            outbound.send(time.monotonic(), [payload])
+
+        got: list[bytes] = []
+        while select.select([far], [], [], 0)[0]:
+            got += inbound.read(admits)[0]
+
+    assert got == sent
 
 
 def test_what_waits_too_long_is_dropped(ends: tuple[socket.socket, socket.socket]) -> None:
