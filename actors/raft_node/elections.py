@@ -7,9 +7,9 @@
 4. A follower whose leader's process is gone forgets it and asks for pre-votes after a short random
    pause, and again about every heartbeat for an election timeout: others may notice later, or may
    have asked at the same moment. Whoever still hears that leader refuses: a cut link harms nobody.
-   Where members are far from each other or disks are slow all this takes longer: who asks again
-   before the votes can be here gives up the ones on their way, and a term with them. Without
-   pre-votes nothing of this: every try would be a new term, and a healthy leader's end.
+   Where members are far from each other or disks are slow, an election takes longer than that
+   pause, and two at a time split the votes: then they take turns, in the order of their ids.
+   Without pre-votes nothing of this: every try would be a new term, and a healthy leader's end.
 5. A member that is stopped hands leadership to the voter connected longest.
 """
 
@@ -25,6 +25,7 @@ from trouped.raft.message import message
 from trouped.raft.raw_node import RawNode
 
 LOST_LEADER_SECONDS: Final = 0.03
+TURN_ROUND_TRIPS: Final = 3  # pre-votes, votes, and the word of who has won
 TRANSFER_SECONDS_MAX: Final = 0.5
 LEAVE_POLL_SECONDS: Final = 0.005
 
@@ -60,6 +61,7 @@ class Elections:
         self._round_trip = round_trip
         self._campaign_at: float | None = None
         self._campaign_until = 0.0
+        self._turns_seconds = 0.0  # until all have had theirs
         self._leave_by: float | None = None
         self._chance = random.SystemRandom()
 
@@ -87,8 +89,14 @@ class Elections:
         self._node.forget_leader()
         now = time.monotonic()
         self._campaign_until = now + self._election_timeout
-        spread = max(LOST_LEADER_SECONDS, 2 * self._round_trip())
-        self._campaign_at = now + self._chance.random() * spread
+        raft = self._node.raft
+        others = raft.tracker.config.all_voters() - {lead, raft.id}
+        turn = TURN_ROUND_TRIPS * self._round_trip()
+        if turn < 2 * LOST_LEADER_SECONDS:  # chance keeps them apart
+            turn = 0.0
+        self._turns_seconds = turn * (len(others) + 1)
+        before = sum(other < raft.id for other in others)
+        self._campaign_at = now + before * turn + self._chance.random() * LOST_LEADER_SECONDS
         return self._campaign_at
 
     def tick(self, now: float) -> float | None:
@@ -98,8 +106,8 @@ class Elections:
         self._campaign_at = None
         if not self._node.raft.lead:
             self._node.campaign()
-            pause = max(self._heartbeat_interval, 2 * self._round_trip())  # pre-votes, then votes
-            again = now + pause * (1 + self._chance.random())
+            pause = self._heartbeat_interval * (1 + self._chance.random())
+            again = now + max(pause, self._turns_seconds)
             if again < self._campaign_until:
                 self._campaign_at = again
         return self._campaign_at

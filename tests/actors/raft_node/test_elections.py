@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import time
+from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -30,13 +31,15 @@ TIMEOUT = 1.0
 HEARTBEAT = 0.02
 
 
-def follower(*, voters: tuple[int, ...] = (1, 2, 3), pre_vote: bool = True) -> RawNode:
-    """Return member 1, in term 5, without a leader."""
+def follower(
+    *, member: int = 1, voters: tuple[int, ...] = (1, 2, 3), pre_vote: bool = True
+) -> RawNode:
+    """Return a member, in term 5, without a leader."""
     storage = MemoryStorage(conf_state=ConfState(voters))
     storage.set_hard_state(HardState(5, 0, 0))
     return RawNode(
         Config(
-            id=1,
+            id=member,
             election_tick=10,
             heartbeat_tick=1,
             storage=storage,
@@ -148,23 +151,24 @@ def test_who_was_refused_asks_again_until_an_election_timeout_has_passed() -> No
 
 
 @pytest.mark.parametrize("round_trip", [0.08, 0.15, 0.3])
-def test_far_members_get_the_time_for_both_votes(round_trip: float) -> None:
-    firsts, latest = [], []
-    for _ in range(20):
-        node = follower()
+def test_far_members_take_turns_that_are_long_enough_for_both_votes(round_trip: float) -> None:
+    tries = []
+    began = time.monotonic()
+    for member in (1, 3, 4, 5):
+        node = follower(member=member, voters=(1, 2, 3, 4, 5))
         rules = elections(node, round_trip=round_trip)
-        node.step(MsgHeartbeat(1, 2, 5))
-        asked(node)
-        began = time.monotonic()
-        first = rules.lost([2])
-        assert first is not None
-        latest.append(first - time.monotonic())
-        firsts.append(first - began)
-        again = rules.tick(first)
-        assert again is None or again >= first + 2 * round_trip
+        node.step(MsgHeartbeat(member, 2, 5))
+        noticed = time.monotonic()
+        at = rules.lost([2])
+        while at is not None:
+            tries.append((at - noticed, member))
+            at = rules.tick(at)
+    tries.sort()
 
-    assert max(firsts) > LOST_LEADER_SECONDS
-    assert max(latest) <= 2 * round_trip + 0.01
+    assert [member for _, member in tries[:4]] == [1, 3, 4, 5]
+    assert tries[0][0] <= LOST_LEADER_SECONDS + (time.monotonic() - began)
+    for (earlier, _), (later, _) in pairwise(tries):
+        assert later - earlier >= 2 * round_trip - (time.monotonic() - began)
 
 
 def test_who_hears_of_a_leader_asks_no_more() -> None:
