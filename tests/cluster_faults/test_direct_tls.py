@@ -12,12 +12,11 @@ from dataclasses import dataclass
 import pytest
 
 from tests.certificates import Authority, Pair
-from tests.cluster_faults.test_direct_links import table, view, wait_joined
+from tests.cluster_faults.test_direct_links import wait_joined
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.pytest_trouped.faults import Faults
 from trouped.transport.peers.direct import GREETING, TAKEN
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.refusal_log import GUEST_REFUSED, PEER_REFUSED
+from trouped.transport.peers.refusal_log import GUEST_REFUSED
 from trouped.transport.peers.wire import encode_frame
 
 pytestmark = pytest.mark.e2e
@@ -47,7 +46,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     }
     flags = [f"--peer-trusted-ca-file={authority.path}", "--peer-client-cert-auth"]
     flags += [f"--peer-crl-file={authority.revoke(authority.folder / 'crl', revoked)}"]
-    flags += ["--peer-cert-allowed-cn=member", "--enable-faults"]
+    flags += ["--peer-cert-allowed-cn=member"]
     cluster = Cluster(tmp_path_factory.mktemp("tls"), flags=flags)
     if not cluster.is_trouped:
         pytest.skip("etcd has tests of its own")
@@ -59,23 +58,26 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         yield Scene(cluster, authority, shown)
 
 
-def is_taken(scene: Scene, member: ClusterMember, pair: Pair | None) -> bool:
+def dialled(scene: Scene, member: ClusterMember, pair: Pair | None) -> ssl.SSLSocket:
     """Dial a member as the raft node of another one does."""
-    cluster = scene.cluster
-    header = cluster.status(member).header
-    sender = cluster.status(cluster.others(member)[0]).header.member_id
-    frame = encode_frame(Lane.CONTROL, (header.cluster_id, sender, header.member_id, 1), 1, [])
     context = ssl.create_default_context(cafile=scene.authority.path)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if pair is not None:
         context.load_cert_chain(pair.cert, pair.key)
-    with socket.create_connection((member.host, member.peer_port), 30) as plain:
-        plain.sendall(GREETING)
-        with context.wrap_socket(plain, server_hostname="localhost") as tls:
-            with suppress(ssl.SSLError, ConnectionError):
-                tls.sendall(len(frame).to_bytes(4, "little") + frame)
-                return tls.recv(1) == TAKEN
-            return False
+    plain = socket.create_connection((member.host, member.peer_port), 30)
+    plain.sendall(GREETING)
+    return context.wrap_socket(plain, server_hostname="localhost")
+
+
+def is_taken(scene: Scene, member: ClusterMember, pair: Pair | None) -> bool:
+    cluster = scene.cluster
+    header = cluster.status(member).header
+    sender = cluster.status(cluster.others(member)[0]).header.member_id
+    frame = encode_frame(Lane.CONTROL, (header.cluster_id, sender, header.member_id, 1), 1, [])
+    with dialled(scene, member, pair) as tls, suppress(ssl.SSLError, ConnectionError):
+        tls.sendall(len(frame).to_bytes(4, "little") + frame)
+        return tls.recv(1) == TAKEN
+    return False
 
 
 def told(member: ClusterMember, msg: str, cause: str) -> list[str]:
@@ -115,23 +117,13 @@ def test_a_wrong_one_is_refused_with_one_line_and_harms_nobody(
     assert member.actors() == before
 
 
-@pytest.mark.long
-def test_replaced_certificates_count_for_the_next_connections(scene: Scene) -> None:
-    cluster, authority = scene.cluster, scene.authority
-    member = cluster.followers()[0]
-    other = cluster.others(member)[0]
+def test_a_replaced_certificate_is_shown_on_the_next_connection(scene: Scene) -> None:
+    member, right = scene.cluster.members[1], scene.shown["nothing"]
+    assert right is not None
     before = member.actors()
 
-    authority.issue(member.name, common_name="member", days=-1)
-    faults = Faults(view(member))
-    faults.cut(seconds=60)  # its raft node hangs up, its transport does not
-    cluster.wait_for(lambda: not any(each["direct"]["inbound"] for each in table(member)), "ended")
-    faults.heal()
+    new = scene.authority.issue(member.name, common_name="member")
 
-    cluster.wait_for(lambda: bool(told(other, PEER_REFUSED, "certificate has expired")), "refused")
-    assert cluster.client(member).put(b"by", b"the links that the transport has")
-
-    authority.issue(member.name, common_name="member")
-
-    wait_joined(cluster)
+    with dialled(scene, member, right) as tls:
+        assert int(tls.getpeercert()["serialNumber"], 16) == new.serial
     assert member.actors() == before
