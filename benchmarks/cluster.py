@@ -57,18 +57,6 @@ def check_perf(cluster: Cluster) -> list[str]:
     return [line.strip() for line in lines if line.strip()]
 
 
-def keeps_up(subject: Sequence[str], reference: Sequence[str]) -> bool:
-    """Whether `check_perf` blames the subject for nothing that the reference is not blamed for.
-
-    etcdctl paces its puts one by one: where it shares few cores with the members it sends too few.
-    """
-
-    def blamed(lines: Sequence[str]) -> set[str]:
-        return {re.sub(r"[\d.]+", "", line) for line in lines if "FAIL" in line}
-
-    return blamed(subject) <= blamed(reference)
-
-
 def tls_workloads() -> list[Workload]:
     """Return the workloads with the floors that follow from the newest ratios without TLS."""
     plain = results.load_sections().get("cluster", {"workloads": []})
@@ -78,7 +66,7 @@ def tls_workloads() -> list[Workload]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark; exit code 1 when a floor is not met, or a check that etcd passes fails."""
+    """Run the benchmark; exit code 1 when a floor is not met."""
     known = {workload.name: workload for workload in WORKLOADS}
     options = bench.pairs_parser(__doc__, known, PAIRS)
     options.add_argument("--target", choices=("all", "leader"), default="all")
@@ -105,7 +93,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         section = "cluster-tls" if given.tls else "cluster"
         results.save(section, result)
         report.write(section)
-    passed = keeps_up(*(result["check_perf"].get(server.label, []) for server in both))
+    passed = all("FAIL" not in line for line in result["check_perf"].get(both[0].label, []))
     return 0 if report.floors_met(result) and passed else 1
 
 

@@ -97,14 +97,3 @@ def test_floors_by_tls_follow_from_the_ratios_without(monkeypatch: pytest.Monkey
     floors = {each.name: each.floor for each in cluster.tls_workloads()}
     assert floors["put-100"] == 1.35
     assert floors["put-1"] is None
-
-
-def test_check_perf_fails_the_run_only_for_what_the_reference_passes() -> None:
-    good = ["PASS: Throughput is 953 writes/s", "PASS: Stddev is 0.018342s", "PASS"]
-    few = ["FAIL: Throughput too low: 813 writes/s", "PASS: Stddev is 0.018342s", "FAIL"]
-    worse = ["FAIL: Throughput too low: 745 writes/s", "FAIL: Stddev too high: 0.2s", "FAIL"]
-
-    assert cluster.keeps_up(good, few)
-    assert cluster.keeps_up(few, worse)
-    assert not cluster.keeps_up(few, good)
-    assert not cluster.keeps_up(worse, few)
