@@ -208,7 +208,6 @@ def test_replaced_certificates_are_used_for_the_next_links(
             for link in world[number].links.values():
                 for connection in link.connections:
                     connection.dial(connection.target)
-        world.run(lambda: not any(world.is_whole(world[number]) for number in (1, 2)) or True)
         world.connect()
 
         assert watch.seconds < 10
