@@ -8,7 +8,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
+from tests.e2e.scrapes import scrape
 from tests.observe.chromium import Browser, chromium
 from tests.supervisor.toys import eventually
 from trouped.control.__main__ import run
@@ -71,6 +73,21 @@ def test_top_edges_and_the_page_show_links_with_names_rates_and_round_trips(
     assert set(to_peers) == others
     assert all(edge["round_trip_ns"] > 0 for edge in to_peers.values())
     assert {edge["round_trip_ns"] for edge in told if not edge["peer"]} == {None}
+
+
+def test_metrics_have_a_histogram_of_round_trips_for_each_peer(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    others = {f"{cluster.status(other).header.member_id:x}" for other in cluster.others(leader)}
+
+    def timed() -> set[str]:
+        return {
+            sample.labels["To"]
+            for family in text_string_to_metric_families(scrape(leader))
+            for sample in family.samples
+            if sample.name == "etcd_network_peer_round_trip_time_seconds_bucket" and sample.value
+        }
+
+    eventually(lambda: timed() == others, "both have been timed")
 
 
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
