@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
+from trouped import __version__
 from trouped.control.orders import ORDERS, VERBS, milliseconds
 from trouped.transport.run_directory import ROOT_FILE, find_run_directory
 
@@ -21,6 +22,7 @@ def parser() -> argparse.ArgumentParser:
         description="Look at a running member, also while it is stuck.",
         epilog="troupectl COMMAND --help tells what a command takes.",
     )
+    made.add_argument("--version", action="version", version=f"troupectl version: {__version__}")
     commands = made.add_subparsers(title="commands", required=True, metavar="COMMAND")
 
     def add(name: str, text: str, **more: Any) -> argparse.ArgumentParser:

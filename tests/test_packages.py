@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from trouped import __version__
+
 ROOT = Path(__file__).parent.parent
 SETUP = configparser.ConfigParser()
 SETUP.read(ROOT / "setup.cfg")
@@ -78,5 +80,11 @@ def test_console_scripts_exist_and_explain_themselves(program: str) -> None:
     assert program in shown.stdout
 
 
-def test_the_version_is_one() -> None:
-    assert metadata.version("trouped") == SETUP["metadata"]["version"]
+@pytest.mark.e2e
+@pytest.mark.parametrize("program", ["trouped", "troupectl"])
+def test_both_programs_show_the_version(program: str) -> None:
+    script = Path(sys.executable).parent / program
+
+    shown = subprocess.check_output([script, "--version"], text=True, timeout=30)
+
+    assert f"{program} version: {__version__}" in shown.lower().splitlines()

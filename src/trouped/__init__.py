@@ -1,4 +1,7 @@
 """trouped: an etcd-compatible key-value store as a troupe of supervised actors.
 
-The folders here are links to those at the top of the repository: one import name for all.
+The sub-packages are the folders at the top of the repository; setup.cfg maps them to this name.
 """
+
+__version__ = "0.3.0"
+"""The version of trouped itself, also read by setup.cfg. `kv/version.py` has etcd's versions."""

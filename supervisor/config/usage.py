@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
 from typing import Final
 
+from trouped import __version__
 from trouped.kv.version import VERSION
 from trouped.supervisor.config.feature_gates import GATES, SPECIAL
 from trouped.supervisor.config.flags import SECTIONS, Flag
@@ -86,22 +86,6 @@ def _gates() -> list[str]:
     ]
 
 
-def package_version() -> str:
-    """Return the version of trouped itself."""
-    # The folder's name tells it: importlib.metadata takes longer to load than all the rest.
-    for folder in sys.path:
-        with suppress(OSError):
-            for name in os.listdir(folder or os.curdir):
-                if name.startswith("trouped-") and name.endswith(".dist-info"):
-                    return name.removeprefix("trouped-").removesuffix(".dist-info")
-    from importlib.metadata import PackageNotFoundError, version
-
-    try:
-        return version("trouped")
-    except PackageNotFoundError:  # run from a source tree that nobody installed
-        return "unknown"
-
-
 def operating_system() -> tuple[str, str]:
     """Return system and processor by the names Go has for them: ("linux", "amd64")."""
     machine = os.uname().machine
@@ -113,7 +97,7 @@ def version_text() -> str:
     system, machine = operating_system()
     return (
         f"etcd Version: {VERSION}\n"
-        f"trouped Version: {package_version()}\n"
+        f"trouped Version: {__version__}\n"
         f"Python Version: {sys.version.split()[0]}\n"
         f"Go OS/Arch: {system}/{machine}\n"
     )
