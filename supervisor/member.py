@@ -98,12 +98,16 @@ def told_config(config: Config, bound: Mapping[str, list[BoundSocket]]) -> dict[
     """Return what children are told: the settings, and what is spoken on which socket."""
     speaks = {purpose: [entry.speaks for entry in entries] for purpose, entries in bound.items()}
     told = {name: value for name, value in config.to_dict().items() if name not in ROOTS_OWN}
-    return told | {"speaks": speaks, "speaks_peer_tls": config.speaks_peer_tls}
+    return told | {
+        "speaks": speaks,
+        "speaks_peer_tls": config.speaks_peer_tls,
+        "requires_client_certificates": config.requires_client_certificates,
+    }
 
 
 def own_certificate(config: Config) -> tuple[str, str] | None:
     """Return the files by which a health check shows who it is to a member that wants that."""
-    if not (config.speaks_tls and (config.client_cert_auth or config.trusted_ca_file)):
+    if not config.requires_client_certificates:
         return None
     files = (config.cert_file, config.key_file)
     if config.client_cert_file:

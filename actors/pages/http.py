@@ -9,11 +9,13 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from trouped.actors.member_status import MemberWords
 from trouped.actors.metrics import GatewayMetric
 from trouped.actors.pages.check_counts import LIVEZ, READYZ, CheckCounts
+from trouped.actors.pages.debug_access import DebugAccess
 from trouped.actors.pages.memory import ActorMemory
 from trouped.api.http1 import NO_SNIFFING, HttpRoutes, Request, Response
 from trouped.api.maintenance import alarm_name
@@ -69,17 +71,19 @@ class MemberPages:
         debug: Callable[[], ActorPages] | None = None,
         memory: ActorMemory | None = None,
         refresh: Callable[[], None] = lambda: None,
+        access: DebugAccess | None = None,
     ) -> None:
         """`read(call, serve, serializable=...)` queues a read, `count` counts a metric word.
 
         `refresh()` is called before the metrics are told. `collector` and `debug` are called when
-        somebody asks for them: few do, and they take long to load.
+        somebody asks for them: few do, and they take long to load. `access` guards `debug`.
         """
         self._refresh = refresh
         self.add_more: Callable[[HttpRoutes], None] = lambda routes: None
         """Adds what clients are served beside pages."""
         self._memory = memory
         self._debug = debug
+        self._access = access
         self._debug_routes: HttpRoutes | None = None
         self._read = read
         self._reader = reader
@@ -101,12 +105,18 @@ class MemberPages:
         routes.add("/health", self._health, "GET")
         routes.add("/metrics", lambda request: self._metrics(request, closes=for_metrics))
         if self._debug is not None:
-            routes.add("/debug/", self._debug_page, *ANY_METHOD)
+            routes.add("/debug/", partial(self._admit, on_metrics_url=for_metrics), *ANY_METHOD)
         for page, checks in (("livez", LIVEZ), ("readyz", READYZ)):
             routes.add(f"/{page}", self._checks_page(page, checks), "GET")
             for check in checks:
                 routes.add(f"/{page}/{check}", self._checks_page(page, (check,)), "GET")
         return routes
+
+    def _admit(self, request: Request, *, on_metrics_url: bool) -> None:
+        if self._access is None:
+            self._debug_page(request)
+        else:
+            self._access.admit(request, self._debug_page, on_metrics_url=on_metrics_url)
 
     def _debug_page(self, request: Request) -> None:
         if self._debug_routes is None:

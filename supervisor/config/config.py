@@ -23,8 +23,10 @@ from trouped.supervisor.config.validation import validate
 
 Entries = tuple[tuple[str, dict[str, object]], ...]
 """Lines for the log: (msg, fields)."""
-ROOTS_OWN: Final = frozenset({"discovery_password", "notes", "warnings"})
-"""Fields that no child has a use for: a secret, and what root has logged."""
+ROOTS_OWN: Final = frozenset(
+    {"discovery_password", "discovery_token", "discovery_user", "notes", "warnings"}
+)
+"""Fields that no child has a use for: secrets, and what root has logged."""
 
 
 @frozen(kw_only=True)
@@ -161,6 +163,7 @@ class Config:
     experimental_direct_peer_links: bool
     enable_v2: bool
     unsafe_v2_without_users: bool
+    unsafe_debug_on_metrics_urls: bool
     enable_faults: bool
     peer_curve_secret_file: str
     peer_curve_allow_dir: str
@@ -201,6 +204,11 @@ class Config:
         """Whether any client or scraper is served by TLS."""
         urls = self.listen_client_urls + self.listen_client_http_urls + self.listen_metrics_urls
         return any(url.is_secure for url in urls)
+
+    @property
+    def requires_client_certificates(self) -> bool:
+        """Whether the TLS listeners accept only clients with a verified certificate."""
+        return self.speaks_tls and bool(self.client_cert_auth or self.trusted_ca_file)
 
     @property
     def speaks_peer_tls(self) -> bool:

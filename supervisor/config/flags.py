@@ -172,7 +172,7 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "",
             "URLs for HTTP alone; HTTP then leaves --listen-client-urls.",
         ),
-        Flag("listen-metrics-urls", Kind.URLS, "", "URLs that serve metrics and health alone."),
+        Flag("listen-metrics-urls", Kind.URLS, "", "URLs for metrics and health, without the API."),
         Flag(
             "quota-backend-bytes",
             _I,
@@ -531,6 +531,15 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             _B,
             "false",
             "Serve the v2 API to everybody also while authentication is on: it knows no users.",
+        ),
+        Flag(
+            "unsafe-debug-on-metrics-urls",
+            _B,
+            "false",
+            "Serve /debug/* on --listen-metrics-urls without asking for a user, even when "
+            "authentication or client certificates are required. Exposes the command line "
+            "(without secrets), member addresses, lease IDs, message metadata and crash reports "
+            "to every client of those URLs; never keys or values.",
         ),
         Flag("enable-faults", _B, "false", "Let troupectl inject faults; for tests alone."),
         Flag("peer-curve-secret-file", _S, "", "This member's CURVE key; protects peer traffic."),

@@ -33,7 +33,7 @@ def first_line(error: ConfigError) -> str:
     return str(error).partition("\n")[0]
 
 
-def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_twelve_of_our_own() -> None:
+def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> None:
     own = SECTIONS["Troupe"]
 
     assert len(FLAGS) - len(own) - len(IGNORED) == 113
