@@ -57,7 +57,8 @@ def _sync_nothing(descriptor: int) -> None:
 os.fsync = os.fdatasync = _sync_nothing  # members, in processes of their own, sync for real
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.import_plugin("tests.retry_report")
     parser.addoption("--rewrite", action="store_true", help="regenerate golden outputs")
 
 

@@ -92,8 +92,8 @@ def measure_all(
     """Measure rows, all of them once, then all whose runs do not decide yet.
 
     On one member, and what needs small files on another after it. More than half of `runs` must
-    agree; whoever is `believing` takes the first good run for an answer. Returns of each row the
-    run that speaks for it.
+    agree; whoever is `believing` takes the first good run for an answer. Only timing is voted on:
+    one run with a wrong answer decides its row. Returns of each row the run that speaks for it.
     """
     tried: dict[tuple[str, str], list[Cell]] = {row: [] for row in rows}
     for name, environ, own in (
@@ -114,6 +114,8 @@ def measure_all(
 
 
 def _decided(tried: Sequence[Cell], runs: int, believing: bool) -> bool:
+    if any(cell.is_wrong_at_any_speed() for cell in tried):
+        return True
     good = sum(not cell.wrong() for cell in tried)
     if believing:
         return good > 0 or len(tried) == runs
@@ -121,7 +123,9 @@ def _decided(tried: Sequence[Cell], runs: int, believing: bool) -> bool:
 
 
 def spokesman(tried: Sequence[Cell]) -> Cell:
-    """Return the last of the runs that most of the others are like."""
+    """Return the last of the runs that most of the others are like, unless it is a wrong answer."""
+    if tried[-1].is_wrong_at_any_speed():
+        return tried[-1]
     good = [cell for cell in tried if not cell.wrong()]
     bad = [cell for cell in tried if cell.wrong()]
     return good[-1] if len(good) > len(bad) else bad[-1]

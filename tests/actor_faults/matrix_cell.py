@@ -111,6 +111,20 @@ class Cell:
             return Effect.NONE
         return Effect.SECOND if added <= 1 else Effect.FIVE if added <= 5 else Effect.LONG
 
+    def is_wrong_at_any_speed(self) -> bool:
+        """Whether the run shows a failure that no slow machine explains."""
+        undeclared_errors = {
+            error
+            for subject in ALL
+            if self.effect(subject) not in declared(self.actor, self.fault, subject)
+            for error in self.errors[subject]
+        }
+        return bool(
+            self.data
+            or self.exit_code != exit_code_declared(self.actor, self.fault)
+            or undeclared_errors - {"DEADLINE_EXCEEDED"}
+        )
+
     def wrong(self) -> list[str]:
         """Return what is not as declared, in words."""
         found = []

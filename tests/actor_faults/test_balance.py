@@ -13,8 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    timing_checks,
+)
 from trouped.actors.metrics import GatewayMetric
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -80,7 +83,7 @@ def puts_handled(member: Member) -> float:
 def test_a_hundred_connections_are_shared_by_both_gateways(member: Member) -> None:
     eventually(lambda: serving(member), "both gateways serve")
 
-    def scene() -> None:
+    def attempt() -> None:
         eventually(lambda: sum(connections(member)) == 0, "nobody is connected yet")
         time.sleep(0.2)  # each has seen the other on the board
 
@@ -90,9 +93,10 @@ def test_a_hundred_connections_are_shared_by_both_gateways(member: Member) -> No
         for client in clients:
             client.close()
 
-        assert min(shared) >= CONNECTIONS * 0.3, shared
+        with timing_checks():
+            assert min(shared) >= CONNECTIONS * 0.3, shared
 
-    unless_starved(scene, [member])
+    run_with_retries(attempt, [member])
     eventually(lambda: sum(connections(member)) == 0, "all have gone")
 
 

@@ -17,8 +17,13 @@ from pathlib import Path
 import pytest
 
 from tests.durability.load import Writers, verify
-from tests.starved import UNHURRIED, fair, unless_starved
+from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    LONG_REQUEST_TIMEOUT,
+    check_ok,
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member, freeze_all, signal_all
@@ -40,7 +45,7 @@ EDGES = ("gateway-0 -> raft-node", "applier -> gateway-0")
 @pytest.fixture(scope="module")
 def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
     """A member whose frozen actors are left alone."""
-    flags = ["--stuck-detection=false", "--gateways=1", UNHURRIED]
+    flags = ["--stuck-detection=false", "--gateways=1", LONG_REQUEST_TIMEOUT]
     with Member(tmp_path_factory.mktemp("m"), flags=flags) as running:
         if not running.is_trouped:
             pytest.skip("only trouped has actors")
@@ -69,26 +74,29 @@ def test_killed_actors_come_back_and_nobody_else_notices(member: Member) -> None
     assert member.actors().keys() >= set(ACTORS)
     assert ACTORS[-1] == "gateway-0"
     prefixes = (b"kill/%d/" % number for number in count())
-    unless_starved(lambda: kill_each(member, next(prefixes)), [member])
+    run_with_retries(lambda: kill_each(member, next(prefixes)), [member])
 
 
 def kill_each(member: Member, prefix: bytes) -> None:
     with Client(member.endpoint) as client:
         first = client.range(pb.RangeRequest(key=b"x")).header.revision + 1
     load = Writers(member.endpoint, prefix, WRITERS)
+    delays = {}
     try:
         load.wait_for(2 * WRITERS)
         for actor in ACTORS:
             assert not load.errors
-            kill(member, load, actor)
+            delays[actor] = kill(member, load, actor)
     finally:
         load.stop()
     with Client(member.endpoint) as client:
         verify(client, prefix, load.records, first)
+    with timing_checks():
+        assert max(delays.values()) < SERVING_SECONDS, delays
 
 
-def kill(member: Member, load: Writers, actor: str) -> None:
-    """Kill an actor, and look at what the others and the writers notice."""
+def kill(member: Member, load: Writers, actor: str) -> float:
+    """Kill an actor and check the others; return the writers' longest pause, less CPU waits."""
     before = member.actors()
     watch = Stopwatch.over(member)
     moment = time.monotonic()
@@ -106,7 +114,7 @@ def kill(member: Member, load: Writers, actor: str) -> None:
     assert {k: v for k, v in after.items() if k != actor} == {
         k: v for k, v in before.items() if k != actor
     }
-    assert load.longest_gap_after(moment) < SERVING_SECONDS + watch.waited
+    return load.longest_gap_after(moment) - watch.waited
 
 
 def has_heir(member: Member, before: dict[str, int], actor: str) -> bool:
@@ -119,7 +127,6 @@ def serializable(client: Client) -> Answer:
 
 
 @pytest.mark.parametrize("actor", ["raft-node", "applier"])
-@fair
 def test_while_it_is_frozen_puts_wait_and_serializable_gets_go_on(
     member: Member, actor: str
 ) -> None:
@@ -157,7 +164,6 @@ def test_while_it_is_frozen_no_get_is_stale(member: Member, actor: str) -> None:
 
 
 @pytest.mark.parametrize("actor", ["lessor", "compactor", "snapshotter", "transport", "zygote"])
-@fair
 def test_nobody_notices_a_frozen_bystander(member: Member, actor: str) -> None:
     with frozen(member.actors()[actor]), Client(member.endpoint) as client:
         for number in range(20):
@@ -171,12 +177,13 @@ def test_messages_between_actors_carry_many_requests_each(member: Member) -> Non
         pytest.skip("no troupectl yet")
     command = [str(troupectl), "edges", "--json", f"--data-dir={member.data_dir}"]
 
-    def scene() -> None:
+    def attempt() -> None:
         means = sampled(member, command)
 
-        assert all((means[edge] or 0) > 2 for edge in EDGES), means
+        with timing_checks():
+            assert all((means[edge] or 0) > 2 for edge in EDGES), means
 
-    unless_starved(scene, [member])
+    run_with_retries(attempt, [member])
 
 
 def sampled(member: Member, command: list[str]) -> dict[str, float | None]:
@@ -189,8 +196,8 @@ def sampled(member: Member, command: list[str]) -> dict[str, float | None]:
             pending.append(client.begin(pb.PutRequest(key=b"edge/%d" % (number % 1000))))
             number += 1
             if len(pending) >= IN_FLIGHT:
-                assert pending.popleft()().ok
-        assert all(answer().ok for answer in pending)
+                check_ok(pending.popleft()())
+        check_ok(*(answer() for answer in pending))
         output, _ = sample.communicate(timeout=60)
 
     assert sample.returncode == 0

@@ -26,7 +26,10 @@ from tests.actor_faults.declared import (
 from tests.actor_faults.matrix import RUNS, SHORT, cells, measure_all, spokesman, tell
 from tests.actor_faults.matrix_cell import Cell
 from tests.actor_faults.matrix_table import summary, table
-from tests.starved import fair
+from tests.retry import retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from trouped.supervisor.faults import SYNCING
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
@@ -50,12 +53,14 @@ def changed(**fields: object) -> Cell:
 @pytest.mark.long
 @pytest.mark.alone
 @pytest.mark.e2e
-@fair
+@retry_if_starved
 def test_the_quick_form_is_as_declared(tmp_path: Path) -> None:
     found = measure_all(tmp_path, SHORT, RUNS, lambda _: None, believing=True)
 
-    assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
     assert len(found) == len(SHORT)
+    assert [one for one in found if one.is_wrong_at_any_speed()] == []
+    with timing_checks():
+        assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
 
 
 @pytest.mark.e2e
@@ -159,6 +164,21 @@ def test_the_quick_form_believes_a_good_run(
     monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
 
     assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None, believing=True) == [GOOD]
+
+
+@pytest.mark.parametrize("believing", [False, True])
+@pytest.mark.parametrize(
+    "wrong", [changed(data="a write is lost"), changed(exit_code=1), cell(error="INTERNAL")]
+)
+def test_a_wrong_answer_is_not_outvoted_by_good_runs(
+    wrong: Cell, believing: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    left = [BAD, wrong, GOOD] if believing else [GOOD, wrong, GOOD]
+    monkeypatch.setattr(matrix, "Member", Nobody)
+    monkeypatch.setattr(matrix, "Load", Nobody)
+    monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
+
+    assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None, believing=believing) == [wrong]
 
 
 class Nobody:

@@ -5,18 +5,25 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.starved import fair, fed
+from tests.actor_faults.declared import STORM, exit_code_declared
+from tests.retry import detect_starvation, retry_if_starved
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    TimingError,
+    wait_in_time,
+)
 from trouped.actors.faults import HOG_BYTES_MAX, ActorFaults, hold_memory
 from trouped.control.fault import inject
 from trouped.control.observe import ObserveError
-from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member
+from trouped.pytest_trouped.client import CallError, Client
+from trouped.pytest_trouped.member import Member, MemberError
 from trouped.supervisor.faults import RootFaults
 
 PAGE = os.sysconf("SC_PAGESIZE")
@@ -99,26 +106,39 @@ def test_an_order_to_crash_at_every_start_ends_by_itself_and_by_heal(tmp_path: P
     assert "no actor" in faults.order(order | {"actor": "nobody"})["error"]
 
 
+@contextmanager
+def healed_before_root_gives_up(member: Member) -> Iterator[None]:
+    """Raise TimingError if root reached its restart limit before the block healed the fault."""
+    try:
+        yield
+    except (CallError, MemberError, ObserveError) as error:
+        assert member.process is not None
+        if member.process.wait(60) == exit_code_declared("applier", STORM):
+            raise TimingError("root gave up on the applier before it was healed") from error
+        raise
+
+
 @pytest.mark.long
 @pytest.mark.e2e
-@fair  # who crashes at every start is given up after some seconds
+@retry_if_starved
 def test_memory_is_taken_in_the_actor_that_was_named_and_a_start_may_fail_for_a_while(
     tmp_path: Path,
 ) -> None:
-    with Member(tmp_path, flags=["--enable-faults"]) as member, fed([member]):
+    with Member(tmp_path, flags=["--enable-faults"]) as member, detect_starvation([member]):
         applier = member.actors()["applier"]
         before = resident(applier)
         member.faults.hog("applier", 64 * MEBIBYTE, seconds=5.0)
-        eventually(lambda: resident(applier) - before > 60 * MEBIBYTE, "it is taken")
+        wait_in_time(lambda: resident(applier) - before > 60 * MEBIBYTE, "it is taken", 5.0)
         eventually(lambda: resident(applier) - before < 30 * MEBIBYTE, "it is given back")
         with pytest.raises(ObserveError, match="no actor 'zygote'"):
             inject(member.view, "hog", "zygote")
 
         incarnation = member.faults.incarnation("applier")
-        member.faults.crash_at_start("applier")
-        eventually(lambda: member.faults.incarnation("applier") > incarnation + 2, "it tries")
-        member.faults.heal()
-        with Client(member.endpoint) as client:
-            eventually(lambda: client.put(b"colour", b"blue") > 1, "it runs again")
+        with healed_before_root_gives_up(member):
+            member.faults.crash_at_start("applier")
+            eventually(lambda: member.faults.incarnation("applier") > incarnation + 2, "it tries")
+            member.faults.heal()
+            with Client(member.endpoint) as client:
+                eventually(lambda: client.put(b"colour", b"blue") > 1, "it runs again")
 
         assert "InjectedFaultError: told to crash at every start" in member.log

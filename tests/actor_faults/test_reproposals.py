@@ -8,8 +8,10 @@ from typing import Any
 
 import pytest
 
-from tests.starved import UNHURRIED, fair, fed
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    LONG_REQUEST_TIMEOUT,
+)
 from trouped.control.peek import ask_actor
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -28,15 +30,13 @@ def last_index(member: Member) -> int:
 
 def raft_node(member: Member) -> dict[str, Any]:
     """Return what the raft node says of itself; nothing while it does not answer."""
-    return ask_actor(member.view, "raft-node", "stats", 2.0) or {}
+    return ask_actor(member.view, "raft-node", "stats", 30.0) or {}
 
 
-@fair
 def test_copies_of_what_waits_for_the_applier_are_not_logged_again(tmp_path: Path) -> None:
     with (
-        Member(tmp_path, flags=["--enable-faults", UNHURRIED]) as member,
+        Member(tmp_path, flags=["--enable-faults", LONG_REQUEST_TIMEOUT]) as member,
         Client(member.endpoint) as client,
-        fed([member]),
     ):
         revision = client.put(b"counter", b"first", timeout=20.0)
         before = last_index(member)

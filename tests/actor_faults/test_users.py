@@ -13,7 +13,9 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.starved import UNHURRIED, fair, fed
+from tests.timing import (
+    LONG_REQUEST_TIMEOUT,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.client import OPTIONS
@@ -75,7 +77,6 @@ def let_in(endpoint: str) -> None:
 
 
 @pytest.mark.long
-@fair
 def test_users_notice_no_death_and_nobody_else_gets_in(tmp_path: Path) -> None:
     seen: Counter[str] = Counter()
     over = threading.Event()
@@ -94,8 +95,8 @@ def test_users_notice_no_death_and_nobody_else_gets_in(tmp_path: Path) -> None:
                 if not unavailable or text.startswith("etcdserver"):
                     seen[f"{prefix.decode()} {text}"] += 1
 
-    flags = ["--gateways=1", "--bcrypt-cost=4", UNHURRIED]
-    with Member(tmp_path, flags=flags) as member, fed([member]):
+    flags = ["--gateways=1", "--bcrypt-cost=4", LONG_REQUEST_TIMEOUT]
+    with Member(tmp_path, flags=flags) as member:
         let_in(member.endpoint)
         users = [User(member.endpoint, "anna", "anna") for _ in range(3)]
         threads = [

@@ -12,7 +12,10 @@ from benchmarks import calls, leases, report
 from benchmarks.leases import Size
 from benchmarks.members import Server
 from tests.benchmarks.test_report import FACTS
-from tests.starved import fair
+from tests.retry import retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2
 from trouped.pytest_trouped.member import Member
 
@@ -116,12 +119,15 @@ LEASE_FIGURES = (
 @pytest.mark.long
 @pytest.mark.e2e
 @pytest.mark.parametrize("scene", ["kept", pytest.param("expiring", marks=pytest.mark.slow)])
-@fair  # with leases of two seconds
+@retry_if_starved  # with leases of two seconds
 def test_a_small_run_loses_no_lease_and_none_expires_early(scene: str, tmp_path: Path) -> None:
     found = leases.run(Server.named("trouped"), scene, SMALL, tmp_path)
 
-    assert not any(found.get(name) for name in ("lost", "early", "never"))
+    assert not found.get("early")
+    assert not found.get("never")
     assert found.get("fast_per_second", 1) > 0
+    with timing_checks():
+        assert not found.get("lost")  # a renewal came late
 
 
 @pytest.mark.e2e

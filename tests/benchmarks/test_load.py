@@ -24,7 +24,10 @@ from benchmarks.payloads import (
 from benchmarks.unary import CallError, linearizable_range, put
 from tests.benchmarks.tiny_server import TinyServer
 from tests.certificates import Authority
-from tests.starved import fair
+from tests.retry import retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2
 
 pytestmark = pytest.mark.thorough
@@ -70,15 +73,16 @@ def test_a_load_by_tls_shows_its_certificate(
         assert float(capsys.readouterr().out) > 0
 
 
-@fair
+@retry_if_starved
 def test_a_timed_load_counts_what_was_answered_in_its_window() -> None:
     with TinyServer() as server:
         result = run_here(server, "--seconds", "0.3", "--warmup", "0.1", "--in-flight", "4")
 
         asked = server.paths[PUT_PATH]
-        assert 0 < result.ops < asked
         assert asked - 4 <= result.all_ops <= asked
         assert result.ops_per_second == pytest.approx(result.ops / result.seconds, rel=0.01)
+        with timing_checks():
+            assert 0 < result.ops < asked
 
 
 def test_a_fill_puts_every_key_once() -> None:
@@ -126,7 +130,7 @@ def test_a_lost_connection_makes_its_open_calls_errors_and_ends_the_load() -> No
 
 
 @pytest.mark.alone
-@fair
+@retry_if_starved
 def test_a_stall_delays_every_put_that_was_due_in_it() -> None:
     # A closed loop would see one slow put; the schedule sees all that were due meanwhile.
     with TinyServer(stall_at=20, stall_seconds=0.4) as server:
@@ -136,38 +140,41 @@ def test_a_stall_delays_every_put_that_was_due_in_it() -> None:
             *("--timeline", "0.1"),
         )
 
-        assert result.max >= 390
-        assert result.p90 > 200  # 80 of 200 were due in the stall
-        assert result.p50 < 200
-        due = 200 * result.seconds
-        assert due - 5 <= result.all_ops <= due + 1  # none left out because the server was slow
         assert result.failed == 0
         # The first may have been answered before the window began.
         shown = sum(count for _, count, _ in result.timeline)
-        assert result.all_ops - 1 <= shown <= result.all_ops
         worst = max(result.timeline, key=lambda each: each[2])
         assert worst[2] == pytest.approx(result.max, abs=0.001)
-        assert worst[0] <= 0.3  # the bin of the time it was due, not of its answer
+        with timing_checks():
+            assert result.max >= 390
+            assert result.p90 > 200  # 80 of 200 were due in the stall
+            assert result.p50 < 200
+            due = 200 * result.seconds
+            assert due - 5 <= result.all_ops <= due + 1  # none left out because the server was slow
+            assert result.all_ops - 1 <= shown <= result.all_ops
+            assert worst[0] <= 0.3  # the bin of the time it was due, not of its answer
 
 
 @pytest.mark.alone
-@fair
+@retry_if_starved
 def test_a_closed_loop_sees_the_same_stall_once() -> None:
     with TinyServer(stall_at=20, stall_seconds=0.3) as server:
         result = run_here(server, "--in-flight", "1", "--count", "500")
 
         assert result.max >= 290
-        assert result.p99 < 100
+        with timing_checks():
+            assert result.p99 < 100
 
 
 @pytest.mark.alone
-@fair
+@retry_if_starved
 def test_an_open_loop_keeps_its_rate_and_its_bound() -> None:
     with TinyServer() as server:
         result = run_here(server, "--rate", "500", "--seconds", "0.6", "--warmup", "0.1")
 
-        assert result.ops == pytest.approx(result.seconds * 500, abs=30)
         assert result.failed == 0
+        with timing_checks():
+            assert result.ops == pytest.approx(result.seconds * 500, abs=30)
 
 
 @pytest.mark.e2e

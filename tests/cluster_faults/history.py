@@ -18,17 +18,22 @@ from __future__ import annotations
 
 import itertools
 import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Final
 
+from tests.timing import (
+    is_timing_error,
+)
 from tests.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.client import Answer, Client
+from trouped.pytest_trouped.client import Answer, CallError, Client
 
 EVERYTHING: Final = b"\0"
 ASKED_EVERY: Final = 100
+READ_SECONDS: Final = 120.0
 
 
 class HistoryError(AssertionError):
@@ -243,7 +248,12 @@ class History:
 def read_state(client: Client, revision: int) -> tuple[int, State]:
     """Return the store's revision and its keys at a revision (0: now)."""
     request = pb.RangeRequest(key=EVERYTHING, range_end=EVERYTHING, revision=revision)
-    response = client.range(request, 30.0)
+    deadline = time.monotonic() + READ_SECONDS
+    # A timeout must not end the check: a retry of the test would skip the operations so far.
+    while not (answer := client.answer(request, 30.0)).ok:
+        if not is_timing_error(CallError(answer)) or time.monotonic() > deadline:
+            raise HistoryError(f"the store cannot be read: {answer}")
+    response: Any = answer.message
     return response.header.revision, states(response.kvs)
 
 

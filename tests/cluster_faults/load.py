@@ -84,7 +84,7 @@ class Load:
         for thread in self._threads:
             thread.join(JOIN_SECONDS)
             assert not thread.is_alive(), f"{thread.name} hangs"
-        if self._crash is not None and error is None:
+        if self._crash is not None:
             raise self._crash
 
     def wait_for(self, writes: int, timeout: float = WAIT_SECONDS) -> float:

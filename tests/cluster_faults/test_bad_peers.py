@@ -17,8 +17,12 @@ from tests.cluster_faults.history import History
 from tests.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.cluster_faults.test_direct_links import are_joined, wait_joined
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
-from tests.starved import fair
+from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    check_no_errors,
+    timing_checks,
+)
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.transport.peers import direct
 from trouped.transport.peers.wire import encode_frame
@@ -107,7 +111,7 @@ def resident_bytes(member: ClusterMember) -> int:
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_garbage_at_the_peer_ports_changes_nothing(cluster: Cluster, history: History) -> None:
     chance = Random(9)
     if cluster.is_trouped:
@@ -150,19 +154,20 @@ def test_garbage_at_the_peer_ports_changes_nothing(cluster: Cluster, history: Hi
         f"{len(kept)} bad connections: longest gap {gap * 1e3:.0f} ms, log lines {written}, "
         f"memory +{max(grown) >> 20} MiB, errors {dict(load.errors) or 'none'}"
     )
-    assert (cluster.leader(), cluster.term()) == (leader, term)
-    assert not load.errors
-    assert gap < ELECTION_SECONDS + waited
     assert [member.actors() for member in cluster.members] == before
     assert max(grown) < 256 << 20
     if cluster.is_trouped:
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
         assert any("not a frame of a raft node" in member.log for member in cluster.members)
-        assert are_joined(cluster)
+    check_no_errors(load.errors)
+    with timing_checks():
+        assert (cluster.leader(), cluster.term()) == (leader, term)
+        assert gap < ELECTION_SECONDS + waited
+        assert not cluster.is_trouped or are_joined(cluster)
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_a_member_of_another_cluster_that_dials_us_is_refused(
     cluster: Cluster, history: History, tmp_path: Path
 ) -> None:
@@ -198,11 +203,12 @@ def test_a_member_of_another_cluster_that_dials_us_is_refused(
         member.log.count(REJECTED) - was for member, was in zip(cluster.members, lines, strict=True)
     ]
     print(f"log lines {written} in {elapsed:.1f} s")  # noqa: T201
-    assert (cluster.leader(), cluster.term()) == (leader, term)
-    assert not load.errors
     assert theirs.header.cluster_id != cluster.status(leader).header.cluster_id
     assert ours is None
     if cluster.is_trouped:
         rejected = [line for line in cluster.members[0].log.splitlines() if REJECTED in line]
         assert json.loads(rejected[-1])["total"]["cluster"] > 0
         assert max(written) <= LOG_LINES_A_SECOND * (elapsed + 2)
+    check_no_errors(load.errors)
+    with timing_checks():
+        assert (cluster.leader(), cluster.term()) == (leader, term)

@@ -15,7 +15,10 @@ from benchmarks.latency import percentile, read_samples
 from tests.cluster_faults.snapshots import VALUE_BYTES, fill, installed
 from tests.cluster_faults.timing import FAST
 from tests.differential.auth.calls import Player, Step
-from tests.starved import fair, fed
+from tests.retry import detect_starvation, retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
@@ -123,6 +126,7 @@ def rights_come_with_the_snapshot(cluster: Cluster, follower: ClusterMember) -> 
         )
         for name in "root", "anna", "bert":
             does(f"#{name}", pb.AuthenticateRequest(name=name, password="secret"))
+        snapshots = installed(follower)
         follower.kill()
         does(
             "#root",
@@ -133,7 +137,7 @@ def rights_come_with_the_snapshot(cluster: Cluster, follower: ClusterMember) -> 
         )
 
         follower.spawn()
-        cluster.wait_for(lambda: installed(follower) == 2, "it has another snapshot")
+        cluster.wait_for(lambda: installed(follower) > snapshots, "it has another snapshot")
         here.tokens.update(there.tokens)
 
         assert 'value: "519"' in here.play(Step.of("#anna", ours))
@@ -142,13 +146,13 @@ def rights_come_with_the_snapshot(cluster: Cluster, follower: ClusterMember) -> 
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(tmp_path: Path) -> None:
     flags = [*FAST, "--snapshot-count=100"]
     probe = Cluster(tmp_path, flags=flags)
     if probe.is_trouped:
         flags.append("--snapshot-catchup-entries=10")  # a batch of requests is one entry
-    with Cluster(tmp_path, flags=flags) as cluster, fed(cluster.members):
+    with Cluster(tmp_path, flags=flags) as cluster, detect_starvation(cluster.members):
         term = cluster.term()
         follower = cluster.others(cluster.leader())[0]
 
@@ -157,10 +161,12 @@ def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(tmp_path: Pat
         print(took)  # noqa: T201
         cluster.wait_applied()
         assert len(cluster.hashes()) == 1
-        assert cluster.term() == term
-        assert installed(follower) == 1
+        terms, snapshots = cluster.term() - term, installed(follower)
+        assert snapshots >= 1
         cluster.client(follower).put(b"through it", b"1")
         rights_come_with_the_snapshot(cluster, follower)
+        with timing_checks():
+            assert (terms, snapshots) == (0, 1)
 
 
 @pytest.mark.slow

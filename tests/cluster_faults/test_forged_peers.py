@@ -16,7 +16,13 @@ from tests.cluster_faults.history import History
 from tests.cluster_faults.load import PATIENT_SECONDS, Load
 from tests.cluster_faults.snapshots import fill, installed
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
-from tests.starved import fair, fed
+from tests.retry import detect_starvation, retry_if_starved
+from tests.timing import (
+    check_no_errors,
+    checked_afterwards,
+    timing_checks,
+    wait_in_time,
+)
 from trouped.actors.peer_codec import encode_peer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
@@ -78,16 +84,17 @@ def remove(cluster: Cluster, member: ClusterMember) -> None:
     member.freeze()
     with closing(Forger(leader, (header.cluster_id, sender, header.member_id))) as forger:
         forger.say(Lane.APPEND, encode_peer(order))
-        cluster.wait_for(
+        wait_in_time(  # an election drops the proposal
             lambda: all(member.name not in listed(cluster, m) for m in (leader, follower)),
             f"{member.name} is removed",
+            20.0,
         )
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_a_removed_member_is_not_listened_to_when_it_comes_back(tmp_path: Path) -> None:
-    with Cluster(tmp_path, flags=FAST) as cluster, fed(cluster.members):
+    with Cluster(tmp_path, flags=FAST) as cluster, detect_starvation(cluster.members):
         if not cluster.is_trouped:
             pytest.skip("says it in the frames of trouped's peers")
         leader, term = cluster.leader(), cluster.term()
@@ -97,7 +104,10 @@ def test_a_removed_member_is_not_listened_to_when_it_comes_back(tmp_path: Path) 
         kept = [leader, follower]
 
         endpoints = [member.endpoint for member in kept]
-        with Load(history, endpoints, 4, pause=CALM_SECONDS / 2, seconds=PATIENT_SECONDS) as load:
+        with (
+            checked_afterwards(lambda: history.check(cluster.client(leader))),
+            Load(history, endpoints, 4, pause=CALM_SECONDS / 2, seconds=PATIENT_SECONDS) as load,
+        ):
             remove(cluster, removed)
             removed.thaw()  # it has heard nothing of it
             begun = time.monotonic()
@@ -116,17 +126,17 @@ def test_a_removed_member_is_not_listened_to_when_it_comes_back(tmp_path: Path) 
         written = [len(lines(member, REJECTED_FRAMES)) for member in kept]
         counts = [rejected(member, "sender") for member in kept]
         print(f"frames {counts}, log lines {written} in {elapsed:.1f} s")  # noqa: T201
-        history.check(cluster.client(leader))
-        assert cluster.leader_now(kept) is leader
-        assert {cluster.status(member).raftTerm for member in kept} == {term}
-        assert not load.errors
         assert max(written) <= elapsed + 2
         assert listed(cluster, leader) == {member.name for member in kept}
+        check_no_errors(load.errors)
+        with timing_checks():
+            assert cluster.leader_now(kept) is leader
+            assert {cluster.status(member).raftTerm for member in kept} == {term}
 
 
 @pytest.mark.alone  # a busy link is dialled anew, and more frames are stale
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
     flags = [*FAST, "--snapshot-count=500", "--snapshot-catchup-entries=10"]
     cluster = Cluster(tmp_path, flags=flags)
@@ -137,7 +147,7 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
     with closing(ChunkForger(victim.peer_port, FORGED)) as forger:
         victim.flags = [*victim.flags, f"--listen-peer-urls={victim.peer_url}"]
         victim.peer_port = forger.port
-        with cluster, fed(cluster.members):
+        with cluster, detect_starvation(cluster.members):
             victim.kill()
             leader = cluster.leader()
             term = cluster.term()
@@ -163,6 +173,8 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
                 elapsed = time.monotonic() - begun
                 load.wait_for(20)
 
+            history.check(cluster.client(leader))
+
             cluster.wait_for(lambda: bool(lines(victim, REJECTED_CHUNKS)), "chunks are rejected")
             cluster.wait_for(lambda: bool(lines(victim, REJECTED_FRAMES)), "frames are rejected")
             chunks = metric(victim, "trouped_snapshot_rejected_total")
@@ -172,12 +184,12 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
                 f"caught up after {elapsed:.1f} s"
             )
             cluster.wait_applied()
-            history.check(cluster.client(leader))
             assert len(cluster.hashes()) == 1
-            assert installed(victim) == 1
-            assert (cluster.leader(), cluster.term()) == (leader, term)
-            assert not load.errors
             assert forger.forged.replayed_chunks == FORGED
-            assert chunks >= FORGED  # some get lost on a busy link, as they may
-            assert rejected(victim, "stale") == rejected(victim, "malformed") == FORGED
-            assert max(written) <= elapsed + 2
+            check_no_errors(load.errors)
+            with timing_checks():
+                assert installed(victim) == 1
+                assert (cluster.leader(), cluster.term()) == (leader, term)
+                assert chunks >= FORGED  # some get lost on a busy link, as they may
+                assert rejected(victim, "stale") == rejected(victim, "malformed") == FORGED
+                assert max(written) <= elapsed + 2

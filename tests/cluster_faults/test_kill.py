@@ -23,8 +23,12 @@ from tests.cluster_faults.timing import (
     milliseconds,
     percentile,
 )
-from tests.starved import fair, fed, unless_starved
+from tests.retry import detect_starvation, retry_if_starved, run_with_retries
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    checked_afterwards,
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import distro_binary
@@ -84,14 +88,16 @@ def under_load(
     are here for their times alone.
     """
     with ExitStack() as stack:
+        if cluster.is_trouped:
+            stack.enter_context(
+                checked_afterwards(lambda: history.check(cluster.client(cluster.leader())))
+            )
         load = stack.enter_context(
             Load(history, cluster.endpoints, CLIENTS, seed=seed, pause=interval / 2)
         )
         probe = stack.enter_context(Probe(history, cluster.endpoints, interval))
         load.wait_for(CLIENTS)
         yield load, probe
-    if cluster.is_trouped:
-        history.check(cluster.client(cluster.leader()))
 
 
 def kill_leader(
@@ -153,13 +159,14 @@ def kill_actors(
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_a_killed_leader_is_replaced_and_nothing_is_lost(tmp_path: Path) -> None:
-    with Cluster(tmp_path, flags=FAST) as cluster, fed(cluster.members):
+    with Cluster(tmp_path, flags=FAST) as cluster, detect_starvation(cluster.members):
         watch = Stopwatch.over(*cluster.members)
         gaps = kill_leader(cluster, ROUNDS, 1, CALM_SECONDS)
 
-        assert max(gaps) < 6 * ELECTION_SECONDS + watch.waited
+        with timing_checks():
+            assert max(gaps) < 6 * ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.slow
@@ -195,25 +202,27 @@ def history(troupe: Cluster) -> History:
 def test_no_election_comes_of_killed_actors_of_the_leader(
     troupe: Cluster, history: History
 ) -> None:
-    def scene() -> None:
+    def attempt() -> None:
         _, terms = kill_actors(troupe, history, BYSTANDERS, 3, CALM_SECONDS)
 
-        assert terms == 0
+        with timing_checks():
+            assert terms == 0
 
-    unless_starved(scene, troupe.members)
+    run_with_retries(attempt, troupe.members)
 
 
 def test_a_killed_raft_node_of_the_leader_campaigns_at_once(
     troupe: Cluster, history: History
 ) -> None:
-    def scene() -> None:
+    def attempt() -> None:
         watch = Stopwatch.over(*troupe.members)
 
         gaps, _ = kill_actors(troupe, history, ["raft-node"] * ROUNDS, 4, CALM_SECONDS)
 
-        assert max(gaps) < 2 * DEFAULT_ELECTION_SECONDS + watch.waited
+        with timing_checks():
+            assert max(gaps) < 2 * DEFAULT_ELECTION_SECONDS + watch.waited
 
-    unless_starved(scene, troupe.members)
+    run_with_retries(attempt, troupe.members)
 
 
 @pytest.mark.slow

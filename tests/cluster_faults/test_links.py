@@ -17,7 +17,10 @@ from tests.cluster_faults.history import History
 from tests.cluster_faults.load import Load, Probe
 from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
-from tests.starved import fair, fed
+from tests.retry import detect_starvation, retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from trouped.control.fault import inject
 from trouped.control.observe import MemberView, ObserveError
 from trouped.control.run_directory import find_run_directory
@@ -99,7 +102,7 @@ def under_load(
         ("drop", {"ratio": 0.2}),
     ],
 )
-@fair
+@retry_if_starved
 def test_late_doubled_and_lost_messages_break_no_promise(
     cluster: Cluster, history: History, verb: str, arguments: dict[str, Any]
 ) -> None:
@@ -118,7 +121,8 @@ def test_late_doubled_and_lost_messages_break_no_promise(
     passed = cluster.term() - term
     print(f"{verb}: longest gap {gap * 1e3:.0f} ms, {passed} terms")  # noqa: T201
     if verb != "drop":
-        assert passed == 0
+        with timing_checks():
+            assert passed == 0
 
 
 @pytest.mark.slow
@@ -233,7 +237,7 @@ def test_far_members_replace_a_killed_leader_as_soon_as_votes_can_travel(
     history.check(cluster.client(cluster.leader()))
 
 
-@fair
+@retry_if_starved
 def test_a_leader_that_stops_sending_is_replaced(cluster: Cluster, history: History) -> None:
     leader = cluster.leader()
 
@@ -244,7 +248,8 @@ def test_a_leader_that_stops_sending_is_replaced(cluster: Cluster, history: Hist
         ask(leader, "resume")
 
     print(f"next write after {without:.2f} s")  # noqa: T201
-    assert cluster.leader() is not leader
+    with timing_checks():
+        assert cluster.leader() is not leader
 
 
 def test_links_are_broken_one_by_one_by_troupectl(cluster: Cluster) -> None:
@@ -303,9 +308,9 @@ def keyed(folder: Path, names: list[str]) -> Cluster:
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_members_with_keys_are_a_cluster(tmp_path: Path) -> None:
-    with keyed(tmp_path, ["m1", "m2", "m3"]) as cluster, fed(cluster.members):
+    with keyed(tmp_path, ["m1", "m2", "m3"]) as cluster, detect_starvation(cluster.members):
         revision = cluster.client(cluster.members[0]).put(b"secret", b"1")
 
         assert cluster.client(cluster.members[2]).get(b"secret") == b"1"

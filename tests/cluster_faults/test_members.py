@@ -19,8 +19,12 @@ from tests.cluster_faults.history import History
 from tests.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, milliseconds
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    check_no_errors,
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
@@ -83,11 +87,13 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> Non
             assert leader.process is not None
             assert leader.process.wait(60) == 0
             history.check(cluster.client(cluster.leader()))
-            assert kills or not load.errors + probe.errors
-            assert kills or leaves[-1] < ELECTION_SECONDS + waited
+            if not kills:
+                check_no_errors(load.errors + probe.errors)
+                with timing_checks():
+                    assert leaves[-1] < ELECTION_SECONDS + waited
 
         for _ in range(rounds):
-            unless_starved(replace_one, cluster.members)
+            run_with_retries(replace_one, cluster.members)
         cluster.wait_applied()
         assert len(cluster.hashes()) == 1
         assert len(cluster.members) == 3

@@ -25,8 +25,11 @@ from tests.cluster_faults.load import Load, Probe
 from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
 from tests.netns import Network, unavailable
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    timing_checks,
+)
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e
@@ -114,7 +117,7 @@ def heal(divided: Divided, probe: Probe) -> float:
 
 
 def test_an_isolated_leader_is_replaced_and_comes_back_as_a_follower(divided: Divided) -> None:
-    unless_starved(lambda: isolate_leader_once(divided), divided.cluster.members)
+    run_with_retries(lambda: isolate_leader_once(divided), divided.cluster.members)
 
 
 def isolate_leader_once(divided: Divided) -> None:
@@ -130,9 +133,10 @@ def isolate_leader_once(divided: Divided) -> None:
         healed = heal(divided, probe)
 
     print(f"next write {without:.2f} s, whole {healed:.2f} s after healing")  # noqa: T201
-    assert cluster.leader() is not leader
-    assert cluster.term() <= term + SPLIT_TERMS
-    assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    with timing_checks():
+        assert cluster.leader() is not leader
+        assert cluster.term() <= term + SPLIT_TERMS
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.slow

@@ -17,8 +17,11 @@ from tests.cluster_faults.history import History
 from tests.cluster_faults.load import Load, Probe
 from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
-from tests.starved import fair, fed
+from tests.retry import detect_starvation, retry_if_starved
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    timing_checks,
+)
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e
@@ -118,7 +121,7 @@ def under_load(
     assert len(cluster.hashes()) == 1
 
 
-@fair
+@retry_if_starved
 def test_a_frozen_leader_is_replaced_and_serves_nothing_stale_when_it_wakes(
     cluster: Cluster, history: History, watch: Stopwatch
 ) -> None:
@@ -131,9 +134,10 @@ def test_a_frozen_leader_is_replaced_and_serves_nothing_stale_when_it_wakes(
         healed = healed_after(cluster, time.monotonic(), probe)
 
     print(f"next write {without:.2f} s, whole {healed:.2f} s after waking")  # noqa: T201
-    assert cluster.leader() is not leader
-    assert cluster.term() <= term + 3
-    assert healed <= 4 * ELECTION_SECONDS + watch.waited
+    with timing_checks():
+        assert cluster.leader() is not leader
+        assert cluster.term() <= term + 3
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.slow
@@ -157,7 +161,7 @@ def test_a_frozen_follower_is_not_missed(
 
 
 @pytest.mark.parametrize("actor", rarely(*FROZEN_ACTORS, often=1))
-@fair
+@retry_if_starved
 def test_a_frozen_actor_of_the_leader_breaks_no_promise(
     cluster: Cluster, history: History, watch: Stopwatch, actor: str
 ) -> None:
@@ -176,13 +180,14 @@ def test_a_frozen_actor_of_the_leader_breaks_no_promise(
     print(  # noqa: T201
         f"{actor}: longest gap {gap * 1e3:.0f} ms, {passed} terms, whole {healed:.2f} s after"
     )
-    assert healed <= 4 * ELECTION_SECONDS + watch.waited
-    if actor not in ("raft-node", "transport"):  # without these two nobody hears of the leader
-        assert passed == 0
+    with timing_checks():
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+        if actor not in ("raft-node", "transport"):  # without these two nobody hears of the leader
+            assert passed == 0
 
 
 @pytest.mark.parametrize("victims", rarely("follower", "all", "leader", often=1))
-@fair
+@retry_if_starved
 def test_syncs_of_half_a_second_lose_nothing_and_depose_nobody(
     cluster: Cluster, history: History, watch: Stopwatch, victims: str
 ) -> None:
@@ -205,15 +210,16 @@ def test_syncs_of_half_a_second_lose_nothing_and_depose_nobody(
         f"{victims}: longest gap {gap * 1e3:.0f} ms, {cluster.term() - term} terms, whole "
         f"{healed:.2f} s after"
     )
-    assert cluster.term() == term
-    assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
-    assert healed <= 4 * ELECTION_SECONDS + watch.waited
-    if victims == "follower":
-        assert gap < SLOW_SYNC_SECONDS + watch.waited  # the other two are a quorum
+    with timing_checks():
+        assert cluster.term() == term
+        assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+        if victims == "follower":
+            assert gap < SLOW_SYNC_SECONDS + watch.waited  # the other two are a quorum
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_syncs_of_half_a_second_from_the_start_depose_nobody(tmp_path: Path) -> None:
     """The log's next segment is made in the first half minute: 64 syncs of half a second."""
 
@@ -222,7 +228,10 @@ def test_syncs_of_half_a_second_from_the_start_depose_nobody(tmp_path: Path) -> 
         path.write_text(json.dumps({"sync_seconds": SLOW_SYNC_SECONDS}))
         return {"TROUPED_FAULT_IO": str(path)}
 
-    with Cluster(tmp_path, flags=FAST, environ=environ) as cluster, fed(cluster.members):
+    with (
+        Cluster(tmp_path, flags=FAST, environ=environ) as cluster,
+        detect_starvation(cluster.members),
+    ):
         if not cluster.is_trouped:
             pytest.skip("etcd has no such hook")
         leader, term = cluster.leader(), cluster.term()
@@ -231,11 +240,12 @@ def test_syncs_of_half_a_second_from_the_start_depose_nobody(tmp_path: Path) -> 
         while time.monotonic() < begun + 2 * FROZEN_SECONDS:
             client.put(b"slow", b"1")
 
-        assert cluster.leader() is leader
-        assert cluster.term() == term
+        with timing_checks():
+            assert cluster.leader() is leader
+            assert cluster.term() == term
 
 
-@fair
+@retry_if_starved
 def test_a_leader_whose_disk_fails_ends_and_the_others_go_on(
     cluster: Cluster, history: History, watch: Stopwatch
 ) -> None:
@@ -252,7 +262,8 @@ def test_a_leader_whose_disk_fails_ends_and_the_others_go_on(
 
     print(f"exit status {status}, next write after {without:.2f} s")  # noqa: T201
     assert status == DATA_LOSS_STATUS
-    assert without <= 4 * ELECTION_SECONDS + watch.waited
+    with timing_checks():
+        assert without <= 4 * ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.slow

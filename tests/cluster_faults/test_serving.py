@@ -16,8 +16,13 @@ from tests.cluster_faults.load import PATIENT_SECONDS, Load, Probe
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.e2e.etcdctl import Etcdctl
 from tests.lease.leases import keep_alives
-from tests.starved import fair
+from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    check_no_errors,
+    timing_checks,
+    wait_in_time,
+)
 from tests.watch.streams import StreamEndedError, Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -34,7 +39,7 @@ def member_list(cluster: Cluster, number: int) -> list[Any]:
     return sorted(response.members, key=lambda each: str(each.name))
 
 
-@fair
+@retry_if_starved
 def test_a_write_through_any_member_is_read_through_every_member(cluster: Cluster) -> None:
     for writer in cluster.members:
         key = b"from " + writer.name.encode()
@@ -46,7 +51,7 @@ def test_a_write_through_any_member_is_read_through_every_member(cluster: Cluste
             assert response.header.revision >= revision
 
 
-@fair
+@retry_if_starved
 def test_clients_at_all_members_see_one_linearizable_store(
     cluster: Cluster, history: History
 ) -> None:
@@ -57,11 +62,11 @@ def test_clients_at_all_members_see_one_linearizable_store(
 
     history.check(client)
     cluster.wait_applied()
-    assert not load.errors
     assert len(cluster.hashes()) == 1
+    check_no_errors(load.errors)
 
 
-@fair
+@retry_if_starved
 def test_members_agree_who_they_are_and_who_leads(cluster: Cluster) -> None:
     lists = [member_list(cluster, number) for number in range(3)]
     statuses = [cluster.status(member) for member in cluster.members]
@@ -72,11 +77,13 @@ def test_members_agree_who_they_are_and_who_leads(cluster: Cluster) -> None:
     assert [list(each.clientURLs) for each in lists[0]] == [[m.url] for m in cluster.members]
     assert [s.header.member_id for s in statuses] == [each.ID for each in lists[0]]
     assert len({s.header.cluster_id for s in statuses}) == 1
-    assert {s.leader for s in statuses} == {
-        statuses[cluster.members.index(cluster.leader())].leader
-    }
-    assert len({s.raftTerm for s in statuses}) == 1
-    assert not any(s.isLearner or s.errors for s in statuses)
+    assert not any(s.isLearner for s in statuses)
+    check_no_errors(error for s in statuses for error in s.errors)
+    with timing_checks():
+        assert {s.leader for s in statuses} == {
+            statuses[cluster.members.index(cluster.leader())].leader
+        }
+        assert len({s.raftTerm for s in statuses}) == 1
 
 
 @pytest.mark.slow
@@ -101,7 +108,7 @@ def test_each_member_comes_back_from_its_data_directory(cluster: Cluster) -> Non
     assert len(cluster.hashes()) == 1
 
 
-@fair
+@retry_if_starved
 def test_all_members_killed_and_started_again_have_lost_nothing(
     cluster: Cluster, history: History
 ) -> None:
@@ -194,7 +201,7 @@ def test_streams_that_require_a_leader_end_without_one_as_on_etcd(tmp_path: Path
     assert endings["trouped"] == endings["etcd"]
 
 
-@fair
+@retry_if_starved
 def test_etcdctl_moves_the_leader_and_writes_go_on(cluster: Cluster, history: History) -> None:
     binary = distro_binary("etcdctl")
     if binary is None:
@@ -208,19 +215,22 @@ def test_etcdctl_moves_the_leader_and_writes_go_on(cluster: Cluster, history: Hi
         watch = Stopwatch.over(*cluster.members)
         begun = time.monotonic()
         printed = Etcdctl(binary, leader).run("move-leader", f"{heir_id:x}")
-        cluster.wait_for(lambda: cluster.leader_now() is heir, "the heir leads")
+        if printed.status != 0:  # after an election etcdctl asks the wrong member
+            check_no_errors([printed.err], also_timing=["no leader endpoint", "not leader"])
+        wait_in_time(lambda: cluster.leader_now() is heir, "the heir leads", 10.0)
         probe.wait_after(time.monotonic())
         gap, waited = probe.longest_gap(begun, time.monotonic()), watch.waited
 
     print(f"move-leader: longest gap between writes {gap * 1e3:.0f} ms")  # noqa: T201
+    history.check(cluster.client(leader))
     assert printed.status == 0, printed
     assert "Leadership transferred" in printed.out
-    assert cluster.term() == term + 1
-    assert gap < ELECTION_SECONDS + waited
-    history.check(cluster.client(leader))
+    with timing_checks():
+        assert cluster.term() == term + 1
+        assert gap < ELECTION_SECONDS + waited
 
 
-@fair
+@retry_if_starved
 def test_a_leader_told_to_end_hands_its_leadership_over_first(
     cluster: Cluster, history: History
 ) -> None:
@@ -241,10 +251,11 @@ def test_a_leader_told_to_end_hands_its_leadership_over_first(
         f"SIGTERM of the leader: ended in {ended - begun:.2f} s, longest gap between writes "
         f"{gap * 1e3:.0f} ms"
     )
-    assert status in (0, -signal.SIGTERM)  # etcd's own way to end
-    assert cluster.term() == term + 1
-    assert gap < ELECTION_SECONDS / 2 + waited
     history.check(cluster.client(others[0]))
+    assert status in (0, -signal.SIGTERM)  # etcd's own way to end
+    with timing_checks():
+        assert cluster.term() == term + 1
+        assert gap < ELECTION_SECONDS / 2 + waited
 
 
 def test_a_member_of_a_cluster_alone_does_not_serve(tmp_path: Path) -> None:

@@ -14,8 +14,11 @@ from tests.certificates import Authority
 from tests.cluster_faults.history import History
 from tests.cluster_faults.test_kill import judge, kill_actors, kill_leader
 from tests.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
-from tests.starved import fair, fed
+from tests.retry import detect_starvation, retry_if_starved
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    timing_checks,
+)
 from trouped.api import client_ca_list
 from trouped.kv.version import CLUSTER_VERSION, VERSION
 from trouped.pytest_trouped.client import CallError
@@ -87,7 +90,7 @@ def test_openssl_sees_the_members_certificate(cluster: Cluster, authority: Autho
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_members_survive_kills_as_those_without_tls(cluster: Cluster) -> None:
     history = History(judge)
     history.begin(cluster.client(cluster.leader()))
@@ -98,7 +101,8 @@ def test_members_survive_kills_as_those_without_tls(cluster: Cluster) -> None:
     gaps = kill_leader(cluster, 3, 5, CALM_SECONDS)
 
     # Nobody waits for an election timeout: it is noticed that the leader's port refuses.
-    assert min(gaps) < DEFAULT_ELECTION_SECONDS + watch.waited
+    with timing_checks():
+        assert min(gaps) < DEFAULT_ELECTION_SECONDS + watch.waited
 
 
 @pytest.mark.long
@@ -131,11 +135,11 @@ def test_a_member_joins_by_tls_and_one_with_a_wrong_certificate_does_not(
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_auto_tls_asks_for_no_files(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, size=2, flags=["--peer-auto-tls"]) as cluster,
-        fed(cluster.members),
+        detect_starvation(cluster.members),
     ):
         assert cluster.client(cluster.members[1]).put(b"k", b"v")
         assert all("starting with peer TLS" in member.log for member in cluster.members)

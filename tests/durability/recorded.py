@@ -23,6 +23,9 @@ from random import Random
 from typing import Final, TypeAlias
 
 from tests.storage.power import Disk
+from tests.timing import (
+    check_no_errors,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member
@@ -92,7 +95,7 @@ def _load(endpoint: str, journal: Journal, seconds: float, seed: int) -> None:
     for thread in threads:
         thread.join(30)
         assert not thread.is_alive(), "a writer hangs"
-    assert not errors, errors[:3]
+    check_no_errors(errors)
 
 
 def _catching(work: Callable[[], None], errors: list[str], ending: threading.Event) -> None:

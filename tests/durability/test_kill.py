@@ -13,7 +13,9 @@ from random import Random
 import pytest
 
 from tests.durability.load import LostWriteError, Record, Writers, rounds, verify, write
-from tests.starved import UNHURRIED, fair, fed
+from tests.timing import (
+    LONG_REQUEST_TIMEOUT,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member
@@ -35,7 +37,7 @@ ACTORS = (
 
 def kill_member(folder: Path, count: int, seed: int, writers: int = WRITERS) -> None:
     chance = Random(seed)
-    with Member(folder, flags=[UNHURRIED]) as member, fed([member]):
+    with Member(folder, flags=[LONG_REQUEST_TIMEOUT]) as member:
 
         def strike(_: int, load: Writers) -> None:
             time.sleep(chance.uniform(0.0, 0.2))  # the random moment
@@ -81,7 +83,7 @@ def kill_actors(
     chance, pace = Random(seed), Pace()
     if not Member(folder).is_trouped:
         pytest.skip("only trouped has actors")
-    with Member(folder, flags=["--gateways=1", UNHURRIED]) as member, fed([member]):
+    with Member(folder, flags=["--gateways=1", LONG_REQUEST_TIMEOUT]) as member:
 
         def strike(number: int, load: Writers) -> None:
             actor = actors[number % len(actors)]
@@ -104,7 +106,6 @@ def kill_actors(
             assert not errors
 
 
-@fair
 def test_what_was_acknowledged_survives_kills_of_the_member(tmp_path: Path) -> None:
     kill_member(tmp_path, ROUNDS, seed=1)
 
@@ -115,7 +116,6 @@ def test_what_was_acknowledged_survives_100_kills_of_the_member(tmp_path: Path) 
 
 
 @pytest.mark.long
-@fair
 def test_what_was_acknowledged_survives_kills_of_actors(tmp_path: Path) -> None:
     kill_actors(tmp_path, ["gateway-0", "raft-node", "applier"], 1, seed=3)
 
@@ -126,7 +126,6 @@ def test_what_was_acknowledged_survives_100_kills_of_every_actor(tmp_path: Path)
 
 
 @pytest.mark.long
-@fair
 def test_what_a_lone_client_was_told_survives_kills(tmp_path: Path) -> None:
     """Its results travel before their COMMIT (actors/gateway/early_results.py)."""
     kill_member(tmp_path / "a", 1, seed=5, writers=1)

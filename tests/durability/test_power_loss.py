@@ -23,7 +23,7 @@ import pytest
 
 from tests.durability.image import States, Truth, revision_of, verdict
 from tests.durability.recorded import FLAGS, SCALE, record_life
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
 from tests.storage.power import Disk
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client, paged
@@ -70,7 +70,7 @@ def lived(folder: Path, seconds: float, seed: int) -> Life:
         return record_life(own, seconds, seed)
 
     for doubled in range(LIVES_MAX):
-        disk = unless_starved(partial(live, seconds * 2**doubled), [])
+        disk = run_with_retries(partial(live, seconds * 2**doubled))
         if not missing(disk):
             break
     return Life(disk, Truth(disk.acknowledged(len(disk.events))))

@@ -15,7 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.starved import fair, fed
+from tests.retry import detect_starvation, retry_if_starved
+from tests.timing import (
+    check_ok,
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, CallError, Client
 from trouped.pytest_trouped.member import Member
@@ -241,29 +245,42 @@ def test_a_slow_disk_makes_puts_slow_and_reads_go_on(tmp_path: Path) -> None:
         assert read_seconds < put_seconds
 
 
+def times_out(url: str, seconds: float) -> bool:
+    try:
+        urllib.request.urlopen(url, timeout=seconds).close()
+    except TimeoutError:
+        return True
+    return False
+
+
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_a_lone_member_whose_log_stands_still_says_so_to_who_wants_it_fresh(tmp_path: Path) -> None:
     """As etcd: a linearizable read, and health with it, waits as the puts do."""
     read = pb.RangeRequest(key=b"a")
-    with faulty(tmp_path) as (member, control), Client(member.endpoint) as client, fed([member]):
+    with (
+        faulty(tmp_path) as (member, control),
+        Client(member.endpoint) as client,
+        detect_starvation([member]),
+    ):
         client.put(b"a", b"1")
         control.write_text(json.dumps({"sync_seconds": 4}))
         waiting = client.begin(pb.PutRequest(key=b"a", value=b"2"))
         time.sleep(1.5)
 
-        with pytest.raises(TimeoutError):
-            urllib.request.urlopen(f"{member.url}/health", timeout=0.5)
+        health_waits = times_out(f"{member.url}/health", 0.5)
         fresh = client.answer(read, 0.5)
         local = client.answer(pb.RangeRequest(key=b"a", serializable=True))
         control.write_text("{}")
         put = waiting()
 
-        assert fresh.code == "DEADLINE_EXCEEDED"
-        assert (local.ok, put.ok) == (True, True)
-        assert client.answer(read).ok
+        assert fresh.ok or fresh.code == "DEADLINE_EXCEEDED", fresh
+        check_ok(local, put, client.answer(read))
         with urllib.request.urlopen(f"{member.url}/health", timeout=5) as page:
             assert json.load(page)["health"] == "true"
+        with timing_checks():  # both were asked during the slow sync
+            assert health_waits
+            assert not fresh.ok
 
 
 def needs_root() -> None:

@@ -28,8 +28,11 @@ from tests.e2e.frames import (
     SETTINGS,
     frame,
 )
-from tests.starved import fair
+from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    timing_checks,
+)
 from trouped.api.http2 import RESERVED_DESCRIPTORS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import METHODS, Client
@@ -239,7 +242,7 @@ FLOODS: dict[str, Callable[[], bytes]] = {
 
 
 @pytest.mark.parametrize("kind", FLOODS)
-@fair
+@retry_if_starved
 def test_others_are_served_while_one_connection_floods(
     unharmed: Client, member: Member, kind: str
 ) -> None:
@@ -263,7 +266,8 @@ def test_others_are_served_while_one_connection_floods(
                 break
         sender.join()
     print(f"{kind}: worst put {worst * 1e3:.0f} ms")  # noqa: T201
-    assert worst < SERVED_SECONDS_MAX
+    with timing_checks():
+        assert worst < SERVED_SECONDS_MAX
 
 
 @pytest.mark.slow
@@ -380,7 +384,7 @@ def test_requests_sent_ahead_are_answered_one_after_the_other(member: Member) ->
 
 @pytest.mark.long
 @pytest.mark.usefixtures("unharmed")
-@fair
+@retry_if_starved
 def test_pages_asked_for_150_times_at_once_hold_up_nobody(member: Member) -> None:
     """Whoever was answered only after all of them would come to one put, or two."""
     ask = b"GET /metrics HTTP/1.1\r\nHost: h\r\n"
@@ -394,7 +398,8 @@ def test_pages_asked_for_150_times_at_once_hold_up_nobody(member: Member) -> Non
             client.put(b"meanwhile", b"1")
             puts += 1
 
-    assert puts > 20
+    with timing_checks():
+        assert puts > 20
 
 
 @pytest.mark.parametrize("path", ["/health", "/readyz", "/metrics", "/version"])

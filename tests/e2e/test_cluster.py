@@ -15,8 +15,12 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.starved import fair
+from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
+from tests.timing import (
+    check_no_errors,
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import BAD_LEADER_TRANSFEREE, COMPACTED, NO_LEADER, NO_SPACE, NOT_LEADER
 from trouped.kv.version import CLUSTER_VERSION
@@ -57,7 +61,7 @@ def member_id(cluster: Cluster, member: ClusterMember) -> int:
     return found
 
 
-@fair
+@retry_if_starved
 def test_every_member_tells_the_same_of_the_cluster(cluster: Cluster) -> None:
     request = pb.MemberListRequest(linearizable=True)
     lists = {
@@ -67,10 +71,12 @@ def test_every_member_tells_the_same_of_the_cluster(cluster: Cluster) -> None:
     found = cluster.statuses()
 
     assert len(lists) == 1
-    assert len({status.leader for status in found}) == 1
     assert len({status.header.cluster_id for status in found}) == 1
     assert len({status.header.member_id for status in found}) == 3
-    assert not any(status.isLearner or status.errors for status in found)
+    assert not any(status.isLearner for status in found)
+    check_no_errors(error for status in found for error in status.errors)
+    with timing_checks():
+        assert len({status.leader for status in found}) == 1
 
 
 def test_all_agree_on_the_version(cluster: Cluster) -> None:
@@ -86,20 +92,27 @@ def test_the_peer_port_answers_who_asks_for_pages(cluster: Cluster) -> None:
             assert {one["name"] for one in json.load(response)} == {"m1", "m2", "m3"}
 
 
-@fair
+@retry_if_starved
 def test_leadership_moves_where_it_is_told_to(cluster: Cluster) -> None:
-    leader = cluster.leader()
+    term, leader = cluster.term(), cluster.leader()
     target = cluster.others(leader)[0]
     request = pb.MoveLeaderRequest(targetID=member_id(cluster, target))
 
     elsewhere = cluster.client(target).answer(request)
     nobody = cluster.client(leader).answer(pb.MoveLeaderRequest(targetID=1))
-    moved = cluster.client(leader).answer(request)
-
+    with timing_checks():  # after an election other answers are right
+        assert (cluster.leader(), cluster.term()) == (leader, term)
     assert elsewhere.text == NOT_LEADER.text
     assert nobody.text == BAD_LEADER_TRANSFEREE.text
-    assert moved.ok
-    assert cluster.leader() is target
+
+    moved = cluster.client(leader).answer(request)
+
+    if not moved.ok:
+        check_no_errors([str(moved)], also_timing=[NOT_LEADER.text])
+    new_leader = cluster.leader()
+    with timing_checks():
+        assert cluster.term() <= term + 1
+    assert new_leader is target
 
 
 @pytest.mark.long
@@ -157,7 +170,7 @@ def test_an_alarm_raised_at_one_member_is_seen_at_all_and_cleared_at_another(
     assert second.answer(pb.PutRequest(key=b"a", value=b"b")).ok
 
 
-@fair
+@retry_if_starved
 def test_a_stopped_leader_hands_over_first_and_comes_back_from_its_data(cluster: Cluster) -> None:
     leader = cluster.leader()
     term = cluster.term()
@@ -171,10 +184,11 @@ def test_a_stopped_leader_hands_over_first_and_comes_back_from_its_data(cluster:
     leader.spawn()
     cluster.wait_ready()
 
-    assert stopped < 1.5
-    assert waited < 0.5  # there was no election timeout to wait for
-    assert cluster.term() == term + 1
     assert cluster.client(leader).get(b"key") == b"without"
+    with timing_checks():
+        assert stopped < 1.5
+        assert waited < 0.5  # there was no election timeout to wait for
+        assert cluster.term() == term + 1
 
 
 @pytest.mark.slow

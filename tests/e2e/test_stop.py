@@ -12,9 +12,14 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.starved import fair, fed
+from tests.retry import detect_starvation, retry_if_starved
 from tests.stopwatch import Stopwatch, quick_folder
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    check_ok,
+    checked_afterwards,
+    timing_checks,
+)
 from tests.watch.streams import Watches
 from trouped.actors.gateway.listeners import DRAIN_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb
@@ -50,7 +55,9 @@ def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
 def refuses(member: Member) -> bool:
     """Whether a member that still runs takes no connections."""
     assert member.process is not None
-    assert member.process.poll() is None, "it has ended"
+    assert member.process.poll() in (None, 0)
+    with timing_checks():
+        assert member.process.poll() is None, "it has ended"
     try:
         socket.create_connection(("127.0.0.1", member.client_port), 5).close()
     except ConnectionRefusedError:
@@ -61,13 +68,13 @@ def refuses(member: Member) -> bool:
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_a_put_under_way_is_answered_and_nobody_new_is_taken(tmp_path: Path) -> None:
     control = tmp_path / "faults.json"
     with (
         Member(tmp_path, environ={"TROUPED_FAULT_IO": str(control)}) as member,
         Client(member.endpoint) as client,
-        fed([member]),
+        detect_starvation([member]),
     ):
         client.put(b"a", b"1")
         control.write_text(json.dumps({"sync_seconds": SYNC_SECONDS}))
@@ -76,22 +83,19 @@ def test_a_put_under_way_is_answered_and_nobody_new_is_taken(tmp_path: Path) -> 
         assert member.process is not None
 
         os.kill(member.pid, signal.SIGTERM)
-        eventually(lambda: refuses(member), "nobody new is taken")
-        answer = put()
+        with checked_afterwards(lambda: check_ok(put())):
+            eventually(lambda: refuses(member), "nobody new is taken")
         control.write_text("{}")
 
-        assert answer.ok, answer
         assert member.process.wait(60) == 0
 
 
 @pytest.mark.long
-@fair
 def test_a_backup_under_way_is_sent_to_its_end(tmp_path: Path) -> None:
     with (
         Member(tmp_path) as member,
         Client(member.endpoint) as client,
         grpc.insecure_channel(member.endpoint) as channel,
-        fed([member]),
     ):
         for number in range(30):
             client.put(b"%d" % number, bytes(1_000_000))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Sequence
-from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -15,8 +14,10 @@ import pytest
 from tests.cluster_faults.timing import FAST
 from tests.e2e.v2_client import V2Client
 from tests.e2e.v2_load import CLIENTS, Queuers, Witness
-from tests.starved import PATIENCE_SECONDS, StarvedError, again
-from tests.stopwatch import Stopwatch
+from tests.retry import detect_starvation, retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
@@ -121,24 +122,20 @@ def _lasting(nodes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 @pytest.mark.long
+@retry_if_starved
 def test_killed_members_lose_and_double_nothing(tmp_path: Path) -> None:
-    tries = count(1)
+    with (
+        Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster,
+        detect_starvation(cluster.members),
+    ):
+        scene = Scene(cluster)
 
-    def play() -> None:
-        folder = tmp_path / f"try-{next(tries)}"
-        with Cluster(folder, flags=[*FAST, "--enable-v2"]) as cluster:
-            watch = Stopwatch.over(*cluster.members)
-            scene = Scene(cluster)
+        scene.kill([cluster.leader()])
+        scene.kill([cluster.followers()[0]])
 
-            scene.kill([cluster.leader()])
-            scene.kill([cluster.followers()[0]])
-
-            late = check(scene, scene.end())
-            if late > LATE_SECONDS and watch.waited > PATIENCE_SECONDS:
-                raise StarvedError(f"a node expired {late} s late")
+        late = check(scene, scene.end())
+        with timing_checks():
             assert late <= LATE_SECONDS
-
-    again(play)
 
 
 @pytest.mark.slow

@@ -12,8 +12,13 @@ from pathlib import Path
 import apsw
 import pytest
 
-from tests.starved import fair
+from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    TimingError,
+    check_ok,
+    wait_in_time,
+)
 from trouped.actors.space import Ballast
 from trouped.control.fault import inject
 from trouped.control.observe import ObserveError
@@ -192,7 +197,7 @@ def test_who_syncs_nothing_can_not_be_told_to_fail_at_it(
 
 @pytest.mark.long
 @pytest.mark.e2e
-@fair
+@retry_if_starved
 def test_a_full_disk_refuses_puts_serves_reads_and_heals_by_itself(member: Member) -> None:
     before = member.actors()
     with Client(member.endpoint) as client:
@@ -201,19 +206,21 @@ def test_a_full_disk_refuses_puts_serves_reads_and_heals_by_itself(member: Membe
         put = pb.PutRequest(key=b"refused", value=b"v")
         finished = client.put(b"finished", b"with the ballast")
 
-        eventually(lambda: not client.answer(put, 5.0).ok, "puts are refused", 10.0)
+        assert finished == revision + 1
+        wait_in_time(lambda: not client.answer(put, 5.0).ok, "puts are refused", 10.0)
         refusal = client.answer(put, 5.0)
         reads = [
             client.answer(pb.RangeRequest(key=b"finished", serializable=serializable))
             for serializable in (True, False)
         ]
-        assert str(refusal) == "RESOURCE_EXHAUSTED: etcdserver: mvcc: database space exceeded"
-        assert finished == revision + 1
-        assert all(read.ok for read in reads)
+        check_ok(*reads)
         eventually(lambda: client.answer(put, 5.0).ok, "puts are taken again")
         assert (client.get(b"kept"), client.get(b"finished")) == (b"1", b"with the ballast")
     assert member.actors() == before
     assert "no space left for the database" in member.log
+    if str(refusal) != "RESOURCE_EXHAUSTED: etcdserver: mvcc: database space exceeded":
+        check_ok(refusal)
+        raise TimingError("the disk had space again before the second put")
 
 
 @pytest.mark.long

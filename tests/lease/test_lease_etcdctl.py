@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator
+from itertools import pairwise
 
 import pytest
 
 from tests.e2e.etcdctl import Both, Etcdctl, binaries
 from tests.lease.leases import attach, grant, keep_alives
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
+from tests.timing import (
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary
@@ -72,20 +77,29 @@ def test_odd_grants(both: Both, arguments: tuple[str, ...]) -> None:
 def test_etcdctl_keeps_a_lease_alive(both: Both) -> None:
     one = both.member
 
-    def scene() -> None:
+    def attempt() -> None:
         with Client(one.member.endpoint) as client:
+            moments = [time.monotonic()]
             lease = grant(client, 2)
             attach(client, b"alive", lease)
             process = one.begin("lease", "keep-alive", f"{lease:016x}")
             assert process.stdout is not None
-            said = [process.stdout.readline() for _ in range(6)]  # three renewals in one TTL
+            said = []
+            for _ in range(6):  # three renewals in one TTL
+                said.append(process.stdout.readline())
+                moments.append(time.monotonic())
             process.kill()
             process.communicate()
 
+            value = client.get(b"alive")
+            moments.append(time.monotonic())
+            if value is None:  # the lease may expire only if a renewal was late
+                with timing_checks():
+                    assert max(later - earlier for earlier, later in pairwise(moments)) < 1.5
             assert set(said) == {f"lease {lease:016x} keepalived with TTL(2)\n"}
-            assert client.get(b"alive") == b"v"
+            assert value == b"v"
 
-    unless_starved(scene, [one.member])
+    run_with_retries(attempt, [one.member])
 
 
 @pytest.mark.slow

@@ -13,7 +13,10 @@ from google.protobuf.message import Message
 
 from tests.lease.keeper import Keeper, kept
 from tests.lease.leases import grant, left, transfer
-from tests.starved import fair
+from tests.retry import retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.cluster import Cluster
@@ -103,7 +106,7 @@ def test_a_frozen_member_revokes_nothing_wrongly(cluster: Cluster, actor: str) -
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_leases_kept_alive_outlive_a_lessor_that_is_frozen_longer_than_their_ttl(
     cluster: Cluster,
 ) -> None:
@@ -119,7 +122,7 @@ def test_leases_kept_alive_outlive_a_lessor_that_is_frozen_longer_than_their_ttl
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_leadership_that_goes_back_and_forth_keeps_leases_and_lets_them_expire(
     cluster: Cluster,
 ) -> None:
@@ -131,10 +134,11 @@ def test_leadership_that_goes_back_and_forth_keeps_leases_and_lets_them_expire(
             for _ in range(3):
                 transfer(cluster, other)
                 transfer(cluster, leader)
-            abandoned = grant(client, TTL)
             begun = time.monotonic()
+            abandoned = grant(client, TTL)
             cluster.wait_for(lambda: left(client, abandoned).TTL < 0, "a lease never expires")
             took = time.monotonic() - begun
             check(client, keeper, leases, b"kept/")
     assert took >= TTL - 0.1
-    assert took < TTL + 2
+    with timing_checks():
+        assert took < TTL + 2

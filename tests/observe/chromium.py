@@ -15,6 +15,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
+from tests.timing import (
+    check_no_errors,
+)
 from trouped.pytest_trouped.member import process_tree
 
 NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
@@ -115,6 +118,10 @@ class Browser:
             assert time.monotonic() - began < seconds, f"not within {seconds} s: {expression}"
             select.select([], [], [], 0.02)
         return time.monotonic() - began
+
+    def check_no_problems(self) -> None:
+        """Fail if the page had a problem. A 503 means that an actor answered late."""
+        check_no_errors(self.problems, also_timing=["status of 503"])
 
     def press(self, key: str) -> None:
         """Press and release a key."""

@@ -9,8 +9,13 @@ from typing import Any
 
 import pytest
 
-from tests.starved import UNHURRIED, fair, unless_starved
+from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    LONG_REQUEST_TIMEOUT,
+    timing_checks,
+    wait_in_time,
+)
 from trouped.control import explain, fault
 from trouped.control.observe import MemberView
 from trouped.control.recorder import recorder
@@ -79,12 +84,13 @@ def slow_put(cluster: Cluster, member: ClusterMember, since_ns: int) -> dict[str
     # The client may know of its end before the record of it is there.
     eventually(lambda: explained(member.view, since_ns, "Put")["finished"], "its end is recorded")
     one = explained(member.view, since_ns, "Put")
-    assert one["total_ns"] > 0.9 * SLOW_MS * 1e6
+    with timing_checks():
+        assert one["total_ns"] > 0.9 * SLOW_MS * 1e6
     assert " ms, Put: " in one["verdict"]
     return one
 
 
-@fair
+@retry_if_starved
 def test_a_slow_disk_of_the_leader_is_the_leaders_own_sync(
     cluster: Cluster, slow_disks: Callable[..., None]
 ) -> None:
@@ -94,10 +100,11 @@ def test_a_slow_disk_of_the_leader_is_the_leaders_own_sync(
 
     one = slow_put(cluster, leader, since)
 
-    assert one["verdict"].endswith("in raft-node, syncing the log")
+    with timing_checks():  # a verdict names the step that took longest
+        assert one["verdict"].endswith("in raft-node, syncing the log")
 
 
-@fair
+@retry_if_starved
 def test_slow_disks_of_followers_are_a_quorum_waited_for(
     cluster: Cluster, slow_disks: Callable[..., None]
 ) -> None:
@@ -110,11 +117,12 @@ def test_slow_disks_of_followers_are_a_quorum_waited_for(
 
     said = one["verdict"].partition(": ")[2]
     head, _, who = said.partition("in raft-node, waiting for a quorum of followers: ")
-    assert head, one
+    with timing_checks():
+        assert head, one
     assert who in {f"{identity(cluster, member)} answered last" for member in followers}
 
 
-@fair
+@retry_if_starved
 def test_who_has_not_answered_a_leader_yet_is_named(
     cluster: Cluster, slow_disks: Callable[..., None]
 ) -> None:
@@ -134,14 +142,14 @@ def test_who_has_not_answered_a_leader_yet_is_named(
             seen.append(one["verdict"])
             return not one["finished"] and "no answer yet of" in one["verdict"]
 
-        eventually(is_told, "an open put is told of")
+        wait_in_time(is_told, "an open put is told of", 20.0)
     said, _, who = seen[-1].partition(": no answer yet of ")
     assert said.startswith("not answered for ")
     assert said.endswith("in raft-node, waiting for a quorum of followers")
     assert set(who.split(", ")) <= names
 
 
-@fair
+@retry_if_starved
 def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
     leader = cluster.leader()
     asked, other = cluster.others(leader)
@@ -151,7 +159,8 @@ def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[
 
     one = slow_put(cluster, asked, since)
 
-    assert one["verdict"].endswith(f"in raft-node, waiting for the leader: {name}")
+    with timing_checks():
+        assert one["verdict"].endswith(f"in raft-node, waiting for the leader: {name}")
 
 
 def test_a_linearizable_read_is_named_and_waits_for_a_quorum(cluster: Cluster) -> None:
@@ -166,7 +175,7 @@ def test_a_linearizable_read_is_named_and_waits_for_a_quorum(cluster: Cluster) -
 
 @pytest.fixture
 def member(tmp_path: Path) -> Iterator[Member]:
-    with Member(tmp_path, flags=["--gateways=1", UNHURRIED]) as made:
+    with Member(tmp_path, flags=["--gateways=1", LONG_REQUEST_TIMEOUT]) as made:
         yield made
 
 
@@ -195,7 +204,7 @@ def test_operations_in_a_batch_are_named_and_so_is_what_was_waited_behind(member
                 and ["DeleteRange"] in flushes
             )
 
-        unless_starved(lambda: eventually(waited, "a put waits behind it", 90.0), [member])
+        eventually(waited, "a put waits behind it", 180.0)
 
 
 def test_a_put_that_waits_behind_the_pruning_of_a_compaction_says_so(member: Member) -> None:
@@ -208,16 +217,17 @@ def test_a_put_that_waits_behind_the_pruning_of_a_compaction_says_so(member: Mem
             fill(client)
             since = time.monotonic_ns()
             revision = client.put(b"a", b"1")
-            compacting = client.begin(pb.CompactionRequest(revision=revision, physical=True))
+            compacting = client.begin(pb.CompactionRequest(revision=revision, physical=True), 60.0)
             while not spans and time.monotonic_ns() - since < 1_000_000_000:
                 client.put(b"a", b"2")
                 found = explain.explain(view, limit=1000)["slowest"]
                 writes = [one for one in found if one["began_ns"] >= since]
                 spans.extend(s for one in writes for s in one["spans"] if "Compact" in s["behind"])
             flushes.extend(row["operations"] for row in recorder(view, "applier"))
-            return compacting().ok and bool(spans)
+            assert compacting().ok
+            return bool(spans)
 
-        unless_starved(lambda: eventually(waited, "a put waits behind it", 90.0), [member])
+        eventually(waited, "a put waits behind it", 180.0)
 
     assert {span["actor"] for span in spans} == {"applier"}
     assert any("Compact" in operations for operations in flushes)

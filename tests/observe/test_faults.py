@@ -15,8 +15,13 @@ from typing import Any
 
 import pytest
 
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    check_ok,
+    timing_checks,
+    wait_in_time,
+)
 from trouped.actors.faults import ActorFaults, Fault, InjectedFaultError
 from trouped.actors.messages import Apply
 from trouped.actors.observing import FLUSH_TAG
@@ -63,7 +68,7 @@ def put(client: Client, timeout: float = 10.0) -> float:
     """Return how many seconds a put takes; it must succeed."""
     began = time.monotonic()
     answer = client.answer(pb.PutRequest(key=b"a", value=b"v"), timeout=timeout)
-    assert answer.ok, str(answer)
+    check_ok(answer)
     return time.monotonic() - began
 
 
@@ -143,13 +148,14 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
 def test_a_put_survives_a_broken_edge(
     member: Member, view: MemberView, client: Client, verb: str, edge: str
 ) -> None:
-    def scene() -> None:
+    def attempt() -> None:
         fault.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
 
         for _ in range(3):
-            assert put(client) < 8.0
+            with timing_checks():
+                assert put(client) < 8.0
 
-    unless_starved(scene, [member])
+    run_with_retries(attempt, [member])
 
 
 @pytest.mark.e2e
@@ -183,7 +189,7 @@ def test_a_slow_actor_is_slow_for_as_long_as_was_said(view: MemberView, client: 
 def test_a_p99_that_was_ordered_is_seen_and_the_median_stays(
     member: Member, view: MemberView, client: Client
 ) -> None:
-    def scene() -> None:
+    def attempt() -> None:
         fault.inject(view, "slow", "raft-node", p99_ms=100.0, **{"for": 60.0})
         before = view.sample("raft-node").work
 
@@ -194,10 +200,11 @@ def test_a_p99_that_was_ordered_is_seen_and_the_median_stays(
         p50, p99 = work.quantile(0.5), work.quantile(0.99)
         assert p50 is not None
         assert p99 is not None
-        assert p50 < 20_000_000
-        assert 50_000_000 < p99 < 200_000_000  # to a factor of two, as histograms are
+        with timing_checks():
+            assert p50 < 20_000_000
+            assert 50_000_000 < p99 < 200_000_000  # to a factor of two, as histograms are
 
-    unless_starved(scene, [member])
+    run_with_retries(attempt, [member])
 
 
 @pytest.mark.long
@@ -205,7 +212,7 @@ def test_a_p99_that_was_ordered_is_seen_and_the_median_stays(
 def test_what_a_client_gave_up_waiting_for_is_shown_as_expired(
     member: Member, view: MemberView, client: Client
 ) -> None:
-    def scene() -> None:
+    def attempt() -> None:
         fault.inject(view, "heal", "")
         before = view.sample("gateway-0").expired
         fault.inject(view, "suspend", "applier", **{"for": 60.0})
@@ -214,14 +221,14 @@ def test_what_a_client_gave_up_waiting_for_is_shown_as_expired(
         for _ in range(3):  # one that comes in too late was never waited for
             assert not client.answer(pb.PutRequest(key=b"a"), timeout=1.0).ok
 
-        eventually(lambda: view.sample("gateway-0").expired == before + 3, "three expired", 10.0)
+        wait_in_time(lambda: view.sample("gateway-0").expired >= before + 3, "three expired", 10.0)
         fault.inject(view, "resume", "applier")
         put(client)
         rows = {row["name"]: row["expired"] for row in top.once(view, 0.01)}
         assert rows["gateway-0"] == before + 3
         assert rows["applier"] == 0
 
-    unless_starved(scene, [member])
+    run_with_retries(attempt, [member])
 
 
 @pytest.mark.e2e
@@ -233,15 +240,16 @@ def test_what_waits_for_an_applier_at_work_is_not_proposed_again(
             lines: list[str] = answer.read().decode().splitlines()
         return next(line for line in lines if line.startswith("trouped_reproposed_total"))
 
-    def scene() -> None:
+    def attempt() -> None:
         put(client)
         before = reproposed()
 
         slow_put(view, client, "hang", "applier", 1.6, **{"for": 2.5})  # two retries were due
 
-        assert reproposed() == before
+        with timing_checks():  # a starved applier does not look busy
+            assert reproposed() == before
 
-    unless_starved(scene, [member])
+    run_with_retries(attempt, [member])
 
 
 @pytest.mark.e2e

@@ -12,14 +12,19 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.starved import fair, unless_starved
+from tests.retry import retry_if_starved, run_with_retries
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    check_ok,
+    timing_checks,
+    wait_in_time,
+)
 from trouped.control import crash, edges, fault, top
 from trouped.control.__main__ import run
 from trouped.control.observe import MemberView
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member, freeze_all, signal_all
+from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
 from trouped.transport.counters import Cell, Edge, State
 
 pytestmark = pytest.mark.e2e
@@ -198,7 +203,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
 
 
 @pytest.mark.long
-@fair
+@retry_if_starved
 def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replaced(
     member: Member, view: MemberView, client: Client, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -214,7 +219,8 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
     explained = ctl(capsys, view, "explain", "--limit=1000")["slowest"]
     still = view.board.get("applier", Cell.INCARNATION)
 
-    assert still == incarnation, "the machine was too slow to look in time"
+    with timing_checks():
+        assert still == incarnation, "the machine was too slow to look in time"
     assert row["doing"] == "Apply"
     assert row["doing_seconds"] > 0.05
     (line,) = [line for line in table.splitlines() if line.startswith("applier ")]
@@ -262,28 +268,33 @@ def memory_is_told_alike(member: Member, view: MemberView) -> bool:
 def test_everything_that_top_shows_is_in_prometheus_for_every_actor(
     member: Member, view: MemberView, client: Client
 ) -> None:
-    unless_starved(lambda: compare_all(member, view, client), [member])
+    run_with_retries(lambda: compare_all(member, view, client), [member])
 
 
 def compare_all(member: Member, view: MemberView, client: Client) -> None:
     for _ in range(20):
-        assert client.answer(pb.PutRequest(key=b"a"), timeout=10.0).ok
+        check_ok(client.answer(pb.PutRequest(key=b"a"), timeout=10.0))
     eventually(lambda: memory_is_told_alike(member, view), "what a scrape tells is as new")
     pid, expired = view.sample("applier").pid, view.sample("gateway-0").expired
     freeze_all([pid])  # for four seconds: then it is killed for being stuck
 
     def is_left() -> bool:
         """Have something wait in a mailbox, and somebody who gave that up."""
-        assert not client.answer(pb.PutRequest(key=b"b"), timeout=0.3).ok
+        answer = client.answer(pb.PutRequest(key=b"b"), timeout=0.3)
+        with timing_checks():
+            assert alive(pid)
+        assert not answer.ok
         gave_up = view.sample("gateway-0").expired > expired
         return gave_up and view.sample("applier").oldest_seconds > 0.3
 
     try:
-        eventually(is_left, "it waits", 3.0)
+        wait_in_time(is_left, "it waits", 3.0)
         before = {name: figures(view, name) for name in view.actors()}
         scraped = scrape(member)
         after = {name: figures(view, name) for name in view.actors()}
         rows = {row["name"]: row for row in top.once(view, 0.05)}
+        with timing_checks():
+            assert alive(pid)
     finally:
         signal_all([pid], signal.SIGCONT)
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.observe.chromium import Browser, chromium
-from tests.starved import fair
+from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
 from trouped.actors.pages.debug_faults import (
     FaultOrderError,
@@ -121,7 +121,7 @@ def press_until(browser: Browser, key: str, expression: str) -> None:
 
 @pytest.mark.e2e
 @browser_needed
-@fair
+@retry_if_starved
 def test_an_actor_is_killed_from_the_page_by_keyboard(
     member: Member, view: MemberView, browser: Browser
 ) -> None:
@@ -138,8 +138,8 @@ def test_an_actor_is_killed_from_the_page_by_keyboard(
     browser.until("document.getElementById('told').textContent.startsWith('kill compactor: done')")
 
     assert browser.evaluate("location.hash") == ""
-    assert browser.problems == []
     eventually(lambda: member.actors().get("compactor", pid) != pid, "another one works")
+    browser.check_no_problems()
 
 
 @pytest.mark.e2e

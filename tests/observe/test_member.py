@@ -12,15 +12,19 @@ from typing import Any
 
 import pytest
 
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    timing_checks,
+    wait_in_time,
+)
 from trouped.control import explain, peek, tap
 from trouped.control.__main__ import run
 from trouped.control.observe import MemberView
 from trouped.control.run_directory import find_run_directory
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member, freeze_all, signal_all
+from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
 
 pytestmark = pytest.mark.e2e
 SECRET = b"pa55word"
@@ -122,16 +126,18 @@ def test_a_frozen_applier_is_found_by_peek_and_explain(
 ) -> None:
     said = "waiting in applier's mailbox behind a stopped process"
 
-    def scene() -> None:
+    def attempt() -> None:
         pid = view.sample("applier").pid
         freeze_all([pid])
         try:
             answer = client.begin(pb.PutRequest(key=b"colour", value=SECRET), timeout=30.0)
             # After four seconds it is killed for being stuck.
-            eventually(lambda: open_verdict(view).endswith(said), said, 3.0)
+            wait_in_time(lambda: open_verdict(view).endswith(said), said, 3.0)
             verdict = open_verdict(view)
             frozen = view.sample("applier")
             waiting = view.waiting("applier")
+            with timing_checks():
+                assert alive(pid)
         finally:
             signal_all([pid], signal.SIGCONT)
 
@@ -140,7 +146,7 @@ def test_a_frozen_applier_is_found_by_peek_and_explain(
         assert "Apply" in {one.type for one in waiting}
         assert verdict.startswith("not answered for ")
 
-    unless_starved(scene, [member])
+    run_with_retries(attempt, [member])
 
 
 def test_a_killed_actor_leaves_a_report_without_values(

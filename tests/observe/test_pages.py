@@ -18,16 +18,19 @@ from typing import Any
 import pytest
 
 from tests.observe.chromium import Browser, chromium
-from tests.starved import fair, unless_starved
+from tests.retry import retry_if_starved, run_with_retries
 from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    timing_checks,
+)
 from trouped.actors.pages import debug_actors
 from trouped.actors.pages.actor_metrics import BUCKET_BITS, buckets
 from trouped.actors.pages.debug_actors import Rates
 from trouped.control.__main__ import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
-from trouped.pytest_trouped.member import Member, freeze_all, signal_all
+from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
 from trouped.transport.latency import BUCKETS, Durations
 
 SECRET = b"pa55word"
@@ -154,19 +157,21 @@ def test_nothing_but_reading_is_allowed(member: Member) -> None:
 
 @pytest.mark.e2e
 def test_a_frozen_actor_is_told_of_while_it_is_frozen(member: Member) -> None:
-    def scene() -> None:
+    def attempt() -> None:
         pid = member.actors()["applier"]
         freeze_all([pid])  # for four seconds: then it is killed for being stuck
         try:
             rows = {row["name"]: row for row in get(member, "/top.json")["actors"]}
             answer = get(member, "/state/applier.json")
+            with timing_checks():
+                assert alive(pid)
         finally:
             signal_all([pid], signal.SIGCONT)
 
         assert rows["applier"]["state"] == "frozen"
         assert not answer["answers"]
 
-    unless_starved(scene, [member])
+    run_with_retries(attempt, [member])
 
 
 @pytest.mark.e2e
@@ -225,7 +230,7 @@ def test_rates_are_of_half_a_second_or_more_once_there_is_a_past(
 @pytest.mark.e2e
 @browser_needed
 @pytest.mark.parametrize(("width", "dark"), [(1440, False), (360, True)])
-@fair
+@retry_if_starved
 def test_the_page_shows_a_kill_within_two_seconds(
     member: Member, browser: Browser, width: int, dark: bool, request: pytest.FixtureRequest
 ) -> None:
@@ -249,7 +254,7 @@ def test_the_page_shows_a_kill_within_two_seconds(
 
         took = browser.until(f"document.querySelectorAll('#events li').length > {events}")
 
-        assert took < 2.0 + watch.waited
+        waited = watch.waited
         assert browser.evaluate(
             "document.documentElement.scrollWidth <= document.documentElement.clientWidth"
         )
@@ -260,8 +265,10 @@ def test_the_page_shows_a_kill_within_two_seconds(
             time.sleep(55)  # the graphs show a minute
             IMAGES.mkdir(parents=True, exist_ok=True)
             browser.screenshot(IMAGES / f"actors-{width}{'-dark' if dark else ''}.png")
-        assert browser.problems == []
         assert {url.split("/")[2] for url in browser.requests} == {member.endpoint}
+        browser.check_no_problems()
+        with timing_checks():
+            assert took < 2.0 + waited
     finally:
         stop.set()
         writing.join()
@@ -300,7 +307,7 @@ def test_the_page_fits_any_window_and_heads_stand_above_their_graphs(
 
 @pytest.mark.e2e
 @browser_needed
-@fair  # a late answer of root's is a problem to the page
+@retry_if_starved
 def test_the_page_is_worked_with_the_keyboard(member: Member, browser: Browser) -> None:
     browser.begin()
     browser.open(f"{member.url}/debug/actors")
@@ -331,4 +338,4 @@ def test_the_page_is_worked_with_the_keyboard(member: Member, browser: Browser) 
     browser.until("document.getElementById('detail').hidden && tap === null")
 
     assert name == "applier"
-    assert browser.problems == []
+    browser.check_no_problems()

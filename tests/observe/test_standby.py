@@ -18,15 +18,20 @@ from typing import Any
 import pytest
 
 from tests.observe.chromium import Browser, chromium
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    check_ok,
+    timing_checks,
+    wait_in_time,
+)
 from trouped.actors.gateway.balance import TOGETHER_CONNECTIONS
 from trouped.actors.metrics import GatewayMetric
 from trouped.control import fault
 from trouped.control.observe import MemberView
 from trouped.etcdpb import rpc_pb2 as pb
-from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member, free_port, freeze_all
 from trouped.transport.counters import Cell
 
@@ -87,19 +92,19 @@ def view(member: Member) -> Iterator[MemberView]:
 
 
 def settled(test: Callable[..., None]) -> Callable[..., None]:
-    """Play a test when all is well; again if it fails and the members had no time."""
+    """Run a test once both gateways serve, with the retries of `run_with_retries`."""
 
     @functools.wraps(test)
-    def play(member: Member, view: MemberView, **fixtures: Any) -> None:
-        def scene() -> None:
+    def run(member: Member, view: MemberView, **fixtures: Any) -> None:
+        def attempt() -> None:
             fault.inject(view, "heal", "")
             eventually(lambda: all_serve(view), "both serve")
             time.sleep(SETTLED_SECONDS)
             test(member=member, view=view, **fixtures)
 
-        unless_starved(scene, [member])
+        run_with_retries(attempt, [member])
 
-    return play
+    return run
 
 
 def all_serve(view: MemberView) -> bool:
@@ -129,7 +134,7 @@ def put(view: MemberView, member: Member) -> float:
     """Put as a new client; return the seconds it took."""
     watch = Stopwatch.of(view)
     with Client(member.endpoint) as client:
-        assert client.answer(pb.PutRequest(key=b"a"), wait=True).ok
+        check_ok(client.answer(pb.PutRequest(key=b"a"), wait=True))
     return watch.seconds
 
 
@@ -162,8 +167,9 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
 
     longest = {page: round(max(seconds), 3) for page, seconds in took.items()}
     assert set(longest) == {*PAGES, "put"}
-    assert max(longest.values()) < ANSWER_SECONDS_MAX, longest
     assert states & {"frozen", "running"}
+    with timing_checks():
+        assert max(longest.values()) < ANSWER_SECONDS_MAX, longest
 
 
 @pytest.mark.long
@@ -180,35 +186,35 @@ def test_a_suspended_gateway_says_that_it_lives_and_is_not_waited_for(
         took.append(put(view, member))
 
     assert view.board.get(GATEWAY, Cell.INCARNATION) == incarnation
-    assert max(took) < ANSWER_SECONDS_MAX
+    with timing_checks():
+        assert max(took) < ANSWER_SECONDS_MAX
 
 
 @settled
 def test_who_came_to_the_standby_stays_and_the_next_ones_go_to_the_gateway(
     member: Member, view: MemberView
 ) -> None:
-    assert put(view, member) < ANSWER_SECONDS_MAX
+    took = put(view, member)
     eventually(lambda: clients_of(view, GATEWAY) == clients_of(view, STANDBY) == 0, "nobody")
     stop(view, GATEWAY)
     time.sleep(SETTLED_SECONDS)
-    with Client(member.endpoint) as early:
+    with Client(member.endpoint) as early, ExitStack() as clients:
         assert early.answer(pb.PutRequest(key=b"a"), wait=True).ok
         # One that has hung up may still be counted for a moment.
-        eventually(lambda: clients_of(view, STANDBY) == 1, "it is at the standby")
+        wait_in_time(lambda: clients_of(view, STANDBY) == 1, "it is at the standby", 10.0)
         os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
         time.sleep(SETTLED_SECONDS)
 
-        late = [Client(member.endpoint) for _ in range(5)]
-        answers = [one.answer(pb.PutRequest(key=b"b"), wait=True).ok for one in (*late, early)]
+        late = [clients.enter_context(Client(member.endpoint)) for _ in range(5)]
+        check_ok(*(one.answer(pb.PutRequest(key=b"b"), wait=True) for one in (*late, early)))
 
         def counts() -> tuple[int, int]:
             return clients_of(view, GATEWAY), clients_of(view, STANDBY)
 
-        eventually(lambda: counts() == (len(late), 1), "the others are at the gateway")
-        for one in late:
-            one.close()
+        wait_in_time(lambda: counts() == (len(late), 1), "the others are at the gateway", 10.0)
 
-    assert all(answers)
+    with timing_checks():
+        assert took < ANSWER_SECONDS_MAX
 
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < CORES, reason="one core is nobody's to share")
@@ -232,8 +238,9 @@ def test_many_clients_are_shared_and_none_of_a_crowd_waits(
         least = min(shares())
 
     assert all(answers)
-    assert took < ANSWER_SECONDS_MAX
-    assert least >= crowd // 3
+    with timing_checks():
+        assert took < ANSWER_SECONDS_MAX
+        assert least >= crowd // 3
 
 
 @settled
@@ -255,9 +262,10 @@ def test_scrapes_are_the_standbys_and_clients_the_gateways(
         finally:
             os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
 
-    assert max(scraped) < 0.25  # less than it takes to see that somebody stands still
-    assert after[0] - before[0] >= 20
-    assert after[1] == before[1]  # the applier tells a standby without clients nothing
+    with timing_checks():
+        assert max(scraped) < 0.25  # less than it takes to see that somebody stands still
+        assert after[0] - before[0] >= 20
+        assert after[1] == before[1]  # the applier tells a standby without clients nothing
 
 
 @pytest.mark.long
@@ -266,17 +274,19 @@ def test_a_killed_or_stopped_standby_harms_nobody(
     member: Member, view: MemberView, metrics: str
 ) -> None:
     took: list[float] = []
+    answers: list[Answer] = []
     over = threading.Event()
 
     def write(client: Client) -> None:
         while not over.is_set():
             watch = Stopwatch.of(view)
-            assert client.answer(pb.PutRequest(key=b"a")).ok
+            answers.append(client.answer(pb.PutRequest(key=b"a")))
             took.append(watch.seconds)
 
     with Client(member.endpoint) as client:
         assert client.answer(pb.PutRequest(key=b"a"), wait=True).ok
-        assert clients_of(view, GATEWAY) == 1
+        with timing_checks():
+            assert clients_of(view, GATEWAY) == 1
         writer = threading.Thread(target=write, args=(client,))
         writer.start()
         try:
@@ -291,9 +301,11 @@ def test_a_killed_or_stopped_standby_harms_nobody(
             over.set()
             writer.join()
 
-    assert max(killed) < ANSWER_SECONDS_MAX
-    assert max(stopped) < ANSWER_SECONDS_MAX
-    assert max(new, *took) < ANSWER_SECONDS_MAX
+    check_ok(*answers)
+    with timing_checks():
+        assert max(killed) < ANSWER_SECONDS_MAX
+        assert max(stopped) < ANSWER_SECONDS_MAX
+        assert max(new, *took) < ANSWER_SECONDS_MAX
 
 
 @pytest.mark.long
@@ -341,6 +353,7 @@ def test_an_open_page_goes_on_through_another_gateway_when_its_own_is_stuck(
             told = time.monotonic() - began
         time.sleep(0.02)
 
-    assert events == 1 << 30, "the kill is not told of"
-    assert told < UPDATE_SECONDS_MAX + watch.waited
-    assert longest < UPDATE_SECONDS_MAX + watch.waited
+    with timing_checks():
+        assert events == 1 << 30, "the kill is not told of"
+        assert told < UPDATE_SECONDS_MAX + watch.waited
+        assert longest < UPDATE_SECONDS_MAX + watch.waited

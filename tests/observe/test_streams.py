@@ -16,9 +16,12 @@ from typing import Any
 import pytest
 
 from tests.observe.desk import LogFile, Paper
-from tests.starved import fair, fed, unless_starved
+from tests.retry import detect_starvation, retry_if_starved, run_with_retries
 from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    timing_checks,
+)
 from trouped.actors.pages.debug_actors import ActorPages
 from trouped.actors.pages.debug_streams import ALIVE_SECONDS, STREAMS_MAX, EventStreams, told
 from trouped.api.http1 import Http1Connection, HttpRoutes, Response
@@ -96,13 +99,14 @@ def test_a_stream_without_news_says_that_its_gateway_lives(member: Member, path:
             next(alive)
         assert time.monotonic() - opened > 2 * ALIVE_SECONDS
 
-        def scene() -> None:
+        def attempt() -> None:
             began = time.monotonic()
             next(alive)
 
-            assert time.monotonic() - began < 5 * ALIVE_SECONDS
+            with timing_checks():
+                assert time.monotonic() - began < 5 * ALIVE_SECONDS
 
-        unless_starved(scene, [member])
+        run_with_retries(attempt, [member])
 
 
 @pytest.mark.e2e
@@ -157,11 +161,11 @@ def test_there_are_no_other_streams(member: Member, path: str) -> None:
 
 
 @pytest.mark.e2e
-@fair
+@retry_if_starved
 def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(tmp_path: Path) -> None:
     with (
         Member(tmp_path) as member,
-        fed([member]),
+        detect_starvation([member]),
         Stream(member, "events?stream") as stream,
     ):
         stream.until(event="started", actor="gateway-0")
@@ -171,8 +175,9 @@ def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(tmp_path: Path)
 
         rest = stream.answer.read()  # raises IncompleteRead if the last chunk is missing
 
-        assert watch.seconds < 2.0
         assert b"error" not in rest
+        with timing_checks():
+            assert watch.seconds < 2.0
 
 
 class Listener:

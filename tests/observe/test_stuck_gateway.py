@@ -11,12 +11,15 @@ from typing import Any
 
 import pytest
 
-from tests.starved import fair
+from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
+from tests.timing import (
+    timing_checks,
+)
 from trouped.control.__main__ import run
 from trouped.control.observe import MemberView
-from trouped.pytest_trouped.member import Member, freeze_all
+from trouped.pytest_trouped.member import Member, alive, freeze_all
 from trouped.transport.counters import Cell
 
 pytestmark = pytest.mark.e2e
@@ -56,7 +59,7 @@ def look_at_everything(view: MemberView, capsys: pytest.CaptureFixture[str]) -> 
 
 @pytest.mark.long
 @pytest.mark.parametrize("gateways", [1], indirect=True)
-@fair
+@retry_if_starved
 def test_troupectl_tells_all_while_the_only_gateway_is_stuck_and_its_heir_serves_the_page(
     member: Member, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -66,24 +69,27 @@ def test_troupectl_tells_all_while_the_only_gateway_is_stuck_and_its_heir_serves
     watch = Stopwatch.of(view)
     found = look_at_everything(view, capsys)
     looked = time.monotonic() - watch.began
+    with timing_checks():  # root replaces it after four seconds
+        assert alive(before.pid)
 
     rows = page(member, "top", PATIENCE)["actors"]  # it waits in the listening socket
-    away = time.monotonic() - watch.began
+    away, waited = time.monotonic() - watch.began, watch.waited
 
     (row,) = [row for row in found["top"] if row["name"] == "gateway-0"]
     assert (row["pid"], row["state"]) == (before.pid, "frozen")
-    assert looked < away < AWAY_SECONDS_MAX + watch.waited
     (heir,) = [row for row in rows if row["name"] == "gateway-0"]
     assert heir["incarnation"] == before.incarnation + 1
     eventually(
         lambda: "gateway-0" in {report["actor"] for report in page(member, "crashes", 5.0)},
         "the crash report is served",
     )
+    with timing_checks():
+        assert looked < away < AWAY_SECONDS_MAX + waited
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("gateways", [2], indirect=True)
-@fair
+@retry_if_starved
 def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) -> None:
     view = member.view
     before = view.sample("gateway-0")
@@ -99,5 +105,6 @@ def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) ->
             if kind == "top":
                 states |= {r["state"] for r in found["actors"] if r["name"] == "gateway-0"}
 
-    assert "frozen" in states
-    assert longest < 3.5  # a peek gives the frozen one time to answer
+    with timing_checks():
+        assert "frozen" in states
+        assert longest < 3.5  # a peek gives the frozen one time to answer

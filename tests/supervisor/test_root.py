@@ -14,9 +14,12 @@ from typing import Any
 
 import pytest
 
-from tests.starved import unless_starved
+from tests.retry import run_with_retries
 from tests.supervisor.toy_actor import ANSWER_NS, LINES, LONG_TAG
 from tests.supervisor.toys import ToyMember, eventually, is_running
+from tests.timing import (
+    timing_checks,
+)
 from trouped.actors.wire import WIRE
 from trouped.pytest_trouped.member import freeze_all
 from trouped.supervisor.at_start import IGNORED
@@ -290,7 +293,7 @@ def test_without_stuck_detection_a_stuck_child_is_left_alone() -> None:
 
 
 def test_a_root_that_was_frozen_kills_nobody_when_it_goes_on() -> None:
-    unless_starved(freeze_root_and_child, [])  # we may have no time between two signals
+    run_with_retries(freeze_root_and_child)
 
 
 def freeze_root_and_child() -> None:
@@ -300,11 +303,15 @@ def freeze_root_and_child() -> None:
 
         freeze_all(pids)
         time.sleep(1.3)  # the machine sleeps
+        thawing = time.monotonic()
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
+        thawed = time.monotonic()
         loops = member.board.get("root", Cell.LOOPS)
         eventually(lambda: member.board.get("root", Cell.LOOPS) > loops + 5, "root has looked")
 
+        with timing_checks():  # a child that stays frozen much longer than root is stuck
+            assert thawed - thawing < 0.2
         assert member.board.get("lessor", Cell.INCARNATION) == 1
 
 

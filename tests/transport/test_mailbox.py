@@ -15,7 +15,10 @@ import pytest
 import zmq
 from pykka._envelope import Envelope
 
-from tests.starved import fair
+from tests.retry import retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from trouped.transport.counters import Board, Cell
 from trouped.transport.links import has_more
 from trouped.transport.mailbox import BATCH_MAX, QUEUE_MAX, Flush, Mailbox, Tick
@@ -133,7 +136,7 @@ def test_what_the_board_does_not_tell_of_comes_after_the_flush(desk: Desk) -> No
     assert desk.take_until(Flush) == ["c", Flush()]
 
 
-@fair
+@retry_if_starved
 def test_one_that_lingers_sees_what_comes_and_sleeps_when_nothing_does(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -145,21 +148,25 @@ def test_one_that_lingers_sees_what_comes_and_sleeps_when_nothing_does(
     desk.take_until(Flush)
     threading.Timer(0.01, desk.post, ["b"]).start()
     assert desk.take_until(Flush) == ["b", Flush()]
-    assert not yields  # nothing had come soon before
+    before_b = list(yields)
 
     threading.Timer(0.01, desk.post, ["c"]).start()
     assert desk.take_until(Flush) == ["c", Flush()]
-    assert yields
+    before_c = list(yields)
 
     threading.Timer(1.0, desk.post, ["d"]).start()
     began = time.monotonic()
     assert desk.take_until(Flush) == ["d", Flush()]
-    assert yields[-1] - began < 0.9
+    lingered = max(yields, default=began) - began
 
     yields.clear()
     threading.Timer(0.01, desk.post, ["e"]).start()
     assert desk.take_until(Flush) == ["e", Flush()]
-    assert not yields
+    with timing_checks():
+        assert not before_b  # nothing had come soon before
+        assert before_c
+        assert lingered < 0.9
+        assert not yields
 
 
 def test_peek_tells_what_waits_without_taking_it(desk: Desk) -> None:

@@ -9,10 +9,13 @@ from typing import Final
 import pytest
 
 from tests.differential.v2.comparison import alike
-from tests.differential.v2.pair import Pair
+from tests.differential.v2.pair import DifferenceError, Pair
 from tests.differential.v2.steps import Answer, Server, Step
 from tests.differential.v2.workload import Workload
-from tests.starved import fair, fed
+from tests.retry import detect_starvation, retry_if_starved
+from tests.timing import (
+    TimingError,
+)
 from trouped.pytest_trouped.member import Member, distro_binary
 
 FLAGS: Final = ("--enable-v2=true",)
@@ -32,17 +35,22 @@ needs_etcd = pytest.mark.skipif(distro_binary("etcd") is None, reason="etcd-dist
         *(pytest.param(seed, 20_000, marks=pytest.mark.slow) for seed in (1, 2, 3)),
     ],
 )
-@fair
+@retry_if_starved
 def test_every_answer_of_the_v2_api_is_etcds(tmp_path: Path, seed: int, requests: int) -> None:
     with (
         Member(tmp_path / "a", flags=FLAGS) as member,
         Member(tmp_path / "b", distro_binary("etcd"), FLAGS) as reference,
-        fed([member, reference]),
+        detect_starvation([member, reference]),
     ):
         pair = Pair(Server(member.endpoint), Server(reference.endpoint))
         workload = Workload(seed)
         while pair.outcome.requests < requests:
-            pair.play(workload.episode(EPISODE))
+            try:
+                pair.play(workload.episode(EPISODE))
+            except DifferenceError as error:
+                if error.is_only_in_times:  # one server handled a request much later
+                    raise TimingError(str(error)) from error
+                raise
 
     print(f"seed {seed}: {pair.outcome.requests} requests, {dict(pair.outcome.allowed)}")  # noqa: T201
 

@@ -9,7 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.descriptors import few_descriptors
-from tests.starved import fair
+from tests.retry import retry_if_starved
+from tests.timing import (
+    timing_checks,
+)
 from tests.transport.peers.world import Proxy, World, free_ports, url
 from trouped.kv.version import VERSION
 from trouped.transport.peers import address as peer_address
@@ -23,15 +26,20 @@ pytestmark = pytest.mark.thorough
 MIB = 1 << 20
 
 
-@fair  # a round trip takes less than a second
+@retry_if_starved
 def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
 
-        for peers in world.peers.values():
-            assert [link.version for link in peers.active()] == [pack_version(VERSION)] * 2
-            assert peers.lowest_version() == pack_version(VERSION)
-            assert all(0 < link.round_trip_seconds < 1 for link in peers.active())
+        links = [link for peers in world.peers.values() for link in peers.active()]
+        assert all(link.version == pack_version(VERSION) for link in links)
+        assert all(link.round_trip_seconds > 0 for link in links)
+        assert all(
+            peers.lowest_version() == pack_version(VERSION) for peers in world.peers.values()
+        )
+        with timing_checks():
+            assert len(links) == 3 * 2
+            assert all(link.round_trip_seconds < 1 for link in links)
 
 
 def test_payloads_arrive_once_in_the_order_of_their_lane_and_say_who_sent_them(
@@ -184,7 +192,7 @@ def test_a_peer_whose_port_stays_open_while_its_links_restart_is_not_lost(tmp_pa
         assert world[1].take_unreachable() == [2]
 
 
-@fair
+@retry_if_starved
 def test_after_a_blackhole_messages_flow_again_at_once(tmp_path: Path) -> None:
     with World(tmp_path, start=[2]) as world:
         proxy = Proxy(int(world.members[1].urls[0].rpartition(":")[2]))
@@ -197,13 +205,15 @@ def test_after_a_blackhole_messages_flow_again_at_once(tmp_path: Path) -> None:
             proxy.frozen = True
             world.run(lambda: not world[1].active())
             world.run_for(1.2)
-            assert not world[1].links[2].connections[0].up
+            was_up = world[1].links[2].connections[0].up
             assert world[1].take_lost() == []
             proxy.frozen = False
             world[1].send([2], [Lane.APPEND], [b"healed"])
             seconds = world.run(lambda: b"healed" in world[2].received.payloads)
 
-            assert seconds < 0.4 + world.waited
+            with timing_checks():
+                assert not was_up
+                assert seconds < 0.4 + world.waited
         finally:
             proxy.close()
 
