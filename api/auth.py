@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 from trouped.api.backend import Backend
 from trouped.api.grpc import Call, Method
 from trouped.api.kv import parsed
-from trouped.api.tokens import digest, new_letters
+from trouped.api.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.kv.auth.management import AuthOp, encode_token
@@ -309,10 +309,12 @@ class _Authentication:
         tokens = self._backend.guard.tokens
         if not is_right:
             self._call.fail(AUTH_FAILED)
-        elif tokens.replicated:
+        elif isinstance(tokens, SimpleTokens):
             self._letters = new_letters()
-            now, ttl = int(self._backend.guard.now), cast(Any, tokens).ttl
-            request = encode_token(self._name, digest(self._letters), auth_revision, now, ttl)
+            stamp = tokens.ages.next_stamp(self._backend.guard.now)
+            request = encode_token(
+                self._name, digest(self._letters), auth_revision, stamp, KEEP_ALL
+            )
             self._backend.propose(Op.AUTH, request, self)
         else:
             try:

@@ -48,7 +48,7 @@ class Identity:
 
 
 class Guard:
-    """Users, roles and tokens as one gateway knows them. `now` is to be set often."""
+    """Users, roles and tokens as one gateway knows them. Keep `now` at CLOCK_BOOTTIME."""
 
     def __init__(self, tokens: Tokens, *, by_certificate: bool = False) -> None:
         """`by_certificate`: who brings no token is whom the client's certificate names."""

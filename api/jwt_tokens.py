@@ -1,14 +1,16 @@
 """Tokens signed by whoever gave them: `--auth-token jwt,sign-method=RS256,priv-key=…,pub-key=…`.
 
-Loaded only where it is asked for.
+A token's `exp` and `nbf` are wall-clock times, as the JWT standard and etcd have it, so the
+machines that sign and verify need synchronised clocks. Loaded only where it is asked for.
 """
 
 from __future__ import annotations
 
+import json
 import time
 from math import inf
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import jwt
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -20,6 +22,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_public_key,
 )
 from cryptography.x509 import load_pem_x509_certificate
+from jwt.algorithms import HMACAlgorithm
 
 from trouped.api.go_syntax import parse_duration
 from trouped.api.tokens import Source
@@ -30,8 +33,6 @@ INVALID_OPTIONS: Final = "auth: invalid auth options"
 MISSING_KEY: Final = "auth: missing key data"
 MISMATCH: Final = "auth: public and private keys don't match"
 VERIFY_ONLY: Final = "auth: token signing attempted with verify-only key"
-_CHECKS: Final[Any] = dict.fromkeys(("verify_aud", "verify_iat", "verify_sub", "verify_jti"), False)
-"""What Go's library does not look at."""
 _MALFORMED: Final = (ValueError, TypeError, OverflowError, RecursionError)
 """What some versions of PyJWT let through: for JSON that is too deep, before they verify it."""
 _KINDS: Final[dict[str, Any]] = {
@@ -40,12 +41,22 @@ _KINDS: Final[dict[str, Any]] = {
     "ES": (ec.EllipticCurvePrivateKey, ec.EllipticCurvePublicKey),
     "Ed": (ed25519.Ed25519PrivateKey, ed25519.Ed25519PublicKey),
 }
+_CURVES: Final = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
+
+
+class _AnySecretHmac(HMACAlgorithm):
+    """HMAC that takes any bytes as its secret, as etcd's does.
+
+    PyJWT refuses secrets that look like asymmetric keys, which protects verifiers that accept
+    several algorithms with one key. Only the configured algorithm is accepted here.
+    """
+
+    def prepare_key(self, key: str | bytes) -> bytes:
+        return key.encode() if isinstance(key, str) else key
 
 
 class JwtTokens:
     """Signs and reads tokens with the keys that the options name."""
-
-    replicated = False
 
     def __init__(self, options: str) -> None:
         """`options` are those of --auth-token, after `jwt,`. Raises ValueError with etcd's text."""
@@ -61,19 +72,36 @@ class JwtTokens:
         except (OSError, ValueError) as error:
             raise ValueError(INVALID_OPTIONS) from error
         self._signs, self._reads = _keys(self.method, private, public)
+        self._jws = jwt.PyJWS([self.method])
+        if self.method.startswith("HS"):
+            self._jws.unregister_algorithm(self.method)
+            digest = getattr(HMACAlgorithm, "SHA" + self.method[2:])
+            self._jws.register_algorithm(self.method, _AnySecretHmac(digest))
+        if self._signs is not None:
+            self._try_key()
+
+    def _try_key(self) -> None:
+        """Raise ValueError if the key does not fit the method, so that no login finds that out."""
+        try:
+            self._jws.decode(self.sign("", 0), self._reads, [self.method])
+        except (jwt.PyJWTError, ValueError) as error:
+            raise ValueError(
+                f"auth: the key of --auth-token does not fit sign-method={self.method}: {error}"
+            ) from error
 
     def sign(self, user: str, revision: int) -> str:
         """Return a token of a user. Raises ValueError where there is only a public key."""
         if self._signs is None:
             raise ValueError(VERIFY_ONLY)
         claims = {"username": user, "revision": revision, "exp": int(time.time() + self.ttl)}
-        return jwt.encode(claims, self._signs, self.method)
+        payload = json.dumps(claims, separators=(",", ":")).encode()
+        return self._jws.encode(payload, self._signs, self.method)
 
     def find(self, token: str, source: Source, now: float) -> tuple[str, int | None, float]:
         """See Tokens."""
         try:
-            claims = jwt.decode(token, self._reads, [self.method], options=_CHECKS)
-            ends = float(claims.get("exp", inf))
+            claims = json.loads(self._jws.decode(token, self._reads, [self.method]))
+            seconds_left = _seconds_left(claims)
         except (jwt.PyJWTError, *_MALFORMED) as error:
             raise EtcdError(INVALID_AUTH_TOKEN) from error
         user, revision = claims.get("username"), claims.get("revision")
@@ -81,7 +109,17 @@ class JwtTokens:
             raise EtcdError(INVALID_AUTH_TOKEN)
         if not 0 <= revision < 1 << 63:  # JSON in Python has infinity, and what is no number
             raise EtcdError(INVALID_AUTH_TOKEN)
-        return user, int(revision), ends
+        return user, int(revision), now + seconds_left
+
+
+def _seconds_left(claims: Any) -> float:
+    """Return how long a token stays valid. Raises ValueError or TypeError if it is not valid."""
+    if not isinstance(claims, dict):
+        raise TypeError("the claims are not a JSON object")
+    now, expires = time.time(), claims.get("exp", inf)
+    if not claims.get("nbf", 0) <= now < expires:
+        raise ValueError("the token has expired or is not valid yet")
+    return float(expires) - now
 
 
 def _keys(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
@@ -101,7 +139,9 @@ def _keys(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
     except (TypeError, UnsupportedAlgorithm) as error:  # encrypted, or of an unknown kind
         raise ValueError(f"auth: {error}") from error
     if (signs and not isinstance(signs, wanted_private)) or not isinstance(reads, wanted_public):
-        raise ValueError(f"auth: a key is none for {method}")
+        raise ValueError(f"auth: the key of --auth-token is of the wrong type for {method}")
+    if method in _CURVES and (curve := cast(Any, reads).curve.name) != _CURVES[method]:
+        raise ValueError(f"auth: {method} needs a key on the curve {_CURVES[method]}, not {curve}")
     if signs and _raw(signs.public_key()) != _raw(reads):
         raise ValueError(MISMATCH)
     return signs, reads

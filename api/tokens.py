@@ -14,12 +14,16 @@ from math import inf
 from string import ascii_letters
 from typing import Final, Protocol
 
+from trouped.api.token_ages import TokenAges
 from trouped.kv.auth.management import decode_used
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 
 LETTERS: Final = 16
 TTL_SECONDS: Final = 300
+KEEP_ALL: Final = 1 << 40
+"""The TTL in requests that add or renew tokens. With the real one the state machine would delete
+other tokens by comparing their stamps with the proposer's (see token_ages.py)."""
 
 
 class Users(Protocol):
@@ -51,23 +55,19 @@ class TokenAheadError(EtcdError):
 class Tokens(Protocol):
     """One kind of token."""
 
-    replicated: bool
-    """Whether members learn of a token by the log."""
-
     def find(self, token: str, source: Source, now: float) -> tuple[str, int | None, float]:
         """Return whose a token is, the auth revision it says, and when it ends, used or not.
 
-        Raises EtcdError if it is invalid.
+        `now` and the end are seconds of CLOCK_BOOTTIME. Raises EtcdError if it is invalid.
         """
 
 
 class SimpleTokens:
     """Tokens that the database knows, for `ttl` seconds after they were used last."""
 
-    replicated = True
-
     def __init__(self, ttl: int) -> None:
         self.ttl = ttl
+        self.ages = TokenAges()
 
     def find(self, token: str, source: Source, now: float) -> tuple[str, int | None, float]:
         """See Tokens. Raises TokenAheadError if the database may yet come to know it."""
@@ -75,8 +75,8 @@ class SimpleTokens:
         if not (index.isascii() and index.isdigit()) or len(index) > 20:
             raise EtcdError(INVALID_AUTH_TOKEN)
         for value in source.auth_rows(TOKEN_ROW + digest(letters).hex()).values():
-            name, used = decode_used(value)
-            if used + self.ttl > now:
+            name, stamp = decode_used(value)
+            if self.ages.age(stamp, now) < self.ttl:
                 return name, None, inf
         if int(index) > source.applied_index:
             raise TokenAheadError

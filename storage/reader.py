@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 import apsw
 
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
+from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.cluster import Member, Past
 from trouped.kv.range import is_small, range_response
 from trouped.kv.store import Lease, Result
@@ -236,6 +237,12 @@ class View:
     def auth_rows(self, prefix: str) -> dict[str, bytes]:
         """Return the rows of users, roles or tokens whose names begin with a prefix."""
         return load_auth_rows(self._queries, prefix)
+
+    def token_rows(self, after: str, limit: int) -> list[tuple[str, bytes]]:
+        """Return up to `limit` rows of tokens whose names follow `after`, in order."""
+        statement = "SELECT name, value FROM meta WHERE name > ? AND name < ? ORDER BY name LIMIT ?"
+        bounds = max(after, TOKEN_ROW), TOKEN_ROW + chr(0x10FFFF)
+        return self._queries.execute(statement, (*bounds, limit)).fetchall()
 
     @property
     def conf_state(self) -> ConfState:

@@ -61,6 +61,7 @@ class Cell(Words):
     ITEMS = 13  # actor: requests inside the messages handled
     CONNECTIONS = 14  # gateway: open client connections
     OPERATIONS = 15  # applier: kv.operations that this Flush carries out
+    ACCEPTED = 16  # gateway: the newest incarnation that began to accept clients
     METRICS = 64  # actor: METRIC_WORDS words named by its own table
 
 

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from trouped.actors.base import handles, run
+from trouped.actors.boottime import boottime_ns
 from trouped.actors.cpu_wait import CpuWait
 from trouped.actors.gateway.backend import BackendActor
 from trouped.actors.gateway.backups import Backups
@@ -43,6 +44,7 @@ from trouped.actors.gateway.reads import OPERATIONS, Reads
 from trouped.actors.gateway.scans import Scans, turns
 from trouped.actors.gateway.slow_requests import SAMPLE_SECONDS, SlowRequests
 from trouped.actors.gateway.timeouts import Timeouts
+from trouped.actors.gateway.token_upkeep import AgesFile, TokenUpkeep
 from trouped.actors.gateway.unanswered import applier_is_at_work, recover, retry_late
 from trouped.actors.gateway.watching import Watching
 from trouped.actors.histograms import hash_times
@@ -72,10 +74,7 @@ from trouped.api.interceptors import Interceptor
 from trouped.api.kv import KvService
 from trouped.api.lease import LeaseService, min_ttl_seconds
 from trouped.api.maintenance import MaintenanceService
-from trouped.api.tokens import SimpleTokens, digest, tokens_of
-from trouped.kv.auth.management import encode_tokens_used
-from trouped.kv.batch import Op
-from trouped.kv.errors import Status
+from trouped.api.tokens import SimpleTokens, tokens_of
 from trouped.storage.database import exists
 from trouped.storage.key_count import KeyCount
 from trouped.storage.reader import Reader
@@ -89,24 +88,11 @@ if TYPE_CHECKING:
     from trouped.actors.pages.exposition import MemberCollector
 
 TICK_SECONDS: Final = 0.1
-MIN_PAUSE_SECONDS: Final = 0.5
 SIZES_SECONDS: Final = 1.0
 START_SECONDS: Final = 0.010
 UNAPPLIED_MAX: Final = 5000
 OPENING_SECONDS: Final = 0.2
 CURSORS_SHOWN: Final = 5
-
-
-class _Told:
-    """Waits for what nobody has to be told of."""
-
-    closed = False
-
-    def answered(self, revision: int, body: bytes) -> None:
-        pass
-
-    def fail(self, status: Status) -> None:
-        """Do nothing: it is said again."""
 
 
 class Gateway(BackendActor):
@@ -126,8 +112,7 @@ class Gateway(BackendActor):
             tokens_of(config["auth_token"], int(config["auth_token_ttl_seconds"])),
             by_certificate=bool(config["client_cert_auth"]),
         )
-        self.guard.now = time.time()
-        self._next_tokens = 0.0
+        self._token_upkeep: TokenUpkeep | None = None
         self._proposals = Proposals(
             self._session,
             self._send_propose,
@@ -175,7 +160,7 @@ class Gateway(BackendActor):
             self._look_at_member()
             self._log_stands = self._status.log_stands(time.monotonic_ns())
             self._look_at_work(now)
-            self._look_at_tokens(now)
+            self._look_at_tokens()
         open_ = self._serving and self._proposals.open
         pause = TICK_SECONDS if open_ else self._start_pause(now)
         return min(pause, max(START_SECONDS, (self.links.next_hello() or inf) - now))
@@ -184,18 +169,10 @@ class Gateway(BackendActor):
         """Return a twentieth of what the start took so far: without a quorum it may take hours."""
         return min(TICK_SECONDS, max(START_SECONDS, (now - self._started) / 20))
 
-    def _look_at_tokens(self, now: float) -> None:
-        """Tell all members now and then which tokens are in use, so that these don't expire."""
-        self.guard.now = time.time()
-        tokens = self.guard.tokens
-        is_due = now >= self._next_tokens and self._proposals.open
-        if not (is_due and self.guard.on and isinstance(tokens, SimpleTokens)):
-            return
-        self._next_tokens = now + max(MIN_PAUSE_SECONDS, tokens.ttl / 4)
-        if used := self.guard.take_used():
-            digests = [digest(token.partition(".")[0]) for token in used]
-            request = encode_tokens_used(digests, int(self.guard.now), tokens.ttl)
-            self._proposals.add(Op.AUTH, request, _Told())
+    def _look_at_tokens(self) -> None:
+        self.guard.now = boottime_ns() / 1e9
+        if self._token_upkeep is not None:
+            self._token_upkeep.run(deletes=self._slot == 0 and self._status.is_leader)
 
     def _look_at_member(self) -> None:
         """Decide once a turn what new requests would be refused for; see who leads."""
@@ -285,6 +262,7 @@ class Gateway(BackendActor):
         self._following = Following(self.metric, self._reads, self._hub)
         self._start_leases(config)
         self._start_member(config)
+        self._start_tokens()
         kv = KvService(
             self,
             max_txn_ops=int(config["max_txn_ops"]),
@@ -311,6 +289,7 @@ class Gateway(BackendActor):
         interceptor, holds = Interceptor(status), not self._publisher.is_known()
         pages = self._make_pages(config)
         self._front.begin(self.loop, router, interceptor, pages, self.guard, holds=holds)
+        self.board.set(self.name, Cell.ACCEPTED, self.context.incarnation)
         self._serving = True
         self._open_session(time.monotonic())
 
@@ -402,6 +381,16 @@ class Gateway(BackendActor):
         self._transfers = Transfers(
             status, partial(self.send, "raft-node"), self.header, self.log, self._timeout
         )
+
+    def _start_tokens(self) -> None:
+        tokens = self.guard.tokens
+        if isinstance(tokens, SimpleTokens):
+            file = AgesFile(self.context.data_dir, self.name, self.log)
+            self._token_upkeep = TokenUpkeep(
+                self.guard, tokens, self._reader, self._proposals, file
+            )
+            self._token_upkeep.restore(boottime_ns() / 1e9, has_run=self._publisher.is_known())
+        self._look_at_tokens()
 
     def _start_leases(self, config: Mapping[str, Any]) -> None:
         self._lease_calls = LeaseCalls(

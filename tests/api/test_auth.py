@@ -11,7 +11,7 @@ import pytest
 from tests.api.backend import Backend, Caller
 from trouped.api.auth import OLD_MEMBERS, AuthService
 from trouped.api.guard import Identity
-from trouped.api.tokens import digest
+from trouped.api.tokens import KEEP_ALL, digest
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import User, UserAddOptions
 from trouped.kv.auth.management import AuthOp, encode_token
@@ -158,7 +158,7 @@ def test_who_gets_no_token(name: str, password: str, status: Any) -> None:
 
 def test_a_token_is_known_to_the_log_by_its_digest_alone() -> None:
     asked = Asked(auth=9, **USERS)
-    asked.backend.guard.now = 1000.5
+    asked.backend.guard.tokens.ages.wall_clock = lambda: 1000.5  # type: ignore[attr-defined]
 
     assert asked.ask("Authenticate", pb.AuthenticateRequest(name="anna", password="secret")) is None
     ((_, data, answer),) = asked.backend.proposed
@@ -168,7 +168,7 @@ def test_a_token_is_known_to_the_log_by_its_digest_alone() -> None:
     letters, _, index = token.partition(".")
     assert index == "12"
     assert len(letters) == 16
-    assert data == encode_token("anna", digest(letters), 4, 1000, 300)
+    assert data == encode_token("anna", digest(letters), 4, 1000, KEEP_ALL)
     assert letters.encode() not in data
 
 

@@ -21,8 +21,6 @@ VIEW: Any = SimpleNamespace(auth=3, applied_index=9, auth_rows=lambda prefix: RO
 class Signed:
     """Tokens that are all root's, until 100."""
 
-    replicated = False
-
     def find(self, token: str, source: Any, now: float) -> tuple[str, int | None, float]:
         if now >= 100.0:
             raise EtcdError(INVALID_AUTH_TOKEN)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import math
 import time
 from base64 import urlsafe_b64encode
@@ -65,9 +66,9 @@ def test_a_signed_token_says_whose_it_is(method: str, tmp_path: Path) -> None:
     token = signs.sign("anna", 7)
 
     for tokens in (reads, signs):
-        name, revision, ends = tokens.find(token, VIEW, 0.0)
+        name, revision, ends = tokens.find(token, VIEW, 50.0)
         assert (name, revision) == ("anna", 7)
-        assert ends == pytest.approx(time.time() + TTL_SECONDS, abs=10)
+        assert ends == pytest.approx(50.0 + TTL_SECONDS, abs=10)
     with pytest.raises(ValueError, match=VERIFY_ONLY):
         reads.sign("anna", 7)
 
@@ -88,12 +89,64 @@ def test_who_has_signed_with_something_else_is_refused(tmp_path: Path) -> None:
         jwt.encode({**claims, "revision": math.inf}, b"s" * 64, "HS256"),
         jwt.encode({**claims, "revision": math.nan}, b"s" * 64, "HS256"),
         jwt.encode({**claims, "exp": 10**400}, b"s" * 64, "HS256"),
+        jwt.encode({**claims, "exp": math.nan}, b"s" * 64, "HS256"),
+        jwt.encode({**claims, "exp": "never"}, b"s" * 64, "HS256"),
+        jwt.encode({**claims, "nbf": time.time() + 30}, b"s" * 64, "HS256"),
+        jwt.PyJWS().encode(b"[]", b"s" * 64, "HS256"),
         expired,
         urlsafe_b64encode(b"[" * 6000).decode() + ".e30.AAAA",
         "nonsense",
         "",
     ):
         assert refusal(tokens, token) == (EtcdError, INVALID_AUTH_TOKEN), token
+
+
+@pytest.mark.parametrize("bits", [256, 384, 512])
+def test_any_pem_file_is_an_hmac_secret(bits: int, tmp_path: Path) -> None:
+    for secret in (*written(tmp_path, "RS256"), *written(tmp_path, "EdDSA")):
+        tokens = JwtTokens(f"sign-method=HS{bits},priv-key={secret}")
+
+        token = tokens.sign("anna", 7)
+
+        signed, _, signature = token.encode().rpartition(b".")
+        expected = hmac.digest(secret.read_bytes(), signed, f"sha{bits}")
+        assert signature == urlsafe_b64encode(expected).rstrip(b"=")
+        assert tokens.find(token, VIEW, 0.0)[:2] == ("anna", 7)
+
+
+@pytest.mark.filterwarnings("ignore:.*key is 1024 bits")
+def test_every_key_either_works_with_a_method_or_is_refused_at_startup(tmp_path: Path) -> None:
+    keys: dict[str, Any] = {
+        "rsa2048": MADE["RS256"],
+        "rsa1024": rsa.generate_private_key(65537, 1024),
+        "p256": MADE["ES256"],
+        "p384": ec.generate_private_key(ec.SECP384R1()),
+        "p521": ec.generate_private_key(ec.SECP521R1()),
+        "k256": ec.generate_private_key(ec.SECP256K1()),
+        "ed25519": MADE["EdDSA"],
+    }
+    rsa_methods = {kind + bits for kind in ("RS", "PS") for bits in ("256", "384", "512")}
+    working: dict[str, set[str]] = {name: set() for name in keys}
+    for name, key in keys.items():
+        path = tmp_path / name
+        path.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+        for method in (*rsa_methods, "ES256", "ES384", "ES512", "EdDSA"):
+            try:
+                tokens = JwtTokens(f"sign-method={method},priv-key={path}")
+            except ValueError:
+                continue
+            assert tokens.find(tokens.sign("anna", 7), VIEW, 0.0)[0] == "anna"
+            working[name].add(method)
+
+    assert working == {
+        "rsa2048": rsa_methods,
+        "rsa1024": rsa_methods - {"PS512"},
+        "p256": {"ES256"},
+        "p384": {"ES384"},
+        "p521": {"ES512"},
+        "k256": set(),
+        "ed25519": {"EdDSA"},
+    }
 
 
 def test_options_without_sense_are_named(tmp_path: Path) -> None:
@@ -105,7 +158,7 @@ def test_options_without_sense_are_named(tmp_path: Path) -> None:
         "sign-method=HS256": MISSING_KEY,
         f"sign-method=RS256,priv-key={tmp_path}/none": INVALID_OPTIONS,
         f"sign-method=RS256,priv-key={private},ttl=soon": INVALID_OPTIONS,
-        f"sign-method=RS256,priv-key={private},pub-key={other}": "auth: a key is none for RS256",
+        f"sign-method=RS256,priv-key={private},pub-key={other}": "wrong type for RS256",
     }.items():
         with pytest.raises(ValueError, match=text):
             tokens_of(f"jwt,{options}", 0)
@@ -119,15 +172,16 @@ def test_options_without_sense_are_named(tmp_path: Path) -> None:
 
 def test_a_simple_token_is_good_until_it_is_not_used() -> None:
     letters = new_letters()
-    row = {TOKEN_ROW + digest(letters).hex(): b"\x92\xa4anna\xcd\x03\xe8"}  # used at 1000
+    row = {TOKEN_ROW + digest(letters).hex(): b"\x92\xa4anna\xcd\x03\xe8"}  # stamp 1000
     view: Any = SimpleNamespace(
         auth=3, applied_index=10, auth_rows=lambda prefix: row if prefix in row else {}
     )
     tokens = SimpleTokens(300)
 
-    assert tokens.find(f"{letters}.7", view, 1299.0) == ("anna", None, math.inf)
+    for now in (5000.0, 5299.0):  # the TTL runs from the first sight of the stamp
+        assert tokens.find(f"{letters}.7", view, now) == ("anna", None, math.inf)
     with pytest.raises(EtcdError):
-        tokens.find(f"{letters}.7", view, 1300.0)
+        tokens.find(f"{letters}.7", view, 5300.0)
 
 
 def test_a_token_of_an_entry_to_come_may_be_known_later() -> None:

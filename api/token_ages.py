@@ -1,0 +1,52 @@
+"""Measures how long simple tokens have been unused, by this member's clock alone.
+
+A token's row holds a *stamp*, which the member that issues or renews the token writes. A stamp is
+never compared with the local time, because members' clocks may differ by any amount. Each member
+notes when it first saw a stamp, and a token is as old as its stamp has been known.
+
+Stamps come from a hybrid logical clock in whole seconds. It never falls behind the newest stamp in
+the database, so a renewal always raises a token's stamp. Where clocks agree it equals the wall
+clock, which is how members of release 0.2 read it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from math import inf
+
+
+class TokenAges:
+    """The stamps that one gateway has seen. `now` is always in seconds of CLOCK_BOOTTIME."""
+
+    def __init__(self) -> None:
+        self.wall_clock: Callable[[], float] = time.time
+        self.first_seen: dict[int, float] = {}
+        self.inheriting = False
+        """Whether unknown stamps were left by release 0.2, which kept no record of their ages.
+
+        They are read as wall-clock times once, so that an upgrade revives no expired token.
+        """
+        self._offset = -inf  # the logical clock minus `now`
+
+    def age(self, stamp: int, now: float) -> float:
+        """Return the seconds since a stamp was first seen, which may be now."""
+        if stamp not in self.first_seen:
+            self.note(stamp, now - max(0.0, self.wall_clock() - stamp) if self.inheriting else now)
+        return now - self.first_seen[stamp]
+
+    def note(self, stamp: int, seen: float) -> None:
+        """Record when a stamp was first seen."""
+        self.first_seen[stamp] = seen
+        self._offset = max(self._offset, stamp - seen)
+
+    def next_stamp(self, now: float) -> int:
+        """Return the stamp for tokens that are issued or renewed now."""
+        return int(max(self.wall_clock(), now + self._offset))
+
+    def forget(self, stamps: Iterable[int]) -> None:
+        """Forget stamps that no token has any more."""
+        for stamp in stamps:
+            del self.first_seen[stamp]
+        if not self.first_seen:  # a clock that was once far ahead has no lasting effect
+            self._offset = -inf
