@@ -17,7 +17,7 @@ from trouped.transport.counters import Board, Cell
 
 
 def write(run_dir: Path, data_dir: Path, name: str, ended: Ended, board: Board, now: float) -> None:
-    """Write a report, if that can be done; the oldest go."""
+    """Write a report, if that can be done, and delete the surplus."""
     try:
         found = collected(MemberView(run_dir, board), ended, now)
     except ObserveError:
@@ -36,8 +36,21 @@ def _keep(folder: Path, name: str, found: dict[str, Any]) -> None:
     with os.fdopen(descriptor, "w") as file:
         json.dump(found, file)
     partial.rename(folder / (name + SUFFIX))
-    for old in names(folder)[:-REPORTS_MAX]:
+    for old in surplus(names(folder)):
         (folder / (old + SUFFIX)).unlink()
+
+
+def surplus(reports: list[str]) -> list[str]:
+    """Return which of the reports, given oldest first, to delete.
+
+    The actor with the most reports loses its oldest, so a crash loop does not displace the only
+    report of another actor.
+    """
+    by_actor: dict[str, list[str]] = {}
+    for report in reports:
+        actor = report.partition("-")[2].rpartition("-")[0]  # TIME-ACTOR-INCARNATION
+        by_actor.setdefault(actor, []).append(report)
+    return [max(by_actor.values(), key=len).pop(0) for _ in reports[REPORTS_MAX:]]
 
 
 def collected(view: MemberView, ended: Ended, now: float) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 Root only copies the board, some 300 KB: a restart must not wait for a report, and a disk that hangs
 must not hang root. A thread does the rest (crash_file.py), and loads what that takes. REPORTS_MAX
-are kept.
+are kept, and at most as many wait for the disk: a gateway may crash any number of times.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Final
 from trouped.raft.message import frozen
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.strategy import Escalate, Restart
+from trouped.supervisor.traces import take_trace
 from trouped.transport.counters import Board
 
 REPORTS_MAX: Final = 20
@@ -43,12 +44,16 @@ class CrashReporter:
         self._data_dir = data_dir
         self._writing: threading.Thread | None = None
         self._lock = threading.Lock()
+        self._room = threading.Semaphore(REPORTS_MAX)
 
     def report(self, ended: Ended, board: Board) -> str:
         """Have a report written; `board` is a copy from when it ended. Return its name."""
         now = time.time()
         stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(now)) + f".{int(now % 1 * 1e3):03d}"
         name = f"{stamp}-{ended.spec.name}-{ended.incarnation}"
+        if not self._room.acquire(blocking=False):
+            take_trace(self._run_dir, ended.spec.name, ended.incarnation)
+            return name
         self._writing = threading.Thread(
             target=self._write, args=(name, ended, board, now), daemon=True
         )
@@ -56,6 +61,7 @@ class CrashReporter:
             self._writing.start()
         except RuntimeError:  # no thread to be had: there is no report then
             self._writing = None
+            self._room.release()
         return name
 
     def settle(self) -> None:
@@ -66,8 +72,11 @@ class CrashReporter:
     def _write(self, name: str, ended: Ended, board: Board, now: float) -> None:
         from trouped.supervisor.crash_file import write
 
-        with self._lock:
-            write(self._run_dir, self._data_dir, name, ended, board, now)
+        try:
+            with self._lock:
+                write(self._run_dir, self._data_dir, name, ended, board, now)
+        finally:
+            self._room.release()
 
 
 def in_words(decision: Restart | Escalate) -> str:

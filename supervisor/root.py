@@ -4,7 +4,8 @@ Owns      the tree, the log's outlets, the listening sockets and the lock on the
 Receives  ChildForked, ChildExited, LogWritten, StopRequested, Tick (see root_inbox).
 Sends     `stop` to children's control mailboxes; signals.
 Crashes   never on a child's fault: past a child's intensity it stops the member and ends with the
-          child's own exit code, so that whoever runs the member decides.
+          child's own exit code, so that whoever runs the member decides. A gateway is restarted
+          without limit, unless it cannot start (see spec.py).
 
 Incarnation n+1 of a child starts only after waitpid of n. Root forks nothing itself (the zygote
 does) and waits in nothing but its own inbox.
@@ -49,6 +50,7 @@ from trouped.supervisor.strategy import Escalate, History, Restart, child_ended,
 from trouped.supervisor.stuck import StuckDetector
 from trouped.supervisor.traces import TRACE_SIGNAL
 from trouped.supervisor.tree import MESSAGE_NAMES
+from trouped.transport.address import mailbox_address
 from trouped.transport.control import ControlClient, ControlServer
 from trouped.transport.counters import Board, Cell, State
 from trouped.transport.mailbox import Tick
@@ -282,15 +284,25 @@ class RootActor(pykka.ThreadingActor):
         child.pid = 0
         self._board.set(name, Cell.PID, 0)
         self._board.set(name, Cell.LAST_EXIT, status)
+        mailbox = mailbox_address(self._around.run_dir, name, child.incarnation)
+        with suppress(OSError):  # it may have ended before it had one
+            os.unlink(mailbox.removeprefix("ipc://"))
         self._note("exited", name, incarnation=child.incarnation, reason=child.last_reason)
         if self._stopping_since is not None:
             self._board.set(name, Cell.STATE, State.STOPPED)
             self._stop_next()
             return
-        now = time.monotonic()
-        decision = child_ended(child.history, now, self._chance.random)
+        now, failed_to_start = time.monotonic(), self._failed_to_start(child, status)
+        decision = child_ended(
+            child.history, now, self._chance.random, failed_to_start=failed_to_start
+        )
         if os.WIFEXITED(status) and os.WEXITSTATUS(status) in child.spec.final_exit_codes:
             decision = Escalate(os.WEXITSTATUS(status))
+        if decision == Escalate(REMOVED_EXIT_CODE):  # not a crash: no report, and exit code 0
+            self._board.set(name, Cell.STATE, State.STOPPED)
+            self._sink.log("info", "this member was removed from its cluster, stopping")
+            self._begin_stop()
+            return
         board = self._board.copy()  # it still says what the child was doing
         ended = self._ended_child(child, pid, decision, now)
         if isinstance(decision, Escalate):
@@ -317,6 +329,17 @@ class RootActor(pykka.ThreadingActor):
             self._start(child)
             self._report(ended, board)
 
+    def _failed_to_start(self, child: Child, status: int) -> bool:
+        """Tell whether a gateway ended by its own fault before any client could reach it.
+
+        A SIGKILL from outside is not its fault, unless no gateway has ever got that far.
+        """
+        accepted = {name: self._board.get(name, Cell.ACCEPTED) for name in self._children}
+        if not child.spec.serves_clients or accepted[child.spec.name] == child.incarnation:
+            return False
+        sigkill = os.WIFSIGNALED(status) and os.WTERMSIG(status) == signal.SIGKILL
+        return not sigkill or child.killed or not any(accepted.values())
+
     def _ended_child(
         self, child: Child, pid: int, decision: Restart | Escalate, now: float
     ) -> Ended:
@@ -338,12 +361,12 @@ class RootActor(pykka.ThreadingActor):
     def _escalate(self, history: History, decision: Escalate, now: float, reason: str) -> None:
         """Stop the member, and say why in one line."""
         spec = history.spec
-        if decision.exit_code == REMOVED_EXIT_CODE:  # to whoever watches the member, all is well
-            self._sink.log("info", "this member was removed from its cluster, stopping")
-            self._begin_stop()
-            return
+        why: dict[str, Any]
         if decision.exit_code in spec.final_exit_codes:
             words, why = "actor ended with what a restart cannot mend, stopping the member", {}
+        elif spec.serves_clients:
+            words = "actor cannot start, stopping the member"
+            why = {"failed_starts": history.failed_starts}
         else:
             words = "actor ended too often, stopping the member"
             why = {

@@ -19,6 +19,10 @@ class ChildSpec:
     `backoff_min` and `backoff_max`. A child that shows no progress for `stuck_after` is killed;
     `allowances` (wire tag -> seconds) give single types of messages more. A stop asks children
     that drain first before all others, and those that stop last after all others have ended.
+
+    Clients may be able to crash a child that `serves_clients`, and must not stop the member that
+    way. Past the limit such a child is still restarted, after up to `backoff_past_limit`. It ends
+    the member only by failing to start more than `restarts` times in a row.
     """
 
     name: str
@@ -31,6 +35,8 @@ class ChildSpec:
     period: float = 30.0
     backoff_min: float = 0.02
     backoff_max: float = 1.0
+    backoff_past_limit: float = 1.0
+    serves_clients: bool = False
     shutdown: float = 0.4
     start_within: float = 60.0
     stuck_after: float = 4.0

@@ -34,18 +34,26 @@ class History:
     spec: ChildSpec
     intensity: RestartIntensity = field(init=False)
     ended: list[float] = field(default_factory=list)
+    failed_starts: int = 0
+    """Consecutive incarnations that could not start."""
 
     def __post_init__(self) -> None:
         self.intensity = RestartIntensity(limit=self.spec.restarts, period=self.spec.period)
 
 
-def child_ended(history: History, now: float, chance: Callable[[], float]) -> Restart | Escalate:
+def child_ended(
+    history: History, now: float, chance: Callable[[], float], *, failed_to_start: bool = False
+) -> Restart | Escalate:
     """Decide what follows; `chance` returns a number in [0, 1) for the jitter of back-offs."""
     spec = history.spec
     history.ended = [when for when in history.ended if now - when <= spec.period]
     earlier = len(history.ended)
     history.ended.append(now)
-    if not history.intensity.permits(now):
+    history.failed_starts = history.failed_starts + 1 if failed_to_start else 0
+    if spec.serves_clients:
+        if history.failed_starts > spec.restarts:
+            return Escalate(spec.exit_code)
+    elif not history.intensity.permits(now):
         return Escalate(spec.exit_code)
     if earlier == 0:
         return Restart(0.0)
@@ -59,4 +67,6 @@ def next_pause(history: History, now: float) -> float:
 
 
 def _pause(spec: ChildSpec, earlier: int) -> float:
+    if spec.serves_clients and earlier >= spec.restarts:
+        return spec.backoff_past_limit
     return min(spec.backoff_max, spec.backoff_min * 2.0 ** (earlier - 1))

@@ -115,6 +115,7 @@ def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
         reason=reason,
         oom_score_adj=500,
         listens=("client", "http", "metrics"),
+        serves_clients=True,
         drains_first=True,
         shutdown=0.9,
     )

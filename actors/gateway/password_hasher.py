@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import select
+import signal
 import struct
 import sys
 from typing import Final
@@ -36,6 +37,7 @@ def worked(job: bytes) -> bytes:
 def main() -> None:
     """Work until nothing comes."""
     os.nice(NICENESS)
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # exit quietly if the gateway dies mid-job
     requests, answers = sys.stdin.buffer, sys.stdout.buffer
     while select.select([requests], [], [], IDLE_SECONDS)[0]:
         head = os.read(requests.fileno(), FRAME.size)

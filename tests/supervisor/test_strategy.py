@@ -55,3 +55,22 @@ def test_restarts_outside_the_period_do_not_count() -> None:
     delays(history, [1.0, 2.0], 0.5)
 
     assert isinstance(child_ended(history, 11.5, lambda: 0.5), Restart)
+
+
+def test_a_child_that_serves_clients_backs_off_past_the_limit_and_never_escalates() -> None:
+    history = History(spec(serves_clients=True, restarts=2, backoff_past_limit=4.0))
+
+    found = delays(history, [number / 100 for number in range(2000)], 0.0)
+
+    assert found == [0.0, 0.01, *[2.0] * 1998]
+
+
+def test_only_consecutive_failed_starts_of_a_child_that_serves_clients_escalate() -> None:
+    history = History(spec(serves_clients=True, restarts=2))
+
+    decisions = [
+        child_ended(history, 100.0 * number, lambda: 0.5, failed_to_start=failed)
+        for number, failed in enumerate([True, True, False, True, True, True])
+    ]
+
+    assert decisions == [*[Restart(0.0)] * 5, Escalate(83)]
