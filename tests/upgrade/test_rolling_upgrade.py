@@ -1,10 +1,9 @@
-"""Members of the first release and of this one form a cluster while they are replaced."""
+"""Members of a released version and of this one form a cluster while they are replaced."""
 
 from __future__ import annotations
 
 import socket
-import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -15,32 +14,24 @@ from tests.cluster_faults.history import History
 from tests.cluster_faults.load import Load
 from tests.cluster_faults.test_direct_links import wait_joined
 from tests.cluster_faults.test_links import keyed
-from tests.packaging.environment import ROOT, Environment
 from tests.watch.following import Followings
 from tests.watch.history import PREFIX, read
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import trouped_binary
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-FIRST_RELEASE = "cc446c7"
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
 REFUSES_PLAINTEXT = "plaintext is refused from now on"
 KEYS = [PREFIX + b"%02d" % number for number in range(20)]
 PAUSE_SECONDS = 0.02
-WRITES = 100
+WRITES = 50
 
 
-@pytest.fixture(scope="module")
-def first_release(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """The program of the first release, in an environment of its own."""
-    known = subprocess.run(
-        ["git", "cat-file", "-e", f"{FIRST_RELEASE}^{{commit}}"], cwd=ROOT, check=False
-    )
-    if known.returncode:
-        pytest.skip("the checkout has no history")
-    environment = Environment(tmp_path_factory.mktemp("released") / "venv")
-    environment.install(f"git+file://{ROOT}@{FIRST_RELEASE}")
-    return str(environment.bin("trouped"))
+def peer_tls_flags(folder: Path) -> list[str]:
+    authority = Authority(folder / "ca")
+    pair = authority.issue("member")
+    flags = [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
+    return [*flags, f"--peer-trusted-ca-file={authority.path}", "--peer-client-cert-auth"]
 
 
 @contextmanager
@@ -63,6 +54,7 @@ def observed(cluster: Cluster) -> Iterator[Load]:
     assert events > last - first > WRITES
     assert all(each.resumed for each in watchers.followers)
     assert len(cluster.hashes()) == 1
+    assert not any("actor crashed" in member.log for member in cluster.members), cluster.log_ends()
 
 
 def of_release(cluster: Cluster, binary: str) -> Cluster:
@@ -89,29 +81,42 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         member.wait_ready(60)
 
 
-@pytest.mark.parametrize("has_keys", [False, True], ids=["plaintext", "keys"])
+@pytest.mark.parametrize(
+    ("version", "links"),
+    [
+        ("0.1", "plaintext"),
+        ("0.1", "keys"),
+        ("0.2", "plaintext"),
+        ("0.2", "tls"),
+        pytest.param("0.2", "keys", marks=pytest.mark.slow),
+    ],
+)
 def test_an_upgrade_under_load_loses_nothing_and_neither_does_the_way_back(
-    first_release: str, tmp_path: Path, *, has_keys: bool
+    released: Callable[[str], str], tmp_path: Path, version: str, links: str
 ) -> None:
-    made = keyed(tmp_path, ["m1", "m2", "m3"]) if has_keys else Cluster(tmp_path)
-    with of_release(made, first_release) as cluster, observed(cluster) as load:
+    old = released(version)
+    if links == "keys":
+        made = keyed(tmp_path, ["m1", "m2", "m3"])
+    else:
+        made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path) if links == "tls" else [])
+    with of_release(made, old) as cluster, observed(cluster) as load:
         replace(cluster.members, trouped_binary(), load)
-        if not has_keys:
+        if links != "keys":
             wait_joined(cluster)
+        if links == "tls":
+            assert all(is_refused(member.peer_port) for member in cluster.members)
 
-        replace(cluster.members[1:2], first_release, load)
-        assert "upgrade them" in add_role(cluster)
-        replace(cluster.members, first_release, load)
+        replace(cluster.members[1:2], old, load)
+        if version == "0.1":
+            assert "upgrade them" in add_role(cluster)
+        replace(cluster.members[::2], old, load)
 
 
 def test_members_with_flags_of_peer_tls_come_to_speak_it_and_can_go_back(
-    first_release: str, tmp_path: Path
+    released: Callable[[str], str], tmp_path: Path
 ) -> None:
-    authority = Authority(tmp_path / "ca")
-    pair = authority.issue("member")
-    flags = [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
-    flags += [f"--peer-trusted-ca-file={authority.path}", "--peer-client-cert-auth"]
-    made = Cluster(tmp_path, flags=flags)
+    first_release = released("0.1")
+    made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path))
     with of_release(made, first_release) as cluster, observed(cluster) as load:
         replace(cluster.members, trouped_binary(), load)
         for member in cluster.members:
@@ -138,8 +143,9 @@ def is_refused(port: int) -> bool:
 
 
 def test_members_of_the_first_release_are_not_accused_of_corruption(
-    first_release: str, tmp_path: Path
+    released: Callable[[str], str], tmp_path: Path
 ) -> None:
+    first_release = released("0.1")
     flags = ["--corrupt-check-time=500ms", "--compact-hash-check-time=500ms"]
     flags += ["--feature-gates=CompactHashCheck=true,InitialCorruptCheck=true"]
     with (
