@@ -1,9 +1,7 @@
-"""What members show each other by TLS: etcd's flags for it, and the rule for those without.
+"""What members show each other by TLS: etcd's flags, and the checks of certificates.
 
-Files are looked at before each handshake, as those for clients are (api/certificates.py). Members
-of the first release take the flags and speak plaintext all the same. So a member that was founded
-by one speaks it too, with whom it has to, until all members speak TLS; that is written down, and
-holds from then on. Who begins without data never speaks plaintext.
+Files are checked before each handshake, as those for clients are (api/certificates.py). The rules
+for plaintext are in peer_plaintext.py.
 """
 
 from __future__ import annotations
@@ -14,9 +12,11 @@ import ssl
 import threading
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
+from trouped.actors.peer_addresses import AddressCheck
 from trouped.actors.peer_pages import PeerPages
+from trouped.actors.peer_plaintext import is_marked, mark, may_fall_back
 from trouped.api.certificates import (
     WRONG_NAME,
     Certificates,
@@ -30,29 +30,10 @@ from trouped.api.certificates import (
 from trouped.api.go_syntax import quote
 from trouped.api.handshake_errors import reason_of
 from trouped.transport.log import Logger
-from trouped.transport.peers.address import look_up
 from trouped.transport.peers.direct import RefusedError
 from trouped.transport.peers.door import ENDED, DoorSettings
 
-MARK: Final = Path("member", "peer-tls")
-"""In the data directory of a member whose peers all speak TLS."""
-
-
-def is_marked(data_dir: Path) -> bool:
-    """Tell whether plaintext is refused for good."""
-    return (data_dir / MARK).exists()
-
-
-def mark(data_dir: Path) -> None:
-    """Refuse plaintext from now on."""
-    path = data_dir / MARK
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    os.close(descriptor)
-    folder = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+__all__ = ["PeerTls", "door_settings", "mark", "settings_of", "sort_listeners"]
 
 
 def sort_listeners(
@@ -107,6 +88,17 @@ def settings_of(config: Mapping[str, Any]) -> tuple[TlsSettings, TlsSettings]:
     )
 
 
+def _required_server_name(config: Mapping[str, Any]) -> str:
+    """Return the name that a dialled peer's certificate needs instead of its host's, or "".
+
+    Without a CA file every public CA is trusted, so forged SRV records could name any host that has
+    a certificate. Like etcd, a member that has found its cluster in DNS at this start therefore
+    requires the domain. Only such a member has both --discovery-srv and an initial cluster.
+    """
+    is_found_in_dns = config["discovery_srv"] and "https://" in config["initial_cluster_text"]
+    return config["discovery_srv"] if is_found_in_dns and not config["peer_trusted_ca_file"] else ""
+
+
 def _context_for_guests(settings: TlsSettings) -> ssl.SSLContext:
     context = make_context(settings)
     context.set_alpn_protocols(["http/1.1"])  # for pages; members ask for nothing
@@ -122,6 +114,8 @@ class PeerTls:
         self._said = ""
         self._common_names = () if config["peer_auto_tls"] else config["peer_cert_allowed_cn"]
         self._checks_address = not config["peer_skip_client_san_verification"]
+        self._addresses = AddressCheck()
+        self._server_name = _required_server_name(config)
         for_guests, for_dialling = settings_of(config)
         self._guests = Certificates(for_guests, self._told, _context_for_guests)
         self._dialled = Certificates(for_dialling, self._told, make_dialling_context)
@@ -142,7 +136,7 @@ class PeerTls:
             context = (self._dialled if host else self._guests).context
         if context is None:
             raise RefusedError("the member has no certificate that can be used")
-        name = host.partition("%")[0].removesuffix(".")  # as certificates have it
+        name = host and (self._server_name or host).partition("%")[0].removesuffix(".")
         return context.wrap_socket(
             connection,
             server_side=not host,
@@ -159,7 +153,7 @@ class PeerTls:
             if not refusal and self._common_names and common_name(tls) not in self._common_names:
                 refusal = f"{WRONG_NAME}: common name {quote(common_name(tls))} is not allowed"
             if not refusal and not host and self._checks_address:
-                refusal = _wrong_address(tls)
+                refusal = _wrong_address(tls, self._addresses)
         except (ssl.SSLError, ValueError) as error:
             return f"tls: failed to parse certificate from peer: {error}"
         return refusal
@@ -178,15 +172,18 @@ def door_settings(
     tls: PeerTls, config: Mapping[str, Any], data_dir: Path, folder: Path, secure: tuple[int, ...]
 ) -> DoorSettings:
     """Return how a member speaks TLS; `secure` are the sockets on which it listens for it."""
+    is_unsafe = config["unsafe_peer_plaintext"]
     return DoorSettings(
         folder=folder,
         security=tls,
         descriptors=secure,
-        plaintext=config["unsafe_peer_plaintext"] or not is_marked(data_dir),
+        plaintext=is_unsafe or may_fall_back(data_dir),
+        keeps_plaintext=is_unsafe,
+        accepts_http_peers=not is_marked(data_dir),
     )
 
 
-def _wrong_address(tls: ssl.SSLSocket) -> str:
+def _wrong_address(tls: ssl.SSLSocket, addresses: AddressCheck) -> str:
     """Return why a client can't have its certificate at the address it comes from, or "".
 
     As etcd does: an address in the certificate, or one that a name in it has.
@@ -199,21 +196,7 @@ def _wrong_address(tls: ssl.SSLSocket) -> str:
         return ""
     if not hosts:
         return f"x509: certificate is valid for {', '.join(valid)}, not {address}"
-    if any(address in look_up(host) for host in hosts if not host.startswith("*.")):
+    if addresses.matches(address, hosts):
         return ""
-    found = _names_of(address)
-    for host in hosts:
-        suffix = host[1:]
-        if host in found or (host.startswith("*.") and any(one.endswith(suffix) for one in found)):
-            return ""
     shown = " ".join(f'"{host}"' for host in hosts)
     return f'tls: "{address}" does not match any of DNSNames [{shown}]'
-
-
-def _names_of(address: str) -> list[str]:
-    """Return the names that DNS has for an address."""
-    try:
-        name, aliases, _ = socket.gethostbyaddr(address)
-    except OSError:
-        return []
-    return [one.removesuffix(".") for one in (name, *aliases)]

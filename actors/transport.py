@@ -43,6 +43,7 @@ from trouped.actors.metrics import (
     RaftMetric,
     TransportMetric,
 )
+from trouped.actors.peer_plaintext import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.peer_words import DirectWords
 from trouped.raft.message import replaced
 from trouped.storage.database import exists
@@ -103,6 +104,7 @@ class Transport(Actor):
         self._reader: Reader | None = None
         self._peers: Peers | None = None
         self._tls: PeerTls | None = None
+        self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
         self._shown: tuple[int, str, list[PeerMember]] = (0, "", [])
         self._wanted_index = 0
         self._applied = self.board.block("applier") + Cell.METRICS + ApplierMetric.APPLIED_INDEX
@@ -276,7 +278,7 @@ class Transport(Actor):
             self._reader.reopen()
             with self._reader.view() as view:
                 index, past = view.applied_index, view.past()
-                version = view.cluster_version()
+                version, release = view.cluster_version(), view.release()
                 members = [
                     PeerMember(
                         member.id,
@@ -297,7 +299,7 @@ class Transport(Actor):
                 self._shown = self._peers.settings.cluster_id, version or "", members
                 if self._tls is not None:
                     self._tls.pages.tell(*self._shown)
-                    self._keep_to_tls()
+                self._limit_plaintext(release)
                 if index >= self._wanted_index:
                     self._next_members = now + MEMBERS_SECONDS
         self.actor_inbox.wake_at(self._next_members)
@@ -321,18 +323,27 @@ class Transport(Actor):
         patience = self._timing.election_seconds if own in {one.id for one in members} else 0.0
         return [stranger.member for stranger in found if now >= stranger.since + patience]
 
-    def _keep_to_tls(self) -> None:
-        """Refuse plaintext for good as soon as all members speak TLS."""
+    def _limit_plaintext(self, release: int) -> None:
+        """End each use of plaintext for good once no member needs it; see peer_plaintext.py."""
         assert self._peers is not None
-        if not self.context.config["unsafe_peer_plaintext"] and self._peers.all_speak_tls:
-            from trouped.actors.peer_tls import mark
+        if self.context.config.get("unsafe_peer_plaintext"):
+            return
+        if release:
+            self._peers.end_fallback()
+            self._mark(NO_FALLBACK)
+        if self._peers.refuses_plaintext and self._mark(TLS_ONLY):
+            self.log.info("no member needs plaintext: plaintext is refused from now on")
 
-            try:
-                mark(self.context.data_dir)
-            except OSError:  # a full disk ends nothing: it is tried again
-                return
-            self._peers.refuse_plaintext()
-            self.log.info("all members speak TLS: plaintext is refused from now on")
+    def _mark(self, marker: Path) -> bool:
+        """Write a marker file once; return whether this call has written it."""
+        if marker in self._markers:
+            return False
+        try:
+            mark(self.context.data_dir, marker)
+        except OSError:  # a full disk must not stop the transport; the next call tries again
+            return False
+        self._markers.add(marker)
+        return True
 
     def _start(self) -> None:
         """Listen, if the raft node has said who this member is."""
@@ -381,6 +392,10 @@ class Transport(Actor):
         plain, secure = sort_listeners(settings.descriptors, config["speaks"]["peer"])
         self._tls = tls = PeerTls(config, self.log)
         door = door_settings(tls, config, own.data_dir, own.run_dir, secure)
+        if door.plaintext and not door.keeps_plaintext:
+            self.log.warning("plaintext is allowed while a member may still run release 0.1")
+        elif secure and door.accepts_http_peers and not door.keeps_plaintext:
+            self.log.warning("plaintext is accepted while a member runs at an http:// peer URL")
         return replaced(settings, descriptors=plain, tls=replaced(door, run_dir=settings.run_dir))
 
     def _publish(self) -> None:

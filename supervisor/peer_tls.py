@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from trouped.actors.peer_tls import MARK, is_marked, mark, settings_of
+from trouped.actors.peer_plaintext import NO_FALLBACK, TLS_ONLY, mark
+from trouped.actors.peer_tls import settings_of
 from trouped.api.certificates import (
     CertificateError,
     make_context,
@@ -72,14 +73,12 @@ def _check(config: Config) -> None:
 
 
 def _remember(config: Config, sink: LogSink, *, initialized: bool) -> None:
-    """Who begins by TLS keeps to it; --unsafe-peer-plaintext forgets that."""
+    """Mark a new member that listens by TLS; --unsafe-peer-plaintext removes the markers."""
     data_dir = Path(config.data_dir)
     listens = any(url.scheme == "https" for url in config.listen_peer_urls)
     if config.unsafe_peer_plaintext:
-        (data_dir / MARK).unlink(missing_ok=True)
+        for marker in (TLS_ONLY, NO_FALLBACK):
+            (data_dir / marker).unlink(missing_ok=True)
         sink.log("warn", "--unsafe-peer-plaintext lets anybody speak as a member, without TLS")
     elif listens and not initialized:
         mark(data_dir)
-    elif listens and not is_marked(data_dir):
-        text = "plaintext is spoken with peers that don't speak TLS, until all of them do once"
-        sink.log("warn", text)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from pathlib import Path
 
+from trouped.actors.peer_plaintext import NO_FALLBACK, mark
 from trouped.api.go_syntax import SECOND, format_duration
 from trouped.supervisor.config.command_line import Settings
 from trouped.supervisor.config.config import Config, configured
@@ -100,6 +102,7 @@ def start(config: Config, sink: LogSink) -> int:
         _prepare_data(config, sink, bound.get("peer", ()))
     else:
         config = _find_cluster(config, sink, bound.get("peer", ()))
+        _rule_out_fallback(config)
     run_dir = run_directory(config, os.environ)
     try:
         return serve(config, sink, lock_fd, bound, run_dir, initialized=initialized)
@@ -139,6 +142,16 @@ def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
 
         bootstrap(config, peer, sink)
     return config
+
+
+def _rule_out_fallback(config: Config) -> None:
+    """Record that release 0.1 did not create this member, in case it gets peer TLS later."""
+    if config.unsafe_peer_plaintext:
+        return
+    try:
+        mark(Path(config.data_dir), NO_FALLBACK)
+    except OSError as error:
+        raise StartError(f"cannot write {NO_FALLBACK} in {config.data_dir}: {error}") from None
 
 
 def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> None:

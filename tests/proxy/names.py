@@ -40,7 +40,9 @@ def unavailable() -> str | None:
 
 class Names:
     """Such a network. `records`: `_service._tcp.domain` -> "priority weight port target"…,
-    host -> address. A context manager; `inside` is what goes before a command to run it there.
+    host -> address, `….in-addr.arpa` -> names.
+
+    A context manager; `inside` is what goes before a command to run it there.
     """
 
     def __init__(self, folder: Path, records: dict[str, Sequence[str]]) -> None:
@@ -87,9 +89,11 @@ def answer(question: bytes, records: dict[str, Sequence[str]]) -> bytes:
         response.set_rcode(dns.rcode.NXDOMAIN)
     else:
         stored = dns.rdatatype.SRV if str(name).startswith("_") else dns.rdatatype.A
+        if str(name).endswith(".arpa."):
+            stored = dns.rdatatype.PTR
         if kind == stored:
             response.answer.append(dns.rrset.from_text(name, 5, "IN", stored, *found))
-    return bytes(response.to_wire())
+    return bytes(response.to_wire(want_shuffle=False))
 
 
 def main() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from tests.certificates import Authority
 from tests.supervisor.test_client_tls import Sink
-from trouped.actors.peer_tls import is_marked
+from trouped.actors.peer_plaintext import is_marked
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.logs import LogSink

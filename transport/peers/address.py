@@ -1,6 +1,6 @@
 """From peer URLs to what ZeroMQ binds and dials.
 
-Host names are looked up on a thread of their own: libzmq would do it on the thread that serves all
+Host names are looked up on threads of their own: libzmq would do it on the thread that serves all
 connections, and a name server that does not answer takes seconds: every heartbeat would wait.
 """
 
@@ -27,6 +27,8 @@ CLOSE_SECONDS: Final = 0.2
 SOCKET_PATH_BYTES_MAX: Final = 107
 HOST_LENGTH_MAX: Final = 253
 HOSTS_MAX: Final = 4096
+THREADS_MAX: Final = 8
+"""Lookups at a time: one name that DNS is slow for must not delay the other peers."""
 _ZONE: Final = re.compile(r"[A-Za-z0-9_.-]{1,15}")
 """The network interface of an IPv6 address, as far as libzmq takes its name."""
 
@@ -166,7 +168,7 @@ class Resolver:
     def __init__(self) -> None:
         self._hosts: dict[str, _Host] = {}
         self._wanted: queue.SimpleQueue[_Host | None] = queue.SimpleQueue()
-        self._thread: threading.Thread | None = None
+        self._threads: list[threading.Thread] = []
 
     def find(self, host: str, now: float) -> tuple[str, ...]:
         """Return the addresses of a host as far as known; an unknown one is being looked up."""
@@ -192,17 +194,18 @@ class Resolver:
         if known.is_waiting or now < known.next_look:
             return
         known.next_look = now + RETRY_LOOKUP_SECONDS
-        if self._thread is None:
-            self._thread = threading.Thread(target=self._serve, name="resolver", daemon=True)
-            self._thread.start()
+        if len(self._threads) < min(len(self._hosts), THREADS_MAX):
+            self._threads.append(threading.Thread(target=self._serve, name="resolver", daemon=True))
+            self._threads[-1].start()
         known.is_waiting = True
         self._wanted.put(known)
 
     def close(self) -> None:
-        """Let the thread end; a look-up that takes long is not waited for."""
-        self._wanted.put(None)
-        if self._thread is not None:
-            self._thread.join(CLOSE_SECONDS)
+        """Let the threads end; a look-up that takes long is not waited for."""
+        for _ in self._threads:
+            self._wanted.put(None)
+        for thread in self._threads:
+            thread.join(CLOSE_SECONDS)
 
     def _serve(self) -> None:
         while host := self._wanted.get():

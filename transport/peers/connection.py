@@ -63,6 +63,19 @@ class Timing:
         """A connection of heartbeats over which nothing came for so long is given up."""
         return 3 * self.unit_ms / 1000
 
+    @property
+    def handshake_seconds(self) -> float:
+        """How long a peer that has connected may take for its TLS handshake; etcd's 10 s.
+
+        A tight deadline gains nothing: on a busy machine every retry would miss it as well.
+        """
+        return 100 * self.unit_ms / 1000
+
+    @property
+    def dial_seconds(self) -> float:
+        """How long a dialled peer may take to answer over TLS; it may have to wait for DNS."""
+        return 3 * self.handshake_seconds
+
 
 @frozen
 class Channel:
@@ -189,7 +202,8 @@ class Connection:
         self._monitor = socket.get_monitor_socket(_EVENTS)
         self._poll.watch(self._monitor, self._on_events)
         if self._door is not None and target.is_secure:
-            socket.setsockopt(zmq.HANDSHAKE_IVL, 100 * self._timing.unit_ms)  # the door has its own
+            # Only a last resort: the door has deadlines of its own, and dials one link at a time.
+            socket.setsockopt(zmq.HANDSHAKE_IVL, round(2000 * self._timing.dial_seconds))
             place = (target.host, urlsplit(target.endpoint).hostname or "", target.port)
             self._way = self._door.way(place, self.channel.patience)
             self._unreached = 0
@@ -273,7 +287,7 @@ class Connection:
     def protection(self) -> str:
         """What protects it: "tls", "curve" or ""; runs on any thread."""
         way = self._way
-        if way is not None and not way.speaks_plaintext:
+        if way is not None and way.plain is None:
             return "tls"
         return "curve" if self._keys is not None else ""
 

@@ -11,14 +11,15 @@ Rules:
 2. At most GUESTS_MAX are let in at a time; then who came first and is not through yet has to go.
 3. A member that can't be reached is told from one that is not trusted: `Way.unreached` counts the
    first, by which a peer is known to be lost; the second is tried again at leisure.
-4. Plaintext is spoken only while `plaintext` is set: with members of the first release, which take
-   etcd's flags and ignore them. TLS comes first, and is tried again where there is none.
+4. While `plaintext` is set, a dial falls back to plaintext where TLS fails, and TLS is tried again
+   from time to time. Plaintext is accepted then, and while `has_http_peer` is set. Connections that
+   are no longer allowed are closed. See actors/peer_plaintext.py.
 """
 
 from __future__ import annotations
 
-import math
 import os
+import select
 import socket
 import ssl
 import threading
@@ -30,28 +31,23 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
-from trouped.raft.message import frozen, slotted
+from trouped.raft.message import frozen
 from trouped.transport.log import Logger
+from trouped.transport.peers.connection import Timing
 from trouped.transport.peers.direct import GREETING, RefusedError, hand_over
 from trouped.transport.peers.pump import NO_ROOM, PIECE_BYTES, Pair, Pump
 from trouped.transport.peers.refusal_log import GUEST_REFUSED, PEER_REFUSED, RefusalLog, remote_of
 
-HANDSHAKE_HEARTBEATS: Final = 20
 BULK_PATIENCE: Final = 10
 BULK_SECONDS: Final = 0.3
 """Links for bulk begin so much later: when a peer is back, consensus has the processors first."""
 GUESTS_MAX: Final = 64
-NICENESS: Final = 5
-"""Of handshakes: after a transport's death there are many, and puts go on meanwhile."""
-GUEST_SECONDS: Final = 5.0
 REFUSED_SECONDS: Final = 0.5
 """Who was refused, or does not trust us, is dialled again after this."""
 PLACES_MAX: Final = 256
 GREETING_SECONDS: Final = 0.1
 """Who speaks plaintext does so at once; a server of TLS never speaks first."""
 TRY_TLS_SECONDS: Final = 10.0
-PLAIN_SECONDS: Final = 3 * TRY_TLS_SECONDS
-"""A member that can speak TLS does so by then."""
 CLOSE_SECONDS: Final = 2.0
 """A handshake is not waited for longer: a name server may not answer."""
 HEAD_BYTES_MAX: Final = 16 * 1024
@@ -92,18 +88,13 @@ class DoorSettings:
     security: Security
     descriptors: tuple[int, ...] = ()
     plaintext: bool = False
+    """Whether to fall back to plaintext, until no member can be of release 0.1."""
+    keeps_plaintext: bool = False
+    """Whether that fallback never ends (--unsafe-peer-plaintext)."""
+    accepts_http_peers: bool = False
+    """Whether members that are still at http:// URLs may connect in plaintext."""
     run_dir: Path | None = None
     """Where a raft node takes connections of its own (direct.py); None if there are none."""
-
-
-@slotted
-class _PlainGuest:
-    """Somebody without TLS. He may be a member: addresses don't tell, nor does his silence."""
-
-    pair: Pair
-    host: str
-    port: int
-    tell_at: float
 
 
 class Way:
@@ -125,7 +116,7 @@ class Way:
         self.trouble = ""
         """Why there is no connection, as far as the last try has told."""
         self.plain: Pair | None = None
-        """The link, if it is one without TLS."""
+        """The latest link, open or closed, if it was one without TLS."""
 
     @property
     def speaks_plaintext(self) -> bool:
@@ -136,15 +127,16 @@ class Way:
 class Door:
     """See the module docstring. Public methods are for the thread that made it."""
 
-    def __init__(self, settings: DoorSettings, unit_ms: int) -> None:
-        """`unit_ms` is a heartbeat: timeouts derive from it."""
+    def __init__(self, settings: DoorSettings, timing: Timing) -> None:
         self.plaintext = settings.plaintext
+        self.has_http_peer = False
         self.inner = settings.folder / "tls-in"
         """Where ZeroMQ has to listen."""
         self.refused = 0
         self._settings = settings
         self._security = settings.security
-        self._unit_seconds = unit_ms / 1000
+        self._timing = timing
+        self._unit_seconds = timing.unit_ms / 1000
         self._numbers = 0
         self._ways: dict[Way, socket.socket] = {}
         self._next_tries = time.monotonic() + TRY_TLS_SECONDS
@@ -153,7 +145,7 @@ class Door:
         self._threads: set[threading.Thread] = set()
         self._calls: dict[socket.socket, None] = {}
         self._guests: dict[socket.socket, None] = {}
-        self._plain_guests: list[_PlainGuest] = []
+        self._plain_guests: list[Pair] = []
         self._refusals = RefusalLog()
         self._resting: deque[Callable[[], None]] = deque()
         self._turns: defaultdict[tuple[str, int], threading.Lock] = defaultdict(threading.Lock)
@@ -175,8 +167,9 @@ class Door:
             threads = list(self._threads)
             for connection in (*self._calls, *self._guests):
                 _hang_up(connection)
+        deadline = time.monotonic() + CLOSE_SECONDS
         for thread in threads:
-            thread.join(CLOSE_SECONDS)
+            thread.join(max(0.0, deadline - time.monotonic()))
         self._go_on()
         self._pump.close()
         for path in (self.inner, *(way.path for way in self._ways)):
@@ -189,6 +182,7 @@ class Door:
             raise failure
         self._go_on()
         self._refusals.write(log)
+        self._close_plaintext()
         now = time.monotonic()
         if self.plaintext and now >= self._next_tries:
             self._next_tries = now + TRY_TLS_SECONDS
@@ -221,30 +215,24 @@ class Door:
         way.path.unlink(missing_ok=True)
         self._pump.call(lambda: self._pump.end(listener))
 
-    @property
-    def speaks_plaintext(self) -> bool:
-        """Whether a link, in or out, goes without TLS."""
+    def _close_plaintext(self) -> None:
+        """Close the connections without TLS that are no longer allowed (rule 4)."""
         with self._lock:
-            self._plain_guests = [one for one in self._plain_guests if one.pair.is_open]
-        return bool(self._plain_guests) or any(way.speaks_plaintext for way in self._ways)
-
-    def tell_plain_guests(self) -> None:
-        """Have it written down, once, who keeps plaintext from being refused."""
-        now = time.monotonic()
-        for guest in list(self._plain_guests):
-            if now >= guest.tell_at:
-                guest.tell_at = math.inf
-                why = "somebody who may be a member does not speak TLS"
-                self._refusals.note("plaintext is not refused yet", why, guest.host, guest.port)
+            self._plain_guests = [pair for pair in self._plain_guests if pair.is_open]
+            pairs = [] if self.plaintext or self.has_http_peer else list(self._plain_guests)
+        if not self.plaintext:
+            pairs += [way.plain for way in self._ways if way.plain and way.plain.is_open]
+        for pair in pairs:
+            self._pump.call(pair.close)
 
     def _lead(self, way: Way, near: socket.socket) -> None:
         """Join a connection of ZeroMQ with the member that it is for."""
-        near.settimeout(HANDSHAKE_HEARTBEATS * self._unit_seconds)
+        near.settimeout(self._timing.handshake_seconds)
         if way.is_bulk:
             self._closing.wait(BULK_SECONDS)
         try:
             with self._turns[way.address, way.port]:
-                if not way.is_open:
+                if not way.is_open or _has_hung_up(near):
                     raise ConnectionAbortedError  # ZeroMQ has hung up meanwhile
                 far, first = self._reach(way, near)
         except RefusedError as error:
@@ -299,7 +287,7 @@ class Door:
             raise
         far.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         far.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, way.user_timeout_ms)
-        far.settimeout(HANDSHAKE_HEARTBEATS * self._unit_seconds)
+        far.settimeout(self._timing.dial_seconds)
         return far
 
     def _greet(self, way: Way, far: socket.socket, greeting: bytes) -> tuple[ssl.SSLSocket, bytes]:
@@ -333,26 +321,25 @@ class Door:
         """Let somebody in, or say why not."""
         with suppress(OSError), self._held(guest, self._guests):
             with self._judging(guest):
-                guest.settimeout(GUEST_SECONDS)
+                guest.settimeout(self._timing.handshake_seconds)
                 guest.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             host, port = remote_of(guest)
             try:
-                self._let_in(guest, host, port)
+                self._let_in(guest)
             except RefusedError as error:
                 with self._lock:
                     self.refused += 1
                 self._refusals.note(GUEST_REFUSED, str(error), host, port)
 
-    def _let_in(self, guest: socket.socket, host: str, port: int) -> None:
+    def _let_in(self, guest: socket.socket) -> None:
         with self._judging(guest):
             first = guest.recv(1, socket.MSG_PEEK)
             if not first:
                 raise ConnectionAbortedError  # somebody wanted to know whether the port is open
-            if first == ZMTP and self.plaintext:
+            if first == ZMTP and (self.plaintext or self.has_http_peer):
                 pair = self._bring_in(guest, b"")
-                tell_at = time.monotonic() + PLAIN_SECONDS
                 with self._lock:
-                    self._plain_guests.append(_PlainGuest(pair, host, port, tell_at))
+                    self._plain_guests.append(pair)
                 return
             run_dir = self._settings.run_dir
             if run_dir is not None and guest.recv(len(GREETING), socket.MSG_PEEK) == GREETING:
@@ -367,7 +354,7 @@ class Door:
             if said.startswith(ZMTP):
                 self._bring_in(tls, said)
                 return
-            until = time.monotonic() + GUEST_SECONDS
+            until = time.monotonic() + self._timing.handshake_seconds
             while b"\r\n\r\n" not in said:
                 more = tls.recv(PIECE_BYTES)
                 if not more or len(said) > HEAD_BYTES_MAX or time.monotonic() > until:
@@ -457,7 +444,6 @@ class Door:
 
     def _start(self, work: Callable[[], None]) -> None:
         def run() -> None:
-            os.nice(NICENESS)  # on Linux it is this thread's own
             try:
                 work()
             except BaseException as error:  # noqa: BLE001 - raised again by `tick`
@@ -465,6 +451,7 @@ class Door:
             with self._lock:
                 self._threads.discard(thread)
 
+        # At normal priority: a starved thread that holds the GIL would stall established links.
         thread = threading.Thread(target=run, name="handshake", daemon=True)
         with self._lock:
             self._threads.add(thread)
@@ -474,6 +461,13 @@ class Door:
 def _hang_up(connection: socket.socket) -> None:
     with suppress(OSError):
         connection.shutdown(socket.SHUT_RDWR)
+
+
+def _has_hung_up(connection: socket.socket) -> bool:
+    """Return whether the other side has closed the connection, even with data still unread."""
+    poller = select.poll()
+    poller.register(connection, select.POLLRDHUP)
+    return bool(poller.poll(0))
 
 
 def _speaks_first(far: socket.socket) -> bool:

@@ -31,7 +31,6 @@ from trouped.transport.peers.refusal_log import GUEST_REFUSED, PEER_REFUSED, Ref
 if TYPE_CHECKING:
     from trouped.transport.peers.door import Security
 
-HANDSHAKE_HEARTBEATS: Final = 20
 GUESTS_MAX: Final = 64
 
 
@@ -150,7 +149,7 @@ class Handshakes:
             far.connect((place.address, place.port))
             far.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             far.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, user_timeout_ms)
-            far.settimeout(HANDSHAKE_HEARTBEATS * unit_ms / 1000)
+            far.settimeout(self._timing.dial_seconds)
             far.sendall(GREETING)
             if place.is_secure:
                 far = self._shake_hands(far, place.host)
@@ -168,7 +167,7 @@ class Handshakes:
     def _let_in(self, guest: socket.socket) -> Inbound | None:
         remote = remote_of(guest)
         try:
-            guest.settimeout(HANDSHAKE_HEARTBEATS * self._timing.unit_ms / 1000)
+            guest.settimeout(self._timing.handshake_seconds)
             guest = self._shake_hands(guest, "")
             guest.setblocking(False)
         except (OSError, RefusedError) as error:

@@ -93,6 +93,8 @@ class Link:
         self.release = 0
         self.takes_direct = False
         """Whether the peer's raft node can be dialled, as it says."""
+        self.tls_only = False
+        """Whether the peer says that it listens by TLS alone."""
         self.standing: int = Standing.UNKNOWN
         """What the peer has told of this member."""
         self.shown_key = b""
@@ -147,7 +149,7 @@ class Link:
         self.disconnected += self.active_since is not None
         self.active_since = None
         self.version = self.cluster_version = self.release = 0
-        self.takes_direct = False
+        self.takes_direct = self.tls_only = False
 
     def _held(self, keys: Keys | None, names: Collection[str]) -> list[bytes]:
         if keys is None:

@@ -41,6 +41,11 @@ from trouped.transport.peers.invitation import Introduction, Question, Stranger,
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.link import Link, PeerMember
 from trouped.transport.peers.listener import LOG_SECONDS, Listener, PeerSettings, open_door
+from trouped.transport.peers.plaintext import (
+    lists_plaintext_peer,
+    may_be_first_release,
+    reaches_plaintext_peer,
+)
 from trouped.transport.peers.visits import Visits, Word
 from trouped.transport.peers.wire import (
     ASK,
@@ -102,6 +107,8 @@ class Peers:
         self._poll = poll
         self._resolver = Resolver()
         self._names: list[str] = []
+        self._listed: set[int] = set()  # by the database, as opposed to strangers
+        self._accepts_http_peers = settings.tls is not None and settings.tls.accepts_http_peers
         self._introduction = b""
         self._strangers = Strangers()
         self._removed: Mapping[int, tuple[str, ...]] = {}
@@ -147,6 +154,7 @@ class Peers:
         """
         now = time.monotonic()
         wanted = {member.id: member for member in members}
+        self._listed = set(wanted)
         self._removed = removed
         self._asked = False
         self._introduction = b""
@@ -220,30 +228,29 @@ class Peers:
         for link in self.links.values():
             link.dial(self._resolver, self.settings.keys, self._names, now)
 
+    # ---- plaintext beside TLS ----
+
     @property
-    def all_speak_tls(self) -> bool:
-        """Whether all members answer by TLS, and nobody is spoken with in plaintext; never twice.
+    def refuses_plaintext(self) -> bool:
+        """Whether this member listens by TLS and will not accept plaintext there again."""
+        door = self._door
+        listens = self.settings.tls is not None and bool(self.settings.tls.descriptors)
+        return listens and door is not None and not (door.plaintext or self._accepts_http_peers)
 
-        The log says who does if it is no member that is known.
-        """
-        tls, door = self.settings.tls, self._door
-        if tls is None or door is None or not (tls.descriptors and self._introduction):
-            return False
-        if not door.plaintext or not all(
-            link.active_since is not None
-            and all(one.up and one.protection == "tls" for one in link.connections)
-            for link in self.links.values()
-        ):
-            return False
-        if door.speaks_plaintext:
-            door.tell_plain_guests()
-            return False
-        return True
-
-    def refuse_plaintext(self) -> None:
-        """Keep to TLS where it is spoken."""
+    def end_fallback(self) -> None:
+        """Stop falling back to plaintext: no member runs release 0.1."""
         if self._door is not None:
             self._door.plaintext = False
+
+    def _limit_plaintext(self) -> None:
+        """Allow no more plaintext than the listed members need now."""
+        tls, door = self.settings.tls, self._door
+        if tls is None or door is None or tls.keeps_plaintext or not self._introduction:
+            return
+        links = [link for member_id, link in self.links.items() if member_id in self._listed]
+        door.plaintext = door.plaintext and may_be_first_release(links)
+        self._accepts_http_peers = self._accepts_http_peers and lists_plaintext_peer(links)
+        door.has_http_peer = self._accepts_http_peers and reaches_plaintext_peer(links)
 
     # ---- sending ----
 
@@ -456,6 +463,7 @@ class Peers:
             self.applied_index,
             RELEASE,
             int(self.settings.run_dir is not None),
+            int(self.settings.tls is not None and not self.settings.descriptors),
         ).encode()
         self._say(link, lane, body, now)
 
@@ -479,7 +487,7 @@ class Peers:
                 continue
             link.version, link.cluster_version = probe.version, probe.cluster_version
             link.applied_index, link.release = probe.applied_index, probe.release
-            link.takes_direct = bool(probe.takes_direct)
+            link.takes_direct, link.tls_only = bool(probe.takes_direct), bool(probe.tls_only)
             if lane == PING:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:
@@ -527,6 +535,7 @@ class Peers:
         if now >= self._next_dial:
             self._dial(now)
             self._visits.tick(now)
+        self._limit_plaintext()
         self._listener.tick(now)
 
     def _bid_farewell(self, member_id: int, key: bytes) -> None:

@@ -74,7 +74,7 @@ def open_door(settings: PeerSettings) -> Door | None:
         return None
     from trouped.transport.peers.door import Door
 
-    return Door(settings.tls, settings.timing.unit_ms)
+    return Door(settings.tls, settings.timing)
 
 
 class Listener:
@@ -132,6 +132,8 @@ class Listener:
         elif self._door is None:
             bind(self._socket, self._settings.urls)
         if self._door is not None:
+            patience_ms = round(1000 * self._settings.timing.handshake_seconds)
+            self._socket.setsockopt(zmq.HANDSHAKE_IVL, patience_ms)  # a retry repeats TLS too
             self._socket.bind(f"ipc://{self._door.inner}")
             self._door.open()
         self._poll.watch(self._socket, self._on_readable)

@@ -38,6 +38,8 @@ class Pair:
 
     def begin(self, for_first: bytes) -> None:
         """Pass on what was read from the second before; then whatever comes."""
+        if not self.is_open:
+            return
         for end, other in (self._ends, self._ends[::-1]):
             end.socket.setblocking(False)
             end.on_ready = partial(self._ready, end, other)

@@ -31,7 +31,7 @@ PONG: Final = 255
 CONNECTION_OF_LANE: Final = dict.fromkeys((0, 3, 4, ASK, INTRODUCE, PING, PONG), 0) | {1: 1, 2: 2}
 """Which of a link's connections carries a lane; see transport.peers.lanes.Lane."""
 _LENGTH_BYTES: Final = 4
-_PROBE: Final = struct.Struct("<QIIIQII")
+_PROBE: Final = struct.Struct("<QIIIQIII")
 _PROBE_BYTES_MIN: Final = 16  # without the standing
 
 
@@ -79,7 +79,8 @@ class Probe(NamedTuple):
     """Body of PING and PONG. `sent_ns` is the asking member's clock; versions are packed.
 
     `standing` is that of whom it is sent to, `applied_index` and `release` (kv.version) are the
-    sender's. `takes_direct` is 1 of who lets raft nodes in (direct.py).
+    sender's. `takes_direct` is 1 of who lets raft nodes in (direct.py). `tls_only` is 1 if the
+    sender listens on no URL without TLS.
     """
 
     sent_ns: int
@@ -89,6 +90,7 @@ class Probe(NamedTuple):
     applied_index: int = 0
     release: int = 0
     takes_direct: int = 0
+    tls_only: int = 0
 
     def encode(self) -> bytes:
         """Return the body."""

@@ -74,7 +74,7 @@ def test_who_names_many_hosts_takes_no_more_memory(monkeypatch: pytest.MonkeyPat
         resolver.refresh(f"host{number}", 0.0)
     gate.set()
     eventually(lambda: resolver.find("last", 0.0) != (), "there is room again")
-    assert len(asked) <= 1 + 8 + 1  # the first one was not waiting any more
+    assert len(asked) <= peer_address.THREADS_MAX + 8 + 1  # in flight, queued, and the last
 
     for number in range(8):
         eventually(lambda host=f"new{number}": resolver.find(host, 0.0) != (), "it is found")

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Iterator
+import time
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -20,7 +21,6 @@ from trouped.actors.peer_tls import PeerTls
 from trouped.supervisor.config.config import parse
 from trouped.transport.log import Logger
 from trouped.transport.peers import address as peer_address
-from trouped.transport.peers import door
 from trouped.transport.peers.door import DoorSettings
 from trouped.transport.peers.lanes import Lane
 
@@ -48,6 +48,7 @@ class SecureWorld(World):
             security=PeerTls(config, Logger(self._log_fd, "transport")),
             descriptors=(self.listeners[number].fileno(),),
             plaintext=changes.pop("plaintext", False),
+            accepts_http_peers=changes.pop("accepts_http_peers", False),
         )
         return super().start(number, tls=tls, **changes)
 
@@ -282,45 +283,96 @@ def test_plaintext_is_spoken_only_by_who_may(good: list[str], tmp_path: Path) ->
         world.stop(2)
 
 
-def test_a_member_of_the_first_release_is_spoken_with_while_that_is_allowed(
+def have_run(world: World, *, at_http: Sequence[int] = ()) -> None:
+    """List all members as ones that have run before, some of them at http:// URLs."""
+    for index, member in enumerate(world.members):
+        urls = (member.urls[0].replace("https", "http"),) if member.id in at_http else member.urls
+        world.members[index] = replace(member, bootstrapped=True, urls=urls)
+
+
+def test_the_fallback_ends_when_the_last_member_of_the_first_release_is_upgraded(
     good: list[str], tmp_path: Path
 ) -> None:
     with SecureWorld(tmp_path, {1: good, 2: good}, start=()) as world:
+        have_run(world)
         world.start(1, plaintext=True)
-        old = World.start(world, 2, urls=(world.members[1].urls[0],))
+        World.start(world, 2)
         world.connect()
-        assert not world[1].all_speak_tls
-
         world.stop(2)
+        world.run(lambda: not any(one.up for one in world[1].links[2].connections))
+        assert not world[1].refuses_plaintext
+
         world.start(2, plaintext=True)
+        world.run(lambda: world[1].refuses_plaintext and world[2].refuses_plaintext)
         world.connect()
-        world.run(lambda: world[1].all_speak_tls and world[2].all_speak_tls)
-        assert old.links == {}
 
 
-def test_who_keeps_plaintext_from_being_refused_is_named_once(
-    good: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(door, "PLAIN_SECONDS", 0.0)
+def test_an_outsider_cannot_keep_the_fallback_open(good: list[str], tmp_path: Path) -> None:
     with (
         SecureWorld(tmp_path, {1: good, 2: good}, start=()) as world,
         zmq.Context() as context,
         context.socket(zmq.PUSH) as outsider,
     ):
+        have_run(world)
         world.start(1, plaintext=True)
-        port = world.listeners[1].getsockname()[1]
-        outsider.connect(f"tcp://127.0.0.1:{port}")
-        assert outsider.poll(10_000, zmq.POLLOUT)  # it is let in
+        outsider.linger, outsider.immediate = 0, True
+        outsider.connect(f"tcp://127.0.0.1:{world.listeners[1].getsockname()[1]}")
+        world.run(lambda: outsider.poll(0, zmq.POLLOUT))
+
         world.start(2, plaintext=True)
+
+        world.run(lambda: not outsider.poll(0, zmq.POLLOUT))
+        assert world[1].refuses_plaintext
+
+
+def test_a_member_without_a_certificate_is_accepted_only_while_it_is_listed_at_http(
+    good: list[str], tmp_path: Path
+) -> None:
+    with SecureWorld(tmp_path, {1: good, 2: good}, start=()) as world:
+        updated = list(world.members)
+        have_run(world, at_http=[2])
+        world.start(1, accepts_http_peers=True)
+        World.start(world, 2)
         world.connect()
 
-        def is_named() -> bool:
-            assert not world[1].all_speak_tls
-            return any("plaintext is not refused yet" in line for line in world.log_lines())
+        for peers in world.peers.values():
+            peers.set_members(updated)
 
-        world.run(is_named)
-        world.run_for(0.2)
-        assert is_named()
-        assert sum("plaintext is not refused yet" in line for line in world.log_lines()) == 1
-        outsider.close(linger=0)
-        world.run(lambda: world[1].all_speak_tls)
+        world.run(lambda: not any(one.up for one in world[2].links[1].connections))
+        assert world[1].refuses_plaintext
+
+
+def test_members_whose_urls_were_not_updated_do_not_stay_on_plaintext(
+    good: list[str], tmp_path: Path
+) -> None:
+    with SecureWorld(tmp_path, {1: good, 2: good, 3: good}, start=()) as world:
+        have_run(world, at_http=[1, 2, 3])
+        world.start(1, accepts_http_peers=True)
+        world.start(2, accepts_http_peers=True)
+        World.start(world, 3)
+        world.connect()
+        between = [*world[1].links[2].connections, *world[2].links[1].connections]
+
+        world.stop(3)
+
+        world.run(lambda: not any(one.up for one in between))
+        assert world[1].links[2].active_since is None
+
+
+@pytest.mark.long
+def test_a_peer_that_takes_seconds_for_each_handshake_is_reached(
+    good: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check = PeerTls.refusal
+    checked: list[str] = []
+
+    def slow_check(security: PeerTls, tls: ssl.SSLSocket, host: str) -> str:
+        checked.append(host)
+        time.sleep(0 if host else 3)  # slow DNS, or a busy machine
+        return check(security, tls, host)
+
+    monkeypatch.setattr(PeerTls, "refusal", slow_check)
+    with SecureWorld(tmp_path, {1: good, 2: good}) as world:
+        world.connect()
+
+        assert "" in checked

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,8 @@ from tests.certificates import Authority
 from tests.transport.peers.test_tls import flags_of
 from trouped.actors.peer_tls import PeerTls
 from trouped.supervisor.config.config import parse
+from trouped.supervisor.srv_cluster import found_in_dns
+from trouped.supervisor.srv_records import SrvRecord
 from trouped.transport.log import Logger
 
 pytestmark = pytest.mark.thorough
@@ -33,8 +36,12 @@ class Seen:
 
 
 def shake_hands(flags: Sequence[str], connection: socket.socket, host: str) -> Seen:
-    config = parse(["--data-dir=d", *flags], {}).to_dict()
-    security = PeerTls(config, Logger(sys.stderr.fileno(), "transport"))
+    config = parse(["--data-dir=d", *flags], {})
+    if config.discovery_srv and "--data-dir=initialized" not in flags:
+        config = found_in_dns(
+            config, lambda *_, **__: None, lambda host: host, lambda *_: [SrvRecord(HOST, 2380)]
+        )
+    security = PeerTls(config.to_dict(), Logger(sys.stderr.fileno(), "transport"))
     connection.settimeout(PATIENCE_SECONDS)
     with security.wrap(connection, host) as tls:
         try:
@@ -98,6 +105,22 @@ def test_the_address_of_a_guest_can_be_left_unchecked_but_not_that_of_a_host(
     assert "valid for 10.1.2.3, not 127.0.0.1" in meet(elsewhere, good)[1].refusal
     assert not meet(elsewhere, lenient)[1].refusal
     assert "IP address mismatch" in meet(lenient, elsewhere)[0].refusal
+
+
+def test_a_cluster_found_in_dns_without_a_ca_file_needs_the_domain_in_certificates(
+    authority: Authority, good: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.path))  # the system's CAs
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    srv = [*good, "--name=m1", "--discovery-srv=a.test"]
+    srv += [f"--initial-advertise-peer-urls=https://{HOST}:2380"]
+    no_ca = [*srv, "--peer-trusted-ca-file="]
+    with_domain = flags_of(authority.issue("domain", hosts=["a.test"]), authority)
+
+    assert "a.test" in meet(no_ca, good)[0].refusal
+    assert not meet(no_ca, with_domain)[0].refusal
+    assert not meet(srv, good)[0].refusal
+    assert not meet([*no_ca, "--data-dir=initialized"], good)[0].refusal
 
 
 def test_versions_bind_in_either_direction(good: list[str]) -> None:
