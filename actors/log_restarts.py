@@ -4,11 +4,15 @@ SQLite writes to the start of its log again once all of it is copied to the data
 reads from it. Long reads let go of it every two seconds, but hardly ever together. So when the log
 has outgrown its limit all of them are asked to rest, by a word on the board: until it has begun
 anew, or for a second.
+
+A v2 listing cannot rest, because it must be read in one transaction. While a reset is overdue no
+new listing starts, so that those in progress end and leave a gap.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from time import monotonic, monotonic_ns
 from typing import TYPE_CHECKING, Final
 
@@ -26,6 +30,9 @@ BYTES_LEFT_MAX: Final = 4 << 20
 PAUSE_SECONDS: Final = 1.0
 REST_NS: Final = 1_000_000_000
 REST_EVERY_SECONDS: Final = 4.0
+HOLD_SECONDS: Final = 15.0
+HOLD_EVERY_SECONDS: Final = 60.0
+"""Something else, such as a backup, may prevent the reset: listings wait only part of the time."""
 
 
 class LogRestarts:
@@ -62,6 +69,27 @@ def long_reads_rest(board: Board) -> Callable[[], bool]:
     """Return what tells whether long reads are to let go of the database."""
     words, rest = board.words, _word(board)
     return lambda: words[rest] > monotonic_ns()
+
+
+class ListingGate:
+    """Holds back new v2 listings while a reset of the SQLite WAL is overdue."""
+
+    def __init__(
+        self, rest_until_ns: Callable[[], int], clock: Callable[[], float] = monotonic
+    ) -> None:
+        """`rest_until_ns()` is ApplierMetric.LONG_READS_REST_UNTIL_NS, which a reset clears."""
+        self._rest_until_ns = rest_until_ns
+        self._clock = clock
+        self._closed_at = -inf
+
+    def is_closed(self) -> bool:
+        """Tell whether a listing has to wait before it starts."""
+        now, rest_until_ns = self._clock(), self._rest_until_ns()
+        if not rest_until_ns or now > rest_until_ns / 1e9 + REST_EVERY_SECONDS:
+            self._closed_at = -inf
+        elif now >= self._closed_at + HOLD_EVERY_SECONDS:
+            self._closed_at = now
+        return now < self._closed_at + HOLD_SECONDS
 
 
 def _word(board: Board) -> int:

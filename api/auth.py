@@ -10,6 +10,7 @@ Rules:
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar, cast
@@ -44,6 +45,9 @@ AN_OLD_ONE: Final = 1
 OLD_MEMBERS: Final = (
     "trouped: not all members are known to check permissions: upgrade them, and let all run at once"
 )
+AGREEMENT_SECONDS: Final = 3.0
+"""How long a change waits for a new cluster to record that all members check permissions."""
+AGREEMENT_POLL_SECONDS: Final = 0.02
 CHANGES: Final = {
     b"AuthEnable": (AuthOp.ENABLE, pb.AuthEnableRequest),
     b"UserDelete": (AuthOp.USER_DELETE, pb.AuthUserDeleteRequest),
@@ -119,16 +123,22 @@ class AuthService:
 
     def _admitted(self, call: Call, go_on: Callable[[], None]) -> None:
         """Go on if the caller may change users, and every member could carry it out."""
-        an_old_one = self._backend.status().lowest_release == AN_OLD_ONE  # not during a read
+        backend, deadline = self._backend, time.monotonic() + AGREEMENT_SECONDS
 
-        def serve(view: Any, call: Call) -> None:
+        def check() -> None:
+            an_old_one = backend.status().lowest_release == AN_OLD_ONE  # not during a read
+            backend.read(call, partial(serve, an_old_one), serializable=True)
+
+        def serve(an_old_one: bool, view: Any, call: Call) -> None:
             self._guard.check_root(call, view)
-            if an_old_one or not view.release():
+            if view.release() and not an_old_one:
+                backend.soon(go_on)
+            elif an_old_one or time.monotonic() >= deadline:
                 call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
             else:
-                self._backend.soon(go_on)
+                backend.later(AGREEMENT_POLL_SECONDS, check)
 
-        self._backend.read(call, serve, serializable=True)
+        check()
 
     def disable(self, call: Call, data: bytes) -> None:
         """Ask nobody who he is from now on; to turn off what never was on changes nothing."""

@@ -15,7 +15,7 @@ class HealthService:
 
     def __init__(self, is_ready: Callable[[], bool]) -> None:
         self._is_ready = is_ready
-        self._watchers: set[Call] = set()
+        self._watchers: dict[Call, int] = {}  # the status that each was sent last
 
     def methods(self) -> dict[bytes, Method]:
         """Return what to route here."""
@@ -51,14 +51,21 @@ class HealthService:
             unknown = HealthCheckResponse(status=HealthCheckResponse.SERVICE_UNKNOWN)
             call.send(unknown.SerializeToString())
             return
-        self._watchers.add(call)
-        call.on_close = lambda: self._watchers.discard(call)
-        call.send(self._now().SerializeToString())
+        call.on_close = lambda: self._forget(call)
+        self._send(call, self._now())
 
     def changed(self) -> None:
-        """Tell every watcher the new state."""
-        for call in list(self._watchers):
-            call.send(self._now().SerializeToString())
+        """Send the state to every watcher that was last sent another."""
+        state = self._now()
+        for call in [call for call, sent in self._watchers.items() if sent != state.status]:
+            self._send(call, state)
+
+    def _send(self, call: Call, state: HealthCheckResponse) -> None:
+        self._watchers[call] = state.status
+        call.send(state.SerializeToString())
+
+    def _forget(self, call: Call) -> None:
+        self._watchers.pop(call, None)
 
     def _now(self) -> HealthCheckResponse:
         ready = self._is_ready()

@@ -26,6 +26,11 @@ class TreeScan(SlicedRead):
         self.body = bytearray()
         self.index = 0
 
+    @property
+    def in_transaction(self) -> bool:
+        """Whether it has started to read, and so keeps the SQLite WAL from being reset."""
+        return self._in_transaction
+
     def asked_revision(self) -> int:
         """See SlicedRead."""
         return 0

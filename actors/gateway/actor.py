@@ -3,8 +3,8 @@
 Owns      its clients' connections, a session, read-only connections to the database.
 Receives  Applied from the applier; ReadStates from the raft node; whatever clients send.
 Sends     Propose and ReadIndex to the raft node.
-Crashes   when its session is closed, on a message of any other type. Its clients reconnect: root
-          keeps the listening socket.
+Crashes   when another gateway closes its session, on a message of any other type. Its clients
+          reconnect: root keeps the listening socket.
 
 The pykka actor loop here *is* the event loop: `_actor_loop_running` runs uvloop, and the mailbox's
 socket is one more reader in it. One turn of the loop makes one Propose and one ReadIndex for
@@ -40,6 +40,7 @@ from trouped.actors.gateway.passwords import Passwords
 from trouped.actors.gateway.proposals import Proposals
 from trouped.actors.gateway.publish import Publisher
 from trouped.actors.gateway.quota import SpaceQuota
+from trouped.actors.gateway.readiness import Readiness
 from trouped.actors.gateway.reads import OPERATIONS, Reads
 from trouped.actors.gateway.scans import Scans, turns
 from trouped.actors.gateway.slow_requests import SAMPLE_SECONDS, SlowRequests
@@ -56,7 +57,7 @@ from trouped.actors.messages import (
     LeaseTold,
     ReadStates,
 )
-from trouped.actors.metrics import ApplierMetric, GatewayMetric, RaftMetric
+from trouped.actors.metrics import ApplierMetric, GatewayMetric, RaftMetric, TransportMetric
 from trouped.actors.pages.call_counts import CallCounts
 from trouped.actors.pages.check_counts import CheckCounts
 from trouped.actors.pages.http import MemberPages
@@ -75,6 +76,7 @@ from trouped.api.kv import KvService
 from trouped.api.lease import LeaseService, min_ttl_seconds
 from trouped.api.maintenance import MaintenanceService
 from trouped.api.tokens import SimpleTokens, tokens_of
+from trouped.kv.errors import STOPPED
 from trouped.storage.database import exists
 from trouped.storage.key_count import KeyCount
 from trouped.storage.reader import Reader
@@ -82,6 +84,7 @@ from trouped.transport.context import ActorContext
 from trouped.transport.control import Handler
 from trouped.transport.counters import Cell
 from trouped.transport.links import Welcome
+from trouped.transport.peers.wire import Standing
 
 if TYPE_CHECKING:
     from trouped.actors.pages.debug_actors import ActorPages
@@ -122,6 +125,7 @@ class Gateway(BackendActor):
             refuse=self._refuse,
             callers=self.guard.callers,
             again=self._propose_again,
+            is_removed=self._is_removed,
         )
         self._early = Early(self.board, self._take_applied, self.later)
         self._next_opening = 0.0
@@ -131,6 +135,7 @@ class Gateway(BackendActor):
         words = self._metrics
         self._events_before = self._words[words + GatewayMetric.WATCH_EVENTS]
         self.metric(GatewayMetric.UNREAD_REVISION, 0)
+        self._readiness = Readiness(self.board, self.later, self._timeout)
         self.metric(GatewayMetric.READY, 0)
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []
         self._next_sizes = 0.0
@@ -208,6 +213,9 @@ class Gateway(BackendActor):
         spacing = self._cpu.spacing
         self._look_at_file()
         self.header.term = self._status.term
+        if self._proposals.stopped:  # the member was removed, and no leader will answer it
+            self._reads.fail_linearizable(STOPPED)
+            self._lease_calls.fail_all(STOPPED)
         # First what others are woken for.
         pause = max(self._reads.flush(now, spacing), self._proposals.flush(now, spacing))
         self._look_at_member()
@@ -317,7 +325,7 @@ class Gateway(BackendActor):
             return ActorPages(self.context.run_dir, self.loop, self.log)
 
         pages = MemberPages(
-            self._probe,
+            self._readiness.gated(self._probe),
             self._reader,
             self._status,
             collector,
@@ -356,6 +364,7 @@ class Gateway(BackendActor):
             name=self.context.member_name,
             client_urls=config["advertise_client_urls"],
             ready=self._ready,
+            lowest_release=lambda: status.lowest_release,
         )
         self._cluster_version = ClusterVersion(
             proposals,
@@ -423,7 +432,7 @@ class Gateway(BackendActor):
 
     def _open_session(self, now: float) -> None:
         """Propose the session until it is open; nothing is proposed while there is no leader."""
-        if now < self._next_opening or not self._status.leader:
+        if now < self._next_opening or not self._status.leader or self._proposals.stopped:
             return
         if self.links.is_open("raft-node") and self.links.is_open("applier"):
             self._next_opening = now + OPENING_SECONDS
@@ -433,19 +442,22 @@ class Gateway(BackendActor):
                 self._proposals.open_session(slot)
 
     def _session_opened(self) -> None:
-        if self._proposals.open:
+        if self._proposals.open or self._proposals.stopped:
             return
         self._proposals.open = True
         self._look_at_version(time.monotonic())
         self._publisher.start(publish=self._slot == 0)
         self.schedule_flush()
 
-    def is_ready(self) -> bool:
-        """Whether the member is published and this gateway's session is open."""
-        return self._publisher.done
+    def _is_removed(self) -> bool:
+        """Tell whether the database, or a peer, says that this member was removed."""
+        if self.board.get("transport", Cell.METRICS + TransportMetric.STANDING) == Standing.REMOVED:
+            return True
+        with self._reader.view() as view:
+            return self._status.member_id in view.past().removed
 
     def _is_healthy(self) -> bool:
-        return self.is_ready() and not (self._rests is not None and self._rests.active)
+        return self._readiness.is_ready() and not (self._rests is not None and self._rests.active)
 
     def _ready(self) -> None:
         self.metric(GatewayMetric.READY, 1)
@@ -474,6 +486,9 @@ class Gateway(BackendActor):
         if not self._serving:
             self.loop.stop()
             return
+        if self._is_removed():
+            self._proposals.stop()
+            self.schedule_flush()
         drained = self.loop.create_task(self._front.shutdown(self._timeout))
         drained.add_done_callback(lambda _: self.loop.stop())
 
@@ -573,6 +588,7 @@ class Gateway(BackendActor):
             self._open_session(now)
         elif not self._publisher.done:
             self._publisher.start(publish=self._slot == 0)
+        self._health.changed()
         self._look_at_version(now)
         self._proposals.tell_mark(now)
         failed = self._reads.failed

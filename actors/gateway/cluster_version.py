@@ -68,7 +68,7 @@ class ClusterVersion:
             alone = len(view.members()) == 1
             release = view.release()
             target = view.downgrade()
-        if decided is not None:
+        if decided is not None and release:  # until then, clients may be waiting for it
             self._next_look = now + LOOK_SECONDS
         lowest = packed(VERSION) if alone else self._lowest()
         if not lowest and now - self._led_since < SILENCE_SECONDS:

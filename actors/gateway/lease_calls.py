@@ -184,6 +184,12 @@ class LeaseCalls:
         asked, self._asked = self._asked, {}
         self._ask_again(list(asked.values()), now)
 
+    def fail_all(self, status: Status) -> None:
+        """Fail every question that waits for the lessor."""
+        questions, self._new = [*self._asked.values(), *self._new], []
+        for question in questions:
+            question.fail(status)
+
     def late(self, now: float) -> None:
         """Ask again what waits too long; give up on what is past its timeout."""
         due: list[_Question] = []

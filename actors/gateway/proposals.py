@@ -19,7 +19,14 @@ from typing import Any, Final, Protocol
 from trouped.actors.gathering import Gathering
 from trouped.actors.messages import Propose
 from trouped.kv.batch import Caller, Op, decode_batch, encode_batch
-from trouped.kv.errors import ANSWERED_ALREADY, AUTH_OLD_REVISION, TIMEOUT, Status, by_number
+from trouped.kv.errors import (
+    ANSWERED_ALREADY,
+    AUTH_OLD_REVISION,
+    STOPPED,
+    TIMEOUT,
+    Status,
+    by_number,
+)
 from trouped.kv.operations import operations_of
 from trouped.kv.session import CLOSED
 from trouped.raft.message import slotted
@@ -38,7 +45,7 @@ URGENT: Final = frozenset((Op.LEASE_REVOKE,))
 
 
 class SessionClosedError(Exception):
-    """The log has closed the session, so another gateway has its slot: this one must not go on."""
+    """The Raft log has closed the session of a member, so another gateway has taken its slot."""
 
 
 class Answer(Protocol):
@@ -122,6 +129,14 @@ class _Queue:
         batch.size, self.bytes = size, waited
         self._taken += before - len(items)
 
+    def take_all(self) -> list[Answer]:
+        """Empty the queue and return its waiters."""
+        answers = [answer for _, _, answer in self._items]
+        self._taken += len(answers)
+        self._items.clear()
+        self.bytes = 0
+        return answers
+
     def take_older(self, now: float, timeout: float) -> Iterator[tuple[Answer, float]]:
         """Take out what is past its timeout; yield (answer, start).
 
@@ -153,17 +168,22 @@ class Proposals:
         refuse: Callable[[Answer, Status], None] = lambda answer, status: answer.fail(status),
         callers: Callable[[list[Answer]], list[Caller] | None] = lambda answers: None,
         again: Callable[[int, bytes, Answer], None] | None = None,
+        is_removed: Callable[[], bool] = lambda: False,
     ) -> None:
         """`timeout` in seconds: etcd's ReqTimeout, 5 s and two election timeouts.
 
         `deliver` and `refuse` tell what the log has made of a request. `callers` says who asks;
         `again(op, request, answer)` is for what was refused since users have changed meanwhile.
         `timed_out(start)` says what a request that came at `start` is told after that.
+        `is_removed()` says whether the member was removed from its cluster.
         """
         self.session = session
         self.open = False
         self.txns = 0
         """Txns among all that was proposed, each once."""
+        self.stopped = False
+        """Whether the session has ended for good: every request fails with STOPPED."""
+        self._is_removed = is_removed
         self._send = send
         self._deliver = deliver
         self._refuse = refuse
@@ -214,6 +234,8 @@ class Proposals:
         Returns in how many seconds it is to be called again, since something waits for more to go
         with it (gathering.py, also for `spacing`); 0.0 when nothing does.
         """
+        if self.stopped:
+            self._fail_all()
         if self.open and not self._urgent:
             waiting = len(self._queue)
             pause = self._gathering.pause(waiting, now, spacing)
@@ -262,9 +284,27 @@ class Proposals:
         self._send(Propose(self.session, 0, 1, batch))
 
     def check(self, results: Sequence[Any]) -> None:
-        """Raise SessionClosedError if these results of the session say that it is closed."""
+        """Stop if these results say that the session is closed.
+
+        Raises SessionClosedError unless the member's removal has closed it.
+        """
         if results and results[0] == CLOSED:
-            raise SessionClosedError(f"session {self.session:x} was closed by another gateway's")
+            if not self._is_removed():
+                raise SessionClosedError(f"session {self.session:x} was closed by another gateway")
+            self.stop()
+
+    def stop(self) -> None:
+        """Fail all requests from now on. As after a timeout, those in flight may be applied."""
+        self.stopped, self.open = True, False
+        self._fail_all()
+
+    def _fail_all(self) -> None:
+        answers = [answer for batch in self._batches.values() for answer in batch.answers]
+        self._batches.clear()
+        self._outstanding = self._outstanding_bytes = 0
+        for answer in (*answers, *self._urgent.take_all(), *self._queue.take_all()):
+            if not answer.closed:
+                answer.fail(STOPPED)
 
     def applied(self, first_id: int, results: list[Result | list[int | bytes] | None]) -> None:
         """Answer a batch; a copy of an answer already given is ignored.
@@ -276,6 +316,8 @@ class Proposals:
         if batch is None:
             return
         self.check(results)
+        if self.stopped:
+            return
         del self._batches[first_id]
         assert len(results) == batch.count, f"{len(results)} results for {batch.count} requests"
         self._gathering.answered(batch.count)

@@ -3,7 +3,9 @@
 Gateway 0 puts the member's name and client URLs into the log; the others wait to see them. `ready
 to serve client requests` is logged once the member's attributes have been applied, so a quorum and
 a leader exist. A member alone waits for the cluster version too (cluster_version.py), which it
-decides itself at the same moment; among several a silent one holds nobody up.
+decides itself at the same moment; among several a silent one holds nobody up. Once all members
+have been heard, readiness also waits for the leader to record the version and what they can do, so
+that the first requests find every feature enabled.
 
 gRPC clients that come before that are kept waiting, as by etcd: they would be told an old name and
 old URLs, or none. A member that has nothing new to tell serves them at once, without a leader too.
@@ -11,7 +13,9 @@ old URLs, or none. A member that has nothing new to tell serves them at once, wi
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Sequence
+from typing import Final
 
 import msgpack
 
@@ -22,6 +26,9 @@ from trouped.kv.cluster import Member
 from trouped.kv.errors import Status
 from trouped.kv.version import RELEASE
 from trouped.storage.reader import Reader
+
+AGREEMENT_SECONDS: Final = 2.0
+"""The longest wait for the leader's record: the leader may not hear every member."""
 
 
 class Publisher:
@@ -36,7 +43,13 @@ class Publisher:
         name: str,
         client_urls: Sequence[str],
         ready: Callable[[], None],
+        lowest_release: Callable[[], int],
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
+        """`lowest_release()` is TransportMetric.LOWEST_RELEASE."""
+        self._lowest_release = lowest_release
+        self._clock = clock
+        self._agreement_deadline: float | None = None
         self._proposals = proposals
         self._reader = reader
         self._member_id = member_id
@@ -66,8 +79,10 @@ class Publisher:
             return
         with self._reader.view() as view:
             members = view.members()
-            version = view.cluster_version()
+            version, release = view.cluster_version(), view.release()
         published = self._is_in(members)
+        if published and self._awaits_agreement(version, release):
+            return
         if published and (version is not None or len(members) > 1):
             self.done = True
             self._ready()
@@ -79,6 +94,14 @@ class Publisher:
             if len(members) == 1:
                 data = self.attributes(RELEASE)
             self._proposals.add(Op.MEMBER_ATTRIBUTES, data, _Step(self))
+
+    def _awaits_agreement(self, version: str | None, release: int) -> bool:
+        lowest = self._lowest_release()
+        if not lowest or (version is not None and release + 1 >= lowest):
+            return False
+        if self._agreement_deadline is None:
+            self._agreement_deadline = self._clock() + AGREEMENT_SECONDS
+        return self._clock() < self._agreement_deadline
 
     def stepped(self, *, refused: bool) -> None:
         """The proposal is over: look again, after a refusal on the next `start`."""

@@ -209,6 +209,15 @@ class Reads:
             self._rounds[-1].id = self._next_id
             self.ask(self._next_id)
 
+    def fail_linearizable(self, status: Status) -> None:
+        """Fail every read that needs the raft node or the applier to make progress."""
+        self.wake()
+        reads, self._new = self._new, []
+        for waiting in (self._rounds, self._parked):
+            while waiting:
+                reads += waiting.popleft().reads
+        fail_all(reads, status)
+
     def late(self, now: float) -> int:
         """Retry rounds that wait too long, end those past their timeout; return the retries.
 

@@ -12,6 +12,7 @@ from trouped.actors.gateway.scans import turns
 from trouped.actors.gateway.v2_listings import V2Listings
 from trouped.actors.gateway.v2_stats import V2Stats
 from trouped.actors.gateway.v2_watches import V2Watches
+from trouped.actors.log_restarts import ListingGate
 from trouped.actors.member_status import MemberWords
 from trouped.actors.metrics import ApplierMetric, GatewayMetric
 from trouped.api.backend import Backend
@@ -53,7 +54,8 @@ class V2Door:
         index = partial(status.applier, ApplierMetric.V2_INDEX)
         asked = partial(count, GatewayMetric.V2_WATCHES)
         self._watches = V2Watches(reader, index, self._is_refused, asked)
-        listings = V2Listings(reader, turns(backend, reader))
+        gate = ListingGate(partial(status.applier, ApplierMetric.LONG_READS_REST_UNTIL_NS))
+        listings = V2Listings(reader, turns(backend, reader), backend.later, gate)
 
         def told(found: bool, recursive: bool) -> None:
             count(GatewayMetric.V2_GETS if found else GatewayMetric.V2_GETS_FAILED)

@@ -3,7 +3,8 @@
 A few are read at a time, as connections allow; the others wait, at most WAITING_MAX of them. The
 tree has no older state to go on with, so an answer is whole before it leaves, and a client that
 reads slowly holds up no transaction. All that are being put together or read take BYTES_MAX at
-most: which would pass that is refused.
+most: which would pass that is refused. None starts while the SQLite WAL waits to be reset
+(actors/log_restarts.py).
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from trouped.actors.log_restarts import ListingGate
 from trouped.api.http1 import Request, Response
 from trouped.api.v2_keys import JSON
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, RESPONSE_TOO_LARGE, Status
@@ -22,6 +24,7 @@ from trouped.storage.v2_scan import TreeScan, Write
 WAITING_MAX: Final = 1000
 BYTES_MAX: Final = 512 << 20
 PIECE_BYTES: Final = 256 << 10
+GATE_POLL_SECONDS: Final = 0.02
 Found = Callable[[int], bytes]
 Refused = Callable[[V2Error, int], None]
 
@@ -29,7 +32,15 @@ Refused = Callable[[V2Error, int], None]
 class V2Listings:
     """All long answers of one gateway; a slice of one of them each turn of the loop."""
 
-    def __init__(self, reader: Reader, soon: Callable[[Callable[[], None]], Any]) -> None:
+    def __init__(
+        self,
+        reader: Reader,
+        soon: Callable[[Callable[[], None]], Any],
+        later: Callable[[float, Callable[[], None]], Any],
+        gate: ListingGate,
+    ) -> None:
+        self._later = later
+        self._gate = gate
         self._reader = reader
         self._soon = soon
         self._jobs: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
@@ -47,6 +58,13 @@ class V2Listings:
             self._soon(self._turn)
 
     def _turn(self) -> None:
+        if self._gate.is_closed():
+            reading = (place for place, job in enumerate(self._jobs) if job[1].in_transaction)
+            place = next(reading, None)
+            if place is None:
+                self._later(GATE_POLL_SECONDS, self._turn)
+                return
+            self._jobs.rotate(-place)
         request, scan, found, refused = job = self._jobs.popleft()
         self._bytes -= len(scan.body)
         try:

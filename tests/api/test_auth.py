@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.api.backend import Backend, Caller
-from trouped.api.auth import OLD_MEMBERS, AuthService
+from trouped.api.auth import AN_OLD_ONE, OLD_MEMBERS, AuthService
 from trouped.api.guard import Identity
 from trouped.api.tokens import KEEP_ALL, digest
 from trouped.etcdpb import rpc_pb2 as pb
@@ -87,13 +87,34 @@ def test_every_answer_needs_a_quorum(method: str) -> None:
     assert [serializable for _, _, serializable in asked.backend.reads] == [False]
 
 
-def test_users_wait_until_every_member_can_check_them() -> None:
+def test_a_change_waits_for_a_new_cluster_to_record_its_release() -> None:
     asked = Asked(able=False)
+    assert asked.ask("RoleAdd", pb.AuthRoleAddRequest(name="r")) is None
+    assert asked.backend.proposed == []
 
-    assert asked.ask("RoleAdd", pb.AuthRoleAddRequest(name="r")) == (
-        Code.FAILED_PRECONDITION,
-        OLD_MEMBERS,
-    )
+    asked.backend.reads.clear()
+    asked.backend.view.release = lambda: 2
+    asked.backend.later_calls.pop()()
+    asked.backend.serve()
+
+    assert [op for op, _, _ in asked.backend.proposed] == [Op.AUTH]
+
+
+def test_a_change_is_refused_if_a_member_stays_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trouped.api.auth.AGREEMENT_SECONDS", 0.0)
+
+    answer = Asked(able=False).ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
+
+    assert answer == (Code.FAILED_PRECONDITION, OLD_MEMBERS)
+
+
+def test_a_change_is_refused_at_once_beside_a_member_without_users() -> None:
+    asked = Asked()
+    asked.backend.member_status.lowest_release = AN_OLD_ONE
+
+    answer = asked.ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
+
+    assert answer == (Code.FAILED_PRECONDITION, OLD_MEMBERS)
 
 
 def test_the_log_has_no_password() -> None:

@@ -18,7 +18,14 @@ from trouped.actors.gateway.proposals import (
 )
 from trouped.actors.messages import Propose
 from trouped.kv.batch import Batch, Op, decode_batch
-from trouped.kv.errors import COMPACTED, SESSION_CLOSED, TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL, Status
+from trouped.kv.errors import (
+    COMPACTED,
+    SESSION_CLOSED,
+    STOPPED,
+    TIMEOUT,
+    TIMEOUT_DUE_TO_LEADER_FAIL,
+    Status,
+)
 
 SESSION = 77
 
@@ -260,6 +267,21 @@ def test_a_session_that_was_closed_answers_nobody_and_says_so(proposals: Proposa
         proposals.applied(1, [-SESSION_CLOSED.number] * 2)
 
     assert [asker.outcomes for asker in askers] == [[], []]
+
+
+def test_a_removed_member_fails_requests_in_flight_queued_and_to_come(wire: Wire) -> None:
+    proposals = Proposals(SESSION, wire, lambda *_: None, timeout=7.0, is_removed=lambda: True)
+    proposals.open = True
+    askers = put_all(proposals, 2)
+    proposals.flush(0.0)
+    askers += put_all(proposals, 1)
+
+    proposals.applied(1, [-SESSION_CLOSED.number] * 2)
+    askers += put_all(proposals, 1)
+    proposals.flush(1.0)
+
+    assert [asker.outcomes for asker in askers] == [[STOPPED]] * 4
+    assert (len(proposals), len(wire.sent)) == (0, 1)
 
 
 def test_a_session_whose_opening_is_refused_is_not_used(proposals: Proposals) -> None:

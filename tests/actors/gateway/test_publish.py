@@ -10,11 +10,11 @@ import msgpack
 import pytest
 
 from trouped.actors.gateway.proposals import Proposals
-from trouped.actors.gateway.publish import Publisher
+from trouped.actors.gateway.publish import AGREEMENT_SECONDS, Publisher
 from trouped.kv.batch import Op, decode_batch
 from trouped.kv.cluster import Member
 from trouped.kv.errors import TIMEOUT
-from trouped.kv.version import CLUSTER_VERSION
+from trouped.kv.version import CLUSTER_VERSION, RELEASE
 
 MEMBER_ID = 7
 URLS = ("http://127.0.0.1:2379",)
@@ -27,6 +27,7 @@ class Database:
         self.name = ""
         self.version: str | None = CLUSTER_VERSION
         self.alone = False
+        self.agreed_release = 0
 
     @contextmanager
     def view(self) -> Iterator[Database]:
@@ -40,6 +41,9 @@ class Database:
     def cluster_version(self) -> str | None:
         return self.version
 
+    def release(self) -> int:
+        return self.agreed_release
+
 
 class Stage:
     """A publisher and everything around it."""
@@ -52,6 +56,8 @@ class Stage:
         )
         self.proposals.open = True
         self.readied = 0
+        self.lowest_release = 0
+        self.now = 0.0
         self.publisher = Publisher(
             self.proposals,
             self.database,  # type: ignore[arg-type]
@@ -59,6 +65,8 @@ class Stage:
             name="m1",
             client_urls=URLS,
             ready=self._ready,
+            lowest_release=lambda: self.lowest_release,
+            clock=lambda: self.now,
         )
 
     def _send(self, message: Any) -> bool:
@@ -183,3 +191,20 @@ def test_a_refused_proposal_is_made_again_at_the_next_look_and_not_at_once(stage
 
     assert at_once == 0
     assert len(stage.proposals) == 1
+
+
+@pytest.mark.parametrize("recorded", [True, False])
+def test_readiness_waits_a_while_for_the_leader_to_record_the_release(
+    stage: Stage, *, recorded: bool
+) -> None:
+    stage.database.name, stage.lowest_release = "m1", RELEASE + 1
+    stage.publisher.start(publish=True)
+    assert not stage.publisher.done
+
+    if recorded:
+        stage.database.agreed_release = RELEASE
+    else:
+        stage.now = AGREEMENT_SECONDS
+    stage.publisher.start(publish=True)
+
+    assert stage.publisher.done

@@ -13,6 +13,7 @@ import pytest
 from tests.kv.v2.driver import TreeDriver
 from trouped.actors.gateway import v2_listings
 from trouped.actors.gateway.v2_listings import V2Listings
+from trouped.actors.log_restarts import HOLD_EVERY_SECONDS, HOLD_SECONDS, ListingGate
 from trouped.api.v2_json import get_texts
 from trouped.kv.v2.errors import V2Error
 from trouped.kv.v2.node import ROOT
@@ -60,9 +61,22 @@ class Stage:
             self.tree.set(f"/{number:02}", value="v" * FILE_BYTES)
         self.due: deque[Callable[[], None]] = deque()
         reader = self.tree.driver.reader  # type: ignore[attr-defined]
-        self.listings = V2Listings(reader, self.due.append)
+        self.timers: list[Callable[[], None]] = []
+        self.now, self.rest_until_ns = 100.0, 0
+        self.gate = ListingGate(lambda: self.rest_until_ns, lambda: self.now)
+        self.listings = V2Listings(
+            reader, self.due.append, lambda _, call: self.timers.append(call), self.gate
+        )
 
-    def ask(self, get: Any) -> list[V2Error]:
+    def run(self) -> None:
+        while self.due:
+            self.due.popleft()()
+
+    def want_reset(self) -> None:
+        """Ask long reads to rest, as the applier does when the SQLite WAL is too long."""
+        self.rest_until_ns = int((self.now + 1) * 1e9)
+
+    def ask(self, get: Any, *, run: bool = True) -> list[V2Error]:
         """Have a request answered as far as that goes; return why it was refused."""
         refusals: list[V2Error] = []
         self.listings.start(
@@ -72,8 +86,8 @@ class Stage:
             lambda index: (("X-Etcd-Index", str(index)),),
             lambda error, index: refusals.append(error),
         )
-        while self.due:
-            self.due.popleft()()
+        if run:
+            self.run()
         return refusals
 
 
@@ -124,3 +138,31 @@ def test_what_is_too_long_by_itself_is_refused(
     (error,) = stage.ask(Get())
 
     assert error.cause == b"etcdserver: response is too large"
+
+
+def test_listings_in_progress_end_and_new_ones_wait_for_the_wal_reset(stage: Stage) -> None:
+    started, waiting = Get(), Get()
+    stage.ask(started, run=False)
+    stage.due.popleft()()
+    stage.want_reset()
+
+    stage.ask(waiting)
+    assert started.received
+    assert not waiting.received
+
+    stage.rest_until_ns = 0
+    stage.timers.pop()()
+    stage.run()
+    assert waiting.received
+
+
+def test_listings_wait_only_part_of_the_time_if_the_wal_cannot_be_reset(stage: Stage) -> None:
+    closed = []
+    for seconds in (0, HOLD_SECONDS - 1, HOLD_SECONDS, HOLD_EVERY_SECONDS):
+        stage.now = 100.0 + seconds
+        stage.want_reset()
+        closed.append(stage.gate.is_closed())
+    stage.now += 10  # the applier has stopped asking
+
+    assert closed == [True, True, False, True]
+    assert not stage.gate.is_closed()

@@ -1,0 +1,62 @@
+"""Whether the member is ready, answered the same way by all of its gateways.
+
+The member is ready as soon as one gateway is (publish.py). That is when the ready line is logged at
+the earliest and the init daemon is notified. A gateway that is a moment behind, or was restarted,
+queues its clients' requests until its own session is open, so it reports the member as ready too.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from trouped.actors.metrics import GatewayMetric
+from trouped.api.backend import Serve
+from trouped.kv.errors import TIMEOUT
+from trouped.transport.counters import Board, Cell
+
+POLL_SECONDS: Final = 0.02
+
+
+class Readiness:
+    """Reads the gateways' READY words. Create it before this gateway clears its own."""
+
+    def __init__(
+        self, board: Board, later: Callable[[float, Callable[[], None]], None], timeout: float
+    ) -> None:
+        """`timeout`: the seconds that a probe waits for the member to become ready."""
+        self._board = board
+        self._later = later
+        self._timeout = timeout
+        self._gateways = [name for name in board.names if name.startswith("gateway-")]
+        self._ready = self._any_gateway_is_ready()
+
+    def is_ready(self) -> bool:
+        """Tell whether the member has become ready since it started."""
+        self._ready = self._ready or self._any_gateway_is_ready()
+        return self._ready
+
+    def _any_gateway_is_ready(self) -> bool:
+        word = Cell.METRICS + GatewayMetric.READY
+        return any(self._board.get(name, word) for name in self._gateways)
+
+    def gated(self, read: Callable[..., None]) -> Callable[..., None]:
+        """Wrap the read behind /readyz and /health so that it passes only on a ready member."""
+
+        def probe(call: Any, serve: Serve, *, serializable: bool) -> None:
+            deadline = time.monotonic() + self._timeout
+
+            def serve_when_ready(view: Any, call: Any) -> None:
+                if serializable or self.is_ready():
+                    serve(view, call)
+                elif time.monotonic() >= deadline:
+                    call.fail(TIMEOUT)
+                else:
+                    self._later(POLL_SECONDS, attempt)
+
+            attempt = partial(read, call, serve_when_ready, serializable=serializable)
+            attempt()
+
+        return probe
