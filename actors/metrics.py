@@ -101,6 +101,7 @@ class GatewayMetric(Words):
     SCANS = 12  # reads in slices under way
     SCRAPES = 13  # of /metrics
     ANSWERS_UNTIL = 14  # CLOCK_MONOTONIC, ns: how long a stop waits for answers under way; 0: not
+    CONTAINED_EXCEPTIONS = 15  # see api/containment.py
     WATCHERS = 16
     WATCH_STREAMS = 17
     SLOW_WATCHERS = 18

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 from trouped.api.backend import Backend
+from trouped.api.containment import guarded
 from trouped.api.grpc import Call, Method
 
 FOR_ROOT: Final = (
@@ -29,7 +30,7 @@ def as_root(backend: Backend, call: Call, go_on: Callable[[], None]) -> None:
 
     def serve(view: Any, call: Call) -> None:
         backend.guard.check_root(call, view)
-        backend.soon(go_on)  # which may need a view itself
+        backend.soon(guarded(call, go_on))  # which may need a view itself
 
     backend.read(call, serve, serializable=True)
 

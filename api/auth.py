@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 from google.protobuf.message import Message
 
 from trouped.api.backend import Backend
+from trouped.api.containment import guarded
 from trouped.api.grpc import Call, Method
 from trouped.api.kv import parsed
 from trouped.api.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
@@ -132,11 +133,11 @@ class AuthService:
         def serve(an_old_one: bool, view: Any, call: Call) -> None:
             self._guard.check_root(call, view)
             if view.release() and not an_old_one:
-                backend.soon(go_on)
+                backend.soon(guarded(call, go_on))
             elif an_old_one or time.monotonic() >= deadline:
                 call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
             else:
-                backend.later(AGREEMENT_POLL_SECONDS, check)
+                backend.later(AGREEMENT_POLL_SECONDS, guarded(call, check))
 
         check()
 
@@ -149,7 +150,7 @@ class AuthService:
             if view.auth is None:
                 call.reply(self._backend.header(view.revision))
             else:
-                self._backend.soon(partial(self._propose, AuthOp.DISABLE, data, call))
+                self._backend.soon(guarded(call, self._propose, AuthOp.DISABLE, data, call))
 
         self._backend.read(call, serve, serializable=False)
 
@@ -313,7 +314,7 @@ class _Authentication:
             raise EtcdError(NO_PASSWORD_USER)
         checked = partial(self._checked, guard.state.revision, view.revision)
         compare = self._passwords.check
-        self._backend.soon(partial(compare, self._password, user.password, checked, self))
+        self._backend.soon(guarded(call, compare, self._password, user.password, checked, self))
 
     def _checked(self, auth_revision: int, revision: int, is_right: bool) -> None:
         tokens = self._backend.guard.tokens

@@ -21,8 +21,8 @@ from trouped.api.client_ca_list import name_authorities
 from trouped.api.go_syntax import quote
 from trouped.raft.message import field_names, frozen
 
-PROTOCOLS: Final = ("http/1.1", "h2")
-"""By preference. Who speaks gRPC offers `h2` alone; to others pages are served by HTTP/1.1."""
+PROTOCOLS: Final = ("h2", "http/1.1")
+"""By preference. Reverse proxies offer both and send gRPC, which needs `h2`."""
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 NO_CERTIFICATE: Final = "tls: failed to find any PEM data in certificate input"
 DER: Final = 2  # _ssl.ENCODING_DER

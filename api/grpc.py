@@ -3,6 +3,7 @@
 What gRPC adds to HTTP/2 and no more: paths, 5-byte frames, timeouts, metadata, status trailers,
 cancellation and limits, with grpc-go's texts where a client can see them. Everything is a plain
 call in one thread: a method's handler gets a `Call` and answers it now or at any later time.
+Requests that are not gRPC are passed to the HTTP routes (http2_requests.py).
 
 Deadlines: a connection knows only the earliest one (`wake_at`) and looks through its calls when
 that has passed. Since deadlines mostly grow, a connection full of calls with a five-second
@@ -15,6 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from trouped.api.authority import Caution
+from trouped.api.containment import fail_request
 from trouped.api.grpc_call import (
     CONTENT_TYPE,
     PREFIX,
@@ -26,6 +28,7 @@ from trouped.api.grpc_call import (
     status_trailers,
 )
 from trouped.api.grpc_frames import FrameError, FrameReader, decompress, parse_timeout
+from trouped.api.http1 import HttpRoutes
 from trouped.api.http2 import (
     NEVER,
     DataReceived,
@@ -38,8 +41,10 @@ from trouped.api.http2 import (
     StreamClosed,
     TrailersReceived,
 )
+from trouped.api.http2_requests import HttpStreams
 from trouped.api.interceptors import HAS_LEADER, requires_leader
-from trouped.kv.errors import NO_LEADER, Code, EtcdError, Status
+from trouped.api.uploads import Uploads
+from trouped.kv.errors import NO_LEADER, Code, Status
 
 __all__ = ["Call", "GrpcConnection", "Kind", "Limits", "Method", "Payload", "StreamHandler"]
 
@@ -64,6 +69,8 @@ class GrpcConnection:
     any call. Once `closed`, what data_to_send still gives is sent and the connection closed.
     `certificate_name` is the common name in the client's verified certificate; "" without TLS,
     without one, or while clients are not to be known by it (--client-cert-auth).
+    While the server `is_congested`, large requests wait. `answered` is set whenever the last byte
+    of a finite response is taken; the owner resets it.
     """
 
     __slots__ = (
@@ -71,6 +78,9 @@ class GrpcConnection:
         "_blocked",
         "_caution",
         "_clock",
+        "_date",
+        "_http",
+        "_http_routes",
         "_identify",
         "_identity",
         "_next_deadline",
@@ -82,7 +92,9 @@ class GrpcConnection:
         "_token",
         "_unacknowledged",
         "_unheard",
+        "_uploads",
         "_without_room",
+        "answered",
         "answered_early",
         "calls",
         "certificate_name",
@@ -106,6 +118,9 @@ class GrpcConnection:
         caution: Caution | None = None,
         certificate_name: str = "",
         identify: Identify | None = None,
+        http_routes: HttpRoutes | None = None,
+        date: Callable[[], str] | None = None,
+        is_congested: Callable[[], bool] = bool,
     ) -> None:
         self._router = router
         self._identify = identify
@@ -120,6 +135,11 @@ class GrpcConnection:
         self._caution = caution or Caution()
         now = clock()
         self.http2 = Http2Connection(limits, now, screened=self._caution.requests(now))
+        self._uploads = Uploads(self.http2, limits, is_congested)
+        self._http_routes = http_routes
+        self._date = date
+        self._http: HttpStreams | None = None  # made for the first request that is not gRPC
+        self.answered = False
         self._unheard: list[int] = []  # streams that the engine has refused before they were calls
         self.calls: dict[int, Call] = {}  # by stream, until the stream is closed
         self.dirty = False
@@ -137,7 +157,7 @@ class GrpcConnection:
     @property
     def wake_at(self) -> float:
         """When `wake` wants to be called, in seconds of the clock."""
-        return min(self.http2.wake_at, self._next_deadline)
+        return min(self.http2.wake_at, self._next_deadline, self._uploads.wake_at)
 
     @property
     def closed(self) -> bool:
@@ -146,12 +166,14 @@ class GrpcConnection:
 
     @property
     def busy(self) -> int:
-        """How many calls are open."""
-        return len(self.calls)
+        """How many calls and HTTP requests are open."""
+        return len(self.calls) + (len(self._http.streams) if self._http is not None else 0)
 
     @property
     def owes(self) -> bool:
-        """Whether a call is open that ends by itself."""
+        """Whether a call or HTTP request is open that ends by itself."""
+        if self._http is not None and self._http.streams:
+            return True
         return any(call.method.ends for call in self.calls.values())
 
     def mark(self) -> None:
@@ -182,11 +204,9 @@ class GrpcConnection:
         path = fields.get(b":path", b"")
         method = self._router.get(path)
         content_type = fields.get(b"content-type", b"")
-        if method is None or content_type != _GRPC or fields.get(b":method") != b"POST":
-            refusal = _refusal(self._router, path, content_type, fields.get(b":method", b""))
-            if refusal is not None:
-                self._refuse_request(stream_id, refusal, end_stream=event.end_stream)
-                return
+        is_usual = content_type == _GRPC and fields.get(b":method") == b"POST"
+        if (method is None or not is_usual) and self._divert(event, fields, now):
+            return
         assert method is not None
         self.http2.last_stream_id = stream_id
         encoding = fields.get(b"grpc-encoding")
@@ -224,12 +244,36 @@ class GrpcConnection:
         if event.end_stream:
             self._half_close(call)
 
+    def _divert(self, event: RequestReceived, fields: dict[bytes, bytes], now: float) -> bool:
+        """Serve an unusual request as plain HTTP, or refuse it; False if it is a call after all."""
+        path, content_type = fields.get(b":path", b""), fields.get(b"content-type", b"")
+        routes = self._http_routes
+        if routes is not None and not is_grpc(content_type) and path not in self._router:
+            if self._http is None:
+                self._http = HttpStreams(
+                    routes,
+                    self.http2,
+                    self._uploads,
+                    self.limits,
+                    mark=self.mark,
+                    answered_early=lambda stream_id: self.answered_early.append(stream_id),
+                    date=self._date,
+                    peer=self.peer,
+                    shown_name=self.certificate_name,
+                )
+            self._http.open(event, now)
+            return True
+        refusal = _refusal(self._router, path, content_type, fields.get(b":method", b""))
+        if refusal is not None:
+            self._refuse_request(event.stream_id, refusal, end_stream=event.end_stream)
+        return refusal is not None
+
     def _open(self, call: Call, opened: Callable[[Call], StreamHandler]) -> bool:
         """Give a stream its handler; False when it is refused."""
         try:
             call.handler = opened(call)
-        except EtcdError as error:
-            call.fail(error.status)
+        except Exception as error:  # noqa: BLE001
+            fail_request(call, error)
             return False
         return True
 
@@ -256,6 +300,10 @@ class GrpcConnection:
             self.http2.count_empty_frame(now)
         call = self.calls.get(stream_id)
         if call is None or call.closed:
+            if self._http is not None:
+                self._http.receive(stream_id, data, now)
+                if end_stream:
+                    self._http.complete(stream_id, now)
             return
         handler = call.method.message
         if end_stream and call.reader is None and handler is not None and len(data) >= 5:
@@ -266,15 +314,15 @@ class GrpcConnection:
                 call.method.received += 1
                 try:
                     handler(call, data[5:])
-                except EtcdError as error:
-                    call.fail(error.status)
+                except Exception as error:  # noqa: BLE001
+                    fail_request(call, error)
                 return
         if data:
-            self._assemble(call, data)
+            self._assemble(call, data, now)
         if end_stream and not call.closed:
             self._half_close(call)
 
-    def _assemble(self, call: Call, data: bytes) -> None:
+    def _assemble(self, call: Call, data: bytes, now: float) -> None:
         """Take part of a message, or several; hand on those of a stream of requests."""
         reader = call.reader
         if reader is None:
@@ -303,6 +351,10 @@ class GrpcConnection:
         if handler is None:
             if len(reader.whole) > 1:
                 call.refuse(Code.INTERNAL, "cardinality violation: more than one request message")
+            elif reader.whole:
+                self._uploads.release(call.stream_id, now)
+            else:
+                self._uploads.announce(call.stream_id, reader.expected, now)
             return
         try:
             for _, message in messages:
@@ -310,8 +362,8 @@ class GrpcConnection:
                     break
                 call.method.received += 1
                 handler.on_message(message)
-        except EtcdError as error:
-            call.fail(error.status)
+        except Exception as error:  # noqa: BLE001
+            fail_request(call, error)
 
     def _half_close(self, call: Call) -> None:
         call.half_closed = True
@@ -335,8 +387,8 @@ class GrpcConnection:
             assert handler is not None
             call.method.received += 1
             handler(call, message)
-        except EtcdError as error:
-            call.fail(error.status)
+        except Exception as error:  # noqa: BLE001
+            fail_request(call, error)
 
     def _on_other(self, event: Event, now: float) -> None:
         if isinstance(event, StreamClosed):
@@ -345,20 +397,30 @@ class GrpcConnection:
             call = self.calls.get(event.stream_id)
             if call is not None:
                 self._half_close(call)
+            elif self._http is not None:
+                self._http.complete(event.stream_id, now)
         else:
-            self.http2.control(event, now, calls=len(self.calls))
+            self.http2.control(event, now, calls=self.busy)
 
     def _on_stream_closed(self, event: StreamClosed) -> None:
         stream_id = event.stream_id
         call = self.calls.pop(stream_id, None)
         if call is None:
+            if self._http is not None and self._http.close(stream_id, self._clock()):
+                self.answered = True
+                return
             malformed = event.error_code == ErrorCode.PROTOCOL_ERROR
             if malformed and not self.http2.has_looked_at(stream_id):
                 self._unheard.append(stream_id)
             return
+        if call.method.ends:
+            self.answered = True
         if call.reader is not None:
             self._assembled -= call.reader.size
             call.reader = None
+        if self._uploads.sizes:
+            self._uploads.release(stream_id, self._clock())
+            self.mark()
         if self._paced:
             self._paced.pop(stream_id, None)
             self._blocked.pop(stream_id, None)
@@ -470,9 +532,17 @@ class GrpcConnection:
             self._give_room()
         if self.limits.connection_queue_bytes and not http2.closing:
             self._throttle()
-        if http2.drained and not self.calls and not http2.closing:
+        if self._http is not None:
+            self._resume_http(self._http)
+        if http2.drained and not self.busy and not http2.closing:
             http2.finish()
         return data
+
+    def _resume_http(self, http: HttpStreams) -> None:
+        http.unblock()
+        if http.wants_drain and not (self.http2.draining or self.http2.closing):
+            self.http2.drain(self._clock())
+            self.mark()
 
     def _send_elsewhere(self, data: bytes) -> bytes:
         """Have calls made again where somebody looks at them before the engine does."""
@@ -516,20 +586,16 @@ class GrpcConnection:
             except Http2Error:
                 pass
             del self._blocked[stream_id]
-            if call.closed:
-                continue
-            if call.handler is not None:
-                call.handler.on_drain()
-            elif call.on_drain is not None:
-                call.on_drain()
+            if not call.closed:
+                call.resume()
 
     def _give_room(self) -> None:
         if self._unread() > self.limits.connection_queue_bytes // 2:
             return
         waiting, self._without_room = self._without_room, {}
         for call in waiting.values():
-            if not call.closed and call.on_drain is not None:
-                call.on_drain()
+            if not call.closed:
+                call.resume()
 
     def _throttle(self) -> None:
         """Hold window back while the peer has too much to read; give it back after."""
@@ -557,6 +623,9 @@ class GrpcConnection:
                 elif deadline < earliest:
                     earliest = deadline
             self._next_deadline = earliest
+        if now >= self._uploads.wake_at:
+            self._uploads.admit(now)
+            self.mark()
         if now >= self.http2.wake_at:
             self.http2.wake(now)
             self.mark()
@@ -570,6 +639,8 @@ class GrpcConnection:
     def drain(self) -> None:
         """Take no new calls; the connection is `closed` when the open ones are over."""
         self.http2.drain(self._clock())
+        if self._http is not None:
+            self._http.drain()
         self.mark()
 
     def lost(self) -> None:
@@ -587,13 +658,22 @@ class GrpcConnection:
             if not call.closed:
                 call.abandon(Code.CANCELED)
             call.forget()
+        http, self._http = self._http, None
+        if http is not None:
+            for stream_id in list(http.streams):
+                http.close(stream_id, self._clock())
+
+
+def is_grpc(content_type: bytes) -> bool:
+    """Whether a request with this Content-Type is a gRPC call."""
+    return content_type == _GRPC or content_type.startswith((_GRPC + b"+", _GRPC + b";"))
 
 
 def _refusal(
     router: Mapping[bytes, Method], path: bytes, content_type: bytes, verb: bytes
 ) -> tuple[bytes, Code, str] | None:
     """Say why a request is no call (HTTP status, code, text); None when it is one after all."""
-    if not (content_type == _GRPC or content_type.startswith((_GRPC + b"+", _GRPC + b";"))):
+    if not is_grpc(content_type):
         text = f'invalid gRPC request content-type "{content_type.decode("latin-1")}"'
         return b"415", Code.INVALID_ARGUMENT, text
     if verb != b"POST":

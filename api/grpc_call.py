@@ -14,11 +14,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Protocol
 
+from trouped.api.containment import INTERNAL_ERROR, contain, fail_request
 from trouped.api.grpc_frames import FrameReader, percent_encode
-from trouped.api.http2 import Http2Connection, Http2Error
+from trouped.api.http2 import ErrorCode, Http2Connection, Http2Error
 from trouped.kv.errors import TIMEOUTS, Code, Status
 
 if TYPE_CHECKING:
@@ -334,12 +336,34 @@ class Call:
             self.fail(status)
             self._tell()
 
+    def abort(self) -> None:
+        """End the call after an unexpected exception, even if its response was begun."""
+        if not self.closed:
+            self.cut_off(INTERNAL_ERROR)
+            return
+        with suppress(Http2Error):
+            self._connection.http2.reset_stream(self.stream_id, ErrorCode.INTERNAL_ERROR)
+        self._connection.mark()
+
+    def resume(self) -> None:
+        """Tell the handler that the call is writable again."""
+        try:
+            if self.handler is not None:
+                self.handler.on_drain()
+            elif self.on_drain is not None:
+                self.on_drain()
+        except Exception as error:  # noqa: BLE001
+            fail_request(self, error)
+
     def _tell(self) -> None:
         self.cancelled = True
-        if self.handler is not None:
-            self.handler.on_cancel()
-        elif self.on_close is not None:
-            self.on_close()
+        try:
+            if self.handler is not None:
+                self.handler.on_cancel()
+            elif self.on_close is not None:
+                self.on_close()
+        except Exception as error:  # noqa: BLE001
+            contain(error)
 
     def forget(self) -> None:
         """Drop what may refer to the call in a circle: the garbage collector may be off."""
@@ -353,8 +377,7 @@ class Call:
             return
         self.finish(code, text)
         if self.handler is not None:
-            self.cancelled = True
-            self.handler.on_cancel()
+            self._tell()
 
 
 def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> None:

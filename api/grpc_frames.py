@@ -60,6 +60,11 @@ class FrameReader:
         return self.held + sum(map(len, self.whole))
 
     @property
+    def expected(self) -> int:
+        """Length of the message being received, with its prefix; 0 while that is unknown."""
+        return self._length + 5 if self._length >= 0 else 0
+
+    @property
     def broken_off(self) -> bool:
         """Whether part of a message has come without its rest."""
         return bool(self._head) or self._length >= 0
@@ -168,7 +173,7 @@ def parse_timeout(value: bytes) -> float | None:
 
 def percent_encode(text: str) -> bytes:
     """Encode a status text for grpc-message: printable ASCII but `%` stays as it is."""
-    raw = text.encode()
+    raw = text.encode(errors="replace")
     if _PRINTABLE.issuperset(raw):
         return raw
     return b"".join(b"%c" % byte if byte in _PRINTABLE else b"%%%02X" % byte for byte in raw)

@@ -23,12 +23,15 @@ from urllib.parse import parse_qs, quote, unquote
 
 import httptools
 
+from trouped.api.containment import INTERNAL_ERROR, contain
 from trouped.api.http1_heads import KnownHeads
 from trouped.api.http2 import NEVER, Limits
 from trouped.raft.message import frozen, replaced, slotted
 
 PENDING_MAX: Final = 16
 _LENGTH_DIGITS_MAX: Final = 19
+_BARE_LF: Final = re.compile(rb"\n(?<!\r\n)")
+_CR: Final = ord("\r")
 _TEXT: Final = "text/plain; charset=utf-8"
 _REASONS: Final = {
     200: "OK",
@@ -115,6 +118,12 @@ def host_of(header: str) -> str:
     return name[1:-1] if name.startswith("[") and name.endswith("]") else name
 
 
+def refusal(status: int, reason: str = "") -> Response:
+    """Return the response to a request that is malformed or too large, as Go's server words it."""
+    text = f"{status} {_REASONS[status]}" + (f": {reason}" if reason else "")
+    return Response(status, text.encode())
+
+
 def method_not_allowed(allowed: str) -> Response:
     """Answer a verb that a path does not take; `allowed` are the ones it does."""
     return Response(405, b"Method Not Allowed\n", headers=(("Allow", allowed), *NO_SNIFFING))
@@ -172,6 +181,39 @@ class Switched(Protocol):
         """Return what is sent behind the answer."""
 
 
+class Responder(Protocol):
+    """Where a request's response goes: an HTTP/1.1 connection, or one stream of HTTP/2."""
+
+    limits: Limits
+    peer: str
+    shown_name: str
+
+    @property
+    def queued(self) -> int:
+        """Bytes waiting to be sent."""
+
+    def answer(self, request: Request, response: Response) -> None:
+        """Send a whole response."""
+
+    def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
+        """Send a response in a form prepared by `form_of`; False if that is not possible."""
+
+    def begin(self, request: Request, response: Response) -> None:
+        """Send the headers and first bytes of a response of unknown length."""
+
+    def write_chunk(self, request: Request, data: bytes) -> None:
+        """Send more of that response."""
+
+    def end(self, request: Request) -> None:
+        """End that response."""
+
+    def switch(self, head: bytes, protocol: Switched) -> None:
+        """Answer with this head, and continue in another protocol."""
+
+    def end_now(self) -> None:
+        """Break the response off."""
+
+
 class Request:
     """One request: `reply` to it, or `begin`, `write`... and `end`. Header names are lower case.
 
@@ -186,6 +228,7 @@ class Request:
     body = b""
     keep_alive = True
     is_old = False  # HTTP/1.0
+    offers_websocket = False  # set only if the parser has stopped behind it, ready for `switch`
     closed = False
     begun = False
     cors: tuple[tuple[str, str], ...] = ()  # what its answer says to browsers
@@ -195,7 +238,7 @@ class Request:
 
     def __init__(
         self,
-        connection: Http1Connection,
+        connection: Responder,
         method: str,
         target: bytes,
         headers: dict[str, str],
@@ -213,7 +256,7 @@ class Request:
             self.body = body
 
     @property
-    def connection(self) -> Http1Connection:
+    def connection(self) -> Responder:
         """The connection the request came by."""
         return self._connection
 
@@ -273,15 +316,44 @@ class Request:
             self.closed = True
             self._connection.end(self)
 
-    @property
-    def offers_websocket(self) -> bool:
-        """Whether the client would rather go on by WebSocket."""
-        headers = self.headers
-        return (
-            self.method == "GET"
-            and "websocket" in headers.get("upgrade", "").lower()
-            and "upgrade" in headers.get("connection", "").lower()
-        )
+    def abort(self) -> None:
+        """End the request after an unexpected exception: with 500, or by breaking it off."""
+        if self.closed or self.begun:
+            self._connection.end_now()
+            self.cancel()
+            return
+        self._notify(self.on_close)
+        self.reply(Response(500, INTERNAL_ERROR.text.encode() + b"\n", headers=NO_SNIFFING))
+
+    def cancel(self) -> None:
+        """Tell the handler that the client has gone, unless it has answered."""
+        if not self.closed:
+            self.closed = True
+            self._notify(self.on_close)
+
+    def _notify(self, callback: Callable[[], None] | None) -> None:
+        try:
+            if callback is not None:
+                callback()
+        except Exception as error:  # noqa: BLE001
+            contain(error)
+
+    def drain(self) -> None:
+        """Tell the handler that the server is stopping."""
+        if self.on_drain is not None and not self.closed:
+            self._run(self.on_drain)
+
+    def resume(self) -> None:
+        """Tell the handler that the client has read what was queued."""
+        if self.on_room is not None:
+            self._run(self.on_room)
+
+    def _run(self, callback: Callable[[], None]) -> None:
+        try:
+            callback()
+        except Exception as error:  # noqa: BLE001
+            contain(error)
+            self.abort()
 
     def switch(self, head: bytes, protocol: Switched) -> None:
         """Speak another protocol from here on: the answer is written in it, more may come."""
@@ -378,9 +450,13 @@ class HttpRoutes:
         if request.method not in methods:
             request.reply(method_not_allowed(", ".join(sorted(methods))))
             return
-        response = handler(request)
-        if response is not None:
-            request.reply(response)
+        try:
+            response = handler(request)
+            if response is not None:
+                request.reply(response)
+        except Exception as error:  # noqa: BLE001
+            contain(error)
+            request.abort()
 
     def _cors(self, request: Request) -> tuple[tuple[str, str], ...]:
         origins = self.origins or ANY_HOST
@@ -399,7 +475,9 @@ class Http1Connection:
     """
 
     __slots__ = (
+        "_after_cr",
         "_ahead",
+        "_bare_lines",
         "_begun",
         "_between",
         "_body",
@@ -426,6 +504,7 @@ class Http1Connection:
         "limits",
         "on_dirty",
         "peer",
+        "refused",
         "shown_name",
         "wake_at",
     )
@@ -461,15 +540,18 @@ class Http1Connection:
         self._ahead: bytes | None = None  # what came behind an offer that is not answered yet
         self._switched: Switched | None = None
         self.closed = False
+        self.refused = False  # whether it was closed while the client may still be sending
         self.dirty = False
         self.wake_at = clock() + limits.handshake_timeout
         self._reset_message()
+        self._after_cr = False  # whether the last byte parsed was a CR
         self._parser = httptools.HttpRequestParser(self)
 
     def _reset_message(self) -> None:
         self._target = b""
         self._headers: dict[str, str] = {}
         self._header_count = 0
+        self._bare_lines = 0
         self._head_bytes = 0
         self._head_fed = 0
         self._in_head = True
@@ -521,37 +603,64 @@ class Http1Connection:
             self._next()
             return
         waiting = len(self._pending)
-        view = memoryview(data)
-        while view and not self.closed and not self._last:
-            self._begun = self._between = False
-            try:
-                self._parser.feed_data(view)
-                view = view[:0]
-            except httptools.HttpParserUpgrade as upgrade:
-                rest = bytes(view[upgrade.args[0] :])
-                request = self._pending[-1]
-                if request.offers_websocket and request.path.startswith(self._routes.websockets):
-                    request.keep_alive = False
-                    self._last, self._ahead = True, rest
-                    break
-                view = memoryview(self._ignore_upgrade() + rest)
-            except httptools.HttpParserCallbackError as error:
-                self._refuse(error.__context__)
-                return
-            except httptools.HttpParserError as error:
-                if not self._last:
-                    self._refuse(error)
-                break
-            if self._in_head and not self._begun:
-                # A line without an end stays in the parser, uncounted by on_header.
-                self._head_fed += len(data)
-                if self._head_fed > self.limits.http1_header_bytes_max:
-                    self._refuse(_RefusedError(431))
-                    return
-        if whole and self._between and not self._last and len(self._pending) == waiting + 1:
+        is_plain = self._parse(memoryview(data))
+        is_one = self._between and not self._last and len(self._pending) == waiting + 1
+        if whole and is_plain and is_one:
             request = self._pending[-1]
             self._routes.heads.learn(whole, request.headers, len(request.body))
         self._next()
+
+    def _parse(self, view: memoryview) -> bool:
+        """Feed the parser; return whether it took the bytes as they were, in one piece."""
+        pieces = 0
+        while view and not self.closed and not self._last:
+            pieces += 1
+            self._begun = self._between = False
+            try:
+                piece, view = self._split(view)
+                self._parser.feed_data(piece)
+            except httptools.HttpParserUpgrade as upgrade:
+                view = memoryview(self._upgrade(b"".join((piece[upgrade.args[0] :], view))))
+            except httptools.HttpParserCallbackError as error:
+                self._refuse(error.__context__)
+            except (httptools.HttpParserError, _RefusedError) as error:
+                if not self._last:
+                    self._refuse(error)
+            else:
+                if self._in_head and not self._begun:
+                    # A line without an end stays in the parser, uncounted by on_header.
+                    self._head_fed += len(piece)
+                    if self._head_fed > self.limits.http1_header_bytes_max:
+                        self._refuse(_RefusedError(431))
+        return pieces == 1
+
+    def _split(self, view: memoryview) -> tuple[memoryview, memoryview]:
+        """Return what the parser gets next and the rest, turning a bare LF in a head into CRLF.
+
+        Go accepts it there, and hand-written health probes rely on that. The parser's own leniency
+        would extend to chunked bodies, where a bare LF allows request smuggling.
+        """
+        found = _BARE_LF.search(view, int(self._after_cr)) if self._in_head else None
+        if found is not None and not found.start():
+            self._bare_lines += 1
+            if self._bare_lines > 2 * self.limits.header_count_max:
+                raise _RefusedError(431)
+            return memoryview(b"\r\n"), view[1:]
+        end = len(view) if found is None else found.start()
+        self._after_cr = view[end - 1] == _CR
+        return view[:end], view[end:]
+
+    def _upgrade(self, rest: bytes) -> bytes:
+        """Handle a request that offers another protocol; return what is still to be parsed."""
+        request = self._pending[-1]
+        offered = request.headers.get("upgrade", "").lower()
+        is_websocket = request.method == "GET" and "websocket" in offered
+        if not (is_websocket and request.path.startswith(self._routes.websockets)):
+            return self._ignore_upgrade() + rest
+        request.offers_websocket = True
+        request.keep_alive = False
+        self._last, self._ahead = True, rest
+        return b""
 
     def _ignore_upgrade(self) -> bytes:
         """Go on with HTTP/1.1 after a request that offered another protocol.
@@ -586,9 +695,11 @@ class Http1Connection:
             raise error
         self._pending.clear()
         if self._current is None:
-            why = f": {error}" if status == 400 and isinstance(error, _RefusedError) else ""
-            text = f"{status} {_REASONS[status]}{why}".encode()
-            self._out.append(self._head(Response(status, text), len(text), keep_alive=False) + text)
+            why = str(error) if status == 400 and isinstance(error, _RefusedError) else ""
+            response = refusal(status, why)
+            head = self._head(response, len(response.body), keep_alive=False)
+            self._out.append(head + response.body)
+            self.refused = True
         self._end_connection()
 
     # What the parser calls.
@@ -617,9 +728,10 @@ class Http1Connection:
         if not self._in_head:
             return
         key = name.decode("latin-1").lower()
-        text = value.decode("latin-1")
+        text = value.decode("latin-1").rstrip(" \t")
         known = self._headers.get(key)
-        self._headers[key] = text if known is None else f"{known}, {text}"
+        separator = "; " if key == "cookie" else ", "
+        self._headers[key] = text if known is None else known + separator + text
 
     def _count_head(self, size: int) -> None:
         self._head_bytes += size
@@ -804,7 +916,7 @@ class Http1Connection:
         self._pending.clear()
         current, self._current = self._current, None
         if current is not None:
-            _gone(current)
+            current.cancel()
         self.mark()
 
     def data_to_send(self, amount: int | None = None) -> bytes:
@@ -819,8 +931,8 @@ class Http1Connection:
             return b""
         data = self._out[0] if len(self._out) == 1 else b"".join(self._out)
         self._out.clear()
-        if self._current is not None and self._current.on_room is not None:
-            self._current.on_room()
+        if self._current is not None:
+            self._current.resume()
         return data
 
     def wake(self, now: float) -> None:
@@ -833,8 +945,8 @@ class Http1Connection:
     def drain(self) -> None:
         """Take no new requests; the connection is `closed` when the open ones are answered."""
         self._draining = True
-        if self._current is not None and self._current.on_drain is not None:
-            self._current.on_drain()
+        if self._current is not None:
+            self._current.drain()
         if not self.busy and not self.closed:
             self._end_connection()
 
@@ -868,10 +980,3 @@ class _RefusedError(Exception):
     def __init__(self, status: int, reason: str = "") -> None:
         super().__init__(reason or _REASONS[status])
         self.status = status
-
-
-def _gone(request: Request) -> None:
-    if not request.closed:
-        request.closed = True
-        if request.on_close is not None:
-            request.on_close()

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from ngh2 import Configuration, Connection, Role
@@ -85,10 +86,13 @@ class Limits:
     keepalive_interval: float = 7200.0  # --grpc-keepalive-interval
     keepalive_timeout: float = 20.0  # --grpc-keepalive-timeout
 
-    stream_window: int = 1024 * 1024
+    # What a stream may send unasked; longer requests are admitted by uploads.py.
+    stream_window: int = 65_535
     connection_window: int = 4 * 1024 * 1024
-    # Bytes of unfinished messages a connection may hold; the call that passes it is refused.
-    assembly_bytes_max: int = 64 * 1024 * 1024
+    upload_bytes_max: int = 32 * 1024 * 1024  # of the large requests being received at once
+    # Bytes of unfinished messages a connection may hold, mostly the first window of each request
+    # that waits to be admitted. The call that passes it is refused.
+    assembly_bytes_max: int = 256 * 1024 * 1024
     # A stream with more unsent bytes is not `writable`; a connection with more unsent bytes
     # gets no more window for requests until it has read half of them.
     stream_queue_bytes: int = 256 * 1024
@@ -107,6 +111,7 @@ class Limits:
     http1_header_bytes_max: int = 64 * 1024
     http1_body_bytes_max: int = 4 * 1024 * 1024  # the biggest message as JSON, bytes in base64
     http1_idle_timeout: float = 300.0  # etcd's http.Server has five minutes
+    http2_requests_max: int = 1000  # open at once on a connection, gRPC calls not counted
     connections_max: int = 50_000
 
     @classmethod
@@ -288,6 +293,16 @@ class Http2Connection:
             self._police_ping(now, calls)
         elif isinstance(event, PingAcknowledged) and self._drain_at is not None:
             self._name_last_stream()
+
+    def set_stream_window(self, stream_id: int, size: int) -> None:
+        """Let the peer send `size` unacknowledged bytes on a stream, if that is still open."""
+        with suppress(Http2Error):
+            self._engine.set_local_window_size(size, stream_id=stream_id)
+
+    def send_continue(self, stream_id: int) -> None:
+        """Answer `Expect: 100-continue`, if the stream is still open."""
+        with suppress(Http2Error):
+            self._engine.send_informational_response(stream_id, ((b":status", b"100"),))
 
     def count_empty_frame(self, now: float) -> None:
         """Count a DATA frame that carries nothing: it costs us work and the peer no window."""

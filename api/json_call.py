@@ -1,4 +1,4 @@
-"""A gRPC call that came as JSON over HTTP/1.1: its handler sees no difference.
+"""A gRPC call that came as JSON over HTTP: its handler sees no difference.
 
 A long answer is written in slices, none before the client has read the one before, so that neither
 memory nor the event loop pays for it.
@@ -12,9 +12,11 @@ from typing import Any, Final, cast
 
 from google.protobuf.message import Message
 
+from trouped.api.containment import INTERNAL_ERROR, contain, guarded
 from trouped.api.grpc_call import PREFIX, Call, Method, Payload
 from trouped.api.http1 import Request, Response
 from trouped.api.json_messages import dumped, pieces, to_json
+from trouped.etcdpb.pool import parse_trusted
 from trouped.kv.errors import STOPPED, Code
 
 HTTP_STATUSES: Final = {
@@ -64,7 +66,7 @@ class _Slices:
         for piece in self._pieces:
             written.append(piece)
             if monotonic() >= until:
-                self._soon(self._go_on)
+                self._soon(guarded(request, self._go_on))
                 request.write("".join(written).encode())
                 return
         request.write("".join(written).encode())
@@ -105,12 +107,15 @@ class JsonCall(Call):
 
     def _tell_room(self) -> None:
         self.request.on_room = None
+        if not self.closed:
+            self.resume()
+
+    def abort(self) -> None:
+        """End the call after an unexpected exception, even if its response was begun."""
         if self.closed:
-            return
-        if self.handler is not None:
-            self.handler.on_drain()
-        elif self.on_drain is not None:
-            self.on_drain()
+            self.request.abort()
+        else:
+            self.cut_off(INTERNAL_ERROR)
 
     def take_room(self, size: int) -> bool:
         """Answers of one connection are made one by one, and written as they are read."""
@@ -123,7 +128,7 @@ class JsonCall(Call):
         self.method.sent += 1
         self._close(0)
         data = message if isinstance(message, bytes) else b"".join(message)
-        answer = self._answer_type.FromString(data)
+        answer = parse_trusted(self._answer_type, data)
         if len(data) <= AT_ONCE_BYTES:
             self.request.reply(Response(200, to_json(answer).encode(), JSON, headers=FROM_GRPC))
         else:
@@ -163,11 +168,17 @@ class StreamCall(JsonCall):
             return
         self.method.sent += 1
         data = message if isinstance(message, bytes) else b"".join(message)
-        line = f'{{"result":{to_json(self._answer_type.FromString(data))}}}\n'.encode()
-        if self.request.begun:
-            self.request.write(line)
-        else:
-            self.request.begin(Response(200, line, JSON, headers=FROM_GRPC))
+        try:
+            line = f'{{"result":{to_json(self._answer_type.FromString(data))}}}\n'.encode()
+            if self.request.begun:
+                self.request.write(line)
+            else:
+                self.request.begin(Response(200, line, JSON, headers=FROM_GRPC))
+        except Exception as error:  # noqa: BLE001
+            # The sender may be looping over many streams: its handler hears of it afterwards.
+            contain(error)
+            self._soon(self._tell)
+            self.fail(INTERNAL_ERROR)
 
     def send_framed(self, data: bytes, messages: int) -> None:
         """Send several messages, each with its prefix."""

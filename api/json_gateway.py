@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from trouped.api.containment import fail_request
 from trouped.api.grpc import Identify, Intercept, unknown_method
 from trouped.api.grpc_call import Call, Method
 from trouped.api.grpc_frames import parse_timeout
@@ -25,7 +26,7 @@ from trouped.api.http1 import Request
 from trouped.api.json_call import JsonCall, Soon, StreamCall, failure, stream_failure
 from trouped.api.json_messages import MalformedError, to_message, values_in
 from trouped.etcdpb import election_pb2, lock_pb2, rpc_pb2
-from trouped.kv.errors import STOPPED, TOO_MANY_OPS, Code, EtcdError
+from trouped.kv.errors import STOPPED, TOO_MANY_OPS, Code
 from trouped.raft.message import frozen
 
 PATHS: Final = {
@@ -197,8 +198,8 @@ class JsonGateway:
             call.timer = self._later(seconds, lambda: call.abandon(Code.DEADLINE_EXCEEDED))
         try:
             _hand_over(call, call.method, messages)
-        except EtcdError as error:
-            call.fail(error.status)
+        except Exception as error:  # noqa: BLE001
+            fail_request(call, error)
 
     def messages_in(self, body: bytes, target: _Target) -> list[bytes]:
         """Return the messages of a body. Raises MalformedError."""
@@ -241,7 +242,7 @@ class JsonGateway:
         limit, longest = self._message_bytes_max, max(map(len, messages), default=0)
         if longest > limit:
             text = f"grpc: received message larger than max ({longest} vs. {limit})"
-            call.finish(Code.RESOURCE_EXHAUSTED, text)
+            call.refuse(Code.RESOURCE_EXHAUSTED, text)
         return call.closed
 
 
@@ -260,7 +261,10 @@ class _Dialog:
             call = self._call = self._gateway.begin(self._request, self._target)
             if call is not None:
                 assert call.method.opened is not None
-                call.handler = call.method.opened(call)
+                try:
+                    call.handler = call.method.opened(call)
+                except Exception as error:  # noqa: BLE001
+                    fail_request(call, error)
 
     def take(self, message: bytes) -> None:
         """Take the next requests."""
@@ -274,9 +278,9 @@ class _Dialog:
             if not self._gateway.is_too_long(call, messages):
                 _feed(call, messages)
         except MalformedError as error:
-            call.finish(Code.INVALID_ARGUMENT, str(error))
-        except EtcdError as error:
-            call.fail(error.status)
+            call.refuse(Code.INVALID_ARGUMENT, str(error))
+        except Exception as error:  # noqa: BLE001
+            fail_request(call, error)
 
 
 def _hand_over(call: Call, method: Method, messages: list[bytes]) -> None:

@@ -13,6 +13,7 @@ from base64 import b64encode, urlsafe_b64decode
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from decimal import Decimal, InvalidOperation
 from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
@@ -47,13 +48,22 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return doubled
 
 
+class _Literal(float):
+    """A number with a fraction or an exponent, and its text: a float is exact up to 2**53 only."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
 def _refuse_constant(name: str) -> None:
     raise MalformedError(f"invalid character '{name[0]}' looking for beginning of value")
 
 
 M = TypeVar("M", bound=Message)
 _UNBROKEN: Final = {ord("\r"): None, ord("\n"): None, ord("+"): "-", ord("/"): "_"}
-_DECODER: Final = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_refuse_constant)
+_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=_object, parse_constant=_refuse_constant, parse_float=_Literal
+)
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NO_UTF8: Final = re.compile("[\udc80-\udcff]")
 _HALF_A_SURROGATE: Final = re.compile(r"\\u[dD][89a-fA-F]")
@@ -85,7 +95,8 @@ def values_in(body: bytes) -> Iterator[Any]:
 
 
 _BASE64: Final = re.compile(r"(?:[A-Za-z0-9+/\r\n]*+|[A-Za-z0-9_\-\r\n]*+)(={0,2})")
-_NUMBER: Final = re.compile(r"-?\d{1,20}(\.\d{1,20})?([eE][+-]?\d{1,3})?", re.ASCII)
+_NUMBER: Final = re.compile(r"-?(0|[1-9]\d*+)(\.\d++)?([eE][+-]?\d++)?", re.ASCII)
+_DIGITS_MAX: Final = 20
 _BOUNDS: Final = {
     pool.TYPE_INT32: ("int32", -(2**31), 2**31),
     pool.TYPE_ENUM: ("enum", -(2**31), 2**31),
@@ -178,15 +189,24 @@ def _scalar(field: Any, value: Any) -> tuple[Any, ...]:
 
 def _whole(value: Any) -> int | None:
     """Return a whole number, which may be in quotes; None if it is none."""
-    if isinstance(value, str) and _NUMBER.fullmatch(value):
-        value = int(value) if value.lstrip("-").isdigit() else float(value)
-    if isinstance(value, float) and value.is_integer():
-        return int(value)
-    return value if type(value) is int else None
+    if type(value) is int:
+        return value
+    text = value.text if isinstance(value, _Literal) else value
+    if not (isinstance(text, str) and _NUMBER.fullmatch(text)):
+        return None
+    try:
+        number = Decimal(text)
+    except InvalidOperation:  # an exponent of more than 18 digits
+        return None
+    if number and not 0 <= number.adjusted() < _DIGITS_MAX:
+        return None
+    return int(number) if number == number.to_integral_value() else None
 
 
 def _token(value: Any) -> str:
     """Return how Go names what it finds in a wrong place."""
+    if isinstance(value, _Literal):
+        return value.text
     return (
         json.dumps(value, ensure_ascii=False)
         if not isinstance(value, dict | list)

@@ -38,6 +38,7 @@ from trouped.kv.errors import (
     NO_SPACE,
     NOT_SUPPORTED_FOR_LEARNER,
     REQUEST_TOO_LARGE,
+    TOO_MANY_OPS,
     Code,
     EtcdError,
     Status,
@@ -57,7 +58,10 @@ def parsed(message_type: type[M], call: Call, data: bytes) -> M | None:
     """Parse a request; a malformed one is answered as grpc-go does and None is returned."""
     try:
         return message_type.FromString(data)
-    except DecodeError:
+    except DecodeError as error:
+        if message_type is TxnRequest and "MaxDepth" in str(error):
+            call.fail(TOO_MANY_OPS)  # nested more than 50 deep; etcd says this at --max-txn-ops
+            return None
         text = MALFORMED_REQUEST if call.method.is_unary else MALFORMED_MESSAGE
         call.finish(Code.INTERNAL, text)
         return None

@@ -23,6 +23,7 @@ from typing import Any, Final, cast
 from google.protobuf.message import DecodeError
 
 from trouped.api.backend import Backend
+from trouped.api.containment import guarded
 from trouped.api.grpc import Call, Method
 from trouped.api.grpc_call import PREFIX
 from trouped.api.grpc_frames import MALFORMED_MESSAGE
@@ -111,7 +112,7 @@ class LeaseService:
 
         def serve(view: Any, call: Call) -> None:
             guard.check_known(call, view)
-            self._backend.soon(go_on)
+            self._backend.soon(guarded(call, go_on))
 
         self._backend.read(call, serve, serializable=True)
 

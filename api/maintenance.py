@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from trouped.api.admission import as_root
 from trouped.api.backend import Backend
+from trouped.api.containment import guarded
 from trouped.api.grpc import Call, Method
 from trouped.api.kv import parsed
 from trouped.etcdpb.rpc_pb2 import (
@@ -174,7 +175,7 @@ class MaintenanceService:
                     call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
                     return
                 wanted = f"{major}.{minor - 1}.0".encode() if target else b""
-                self._backend.soon(lambda: self._backend.propose(Op.DOWNGRADE, wanted, call))
+                self._backend.soon(guarded(call, self._backend.propose, Op.DOWNGRADE, wanted, call))
                 return
             response = DowngradeResponse(version=f"{major}.{minor}")
             call.reply(self._backend.header(view.revision) + response.SerializeToString())

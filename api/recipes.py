@@ -20,6 +20,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final, TypeAlias
 
 from trouped.api.backend import Backend
+from trouped.api.containment import fail_request
 from trouped.api.grpc import Call
 from trouped.api.validate import check_txn_request
 from trouped.api.watch import Hub
@@ -117,6 +118,10 @@ class Cook:
             return
         except RecipeError as error:
             self.call.finish(Code.UNKNOWN, str(error))
+            return
+        except Exception as error:  # noqa: BLE001
+            self.call.on_close = None  # the recipe is over, and cannot tidy up
+            fail_request(self.call, error)
             return
         self._begin(step)
 

@@ -10,22 +10,30 @@ Rules:
    from its peer: what a peer does not read waits in the engine, within its bounds.
 3. One buffer receives for all connections: what arrives is consumed before the callback returns.
 4. Timers are one heap of (when, connection); an entry may be early, never late.
+5. An unexpected exception in one connection closes that connection alone (containment.py).
+6. Closing a socket while its peer still sends resets it, and the peer loses what it has not read.
+   Where that is likely the socket *lingers*: it is half-closed, and input is discarded until the
+   peer closes too or CLOSE_TIMEOUT passes.
 """
 
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import heapq
 import mmap
 import socket
+import sys
+import termios
 import time
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol, cast
 
 from trouped.api.authority import Caution
-from trouped.api.grpc import GrpcConnection, Identify, Intercept, Method
+from trouped.api.containment import contain
+from trouped.api.grpc import GrpcConnection, Identify, Intercept, Method, is_grpc
 from trouped.api.http1 import Http1Connection, HttpRoutes
-from trouped.api.http2 import NEVER, PREFACE, Limits
+from trouped.api.http2 import NEVER, PREFACE, Http2Connection, Limits, RequestReceived
 
 __all__ = ["ClientProtocol", "ClientServer"]
 
@@ -85,8 +93,10 @@ class ClientProtocol(asyncio.BufferedProtocol):
     __slots__ = (
         "_first",
         "_left",
+        "_lingers",
         "_paused_reading",
         "_paused_writing",
+        "_preview",
         "_server",
         "connection",
         "dirty",
@@ -104,6 +114,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self.connection: Connection | None = None
         self._first = b""  # bytes of what may become the preface
         self._left = 0  # bytes of a closing connection that had not left when last looked at
+        self._preview: Http2Connection | None = None  # reads what a held client sends
+        self._lingers = False
         self._paused_writing = False
         self._paused_reading = False
         self.dirty = False
@@ -126,14 +138,22 @@ class ClientProtocol(asyncio.BufferedProtocol):
         del exc
         self.transport = None
         connection, self.connection = self.connection, None  # the collector may be off: no cycles
-        if connection is not None:
-            connection.lost()
         self._server.forget(self)
+        try:
+            if connection is not None:
+                connection.lost()
+        except Exception as error:  # noqa: BLE001
+            contain(error)
+
+    def fail(self, error: Exception) -> None:
+        """Close the connection after an unexpected exception (rule 5)."""
+        contain(error)
+        self.abort()
 
     def eof_received(self) -> bool:
         """Answer a client that has half-closed."""
         connection = self.connection
-        return isinstance(connection, Http1Connection) and connection.ended()
+        return isinstance(connection, Http1Connection) and not self._lingers and connection.ended()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Lend the server's buffer (rule 3)."""
@@ -142,6 +162,14 @@ class ClientProtocol(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Consume what has arrived."""
+        try:
+            if not self._lingers:
+                self.received(nbytes)
+        except Exception as error:  # noqa: BLE001
+            self.fail(error)
+
+    def received(self, nbytes: int) -> None:
+        """Pass the first `nbytes` of the server's buffer to the connection."""
         server = self._server
         server.bytes_received += nbytes
         data = server.buffer[:nbytes]
@@ -166,7 +194,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         """Decide by the first bytes; return all of them once decided."""
         first = self._first + data
         if first.startswith(PREFACE):
-            if self._server.holds:
+            if self._server.holds and not self._asks_for_page(first, data):
                 self._hold(first)
                 return b""
             self._start(is_http2=True)
@@ -179,8 +207,21 @@ class ClientProtocol(asyncio.BufferedProtocol):
         else:
             self._first = first
             return b""
-        self._first = b""
+        self._first, self._preview = b"", None
         return first
+
+    def _asks_for_page(self, first: bytes, newest: bytes) -> bool:
+        """Whether an HTTP/2 client has sent a request that is not gRPC: those are never held."""
+        now = self._server.clock()
+        if self._preview is None:
+            self._preview, newest = Http2Connection(self._server.limits, now), first
+        if self._preview.closing:
+            return False
+        return any(
+            not is_grpc(dict(event.headers).get(b"content-type", b""))
+            for event in self._preview.receive(newest, now)
+            if isinstance(event, RequestReceived)
+        )
 
     def _hold(self, first: bytes) -> None:
         """Keep what a gRPC client says before it is served. It may say little, but has time."""
@@ -192,13 +233,17 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def go_on(self) -> None:
         """Serve a client that was held."""
         if self.connection is None and self._first.startswith(PREFACE):
-            self.buffer_updated(0)
+            try:
+                ClientProtocol.received(self, 0)  # what is held was decrypted already
+            except Exception as error:  # noqa: BLE001
+                self.fail(error)
 
     def _start(self, *, is_http2: bool) -> None:
         server = self._server
         assert self.transport is not None
         peer = peer_name(self.transport.get_extra_info("peername"))
         self.wake_at = NEVER
+        routes = server.http_routes.by_any_name() if self.is_secure else server.http_routes
         if is_http2:
             self.connection = GrpcConnection(
                 server.router,
@@ -210,11 +255,13 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 identify=server.identify,
                 caution=server.caution,
                 certificate_name=self.certificate_name,
+                http_routes=routes,
+                date=server.date,
+                is_congested=server.is_congested,
             )
         else:
-            routes = server.http_routes
             self.connection = Http1Connection(
-                routes.by_any_name() if self.is_secure else routes,
+                routes,
                 server.limits,
                 server.clock,
                 peer=peer,
@@ -237,7 +284,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self.dirty = False
         connection = self.connection
         transport = self.transport
-        if connection is None or transport is None:
+        if connection is None or transport is None or self._lingers:
             return
         sent = 0
         while not self._paused_writing:
@@ -254,7 +301,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 self.wake_at = self._server.clock() + CLOSE_TIMEOUT
                 self._server.schedule(self)
             if not self._paused_writing and not transport.is_closing():
-                transport.close()
+                self._close(transport, connection)
         elif connection.wake_at < self.timer_at:
             self._server.schedule(self)
         if isinstance(connection, Http1Connection):
@@ -262,6 +309,27 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 self._regulate()
         else:
             self._server.bytes_sent += sent
+
+    def _close(self, transport: asyncio.Transport, connection: Connection) -> None:
+        """Close once everything is sent; linger (rule 6) if the peer may still be sending."""
+        if isinstance(connection, Http1Connection):
+            self._lingers = connection.refused
+        else:  # a client that is reading sends WINDOW_UPDATEs
+            self._lingers = self._server.draining and self._has_answer_in_transit()
+        if self._lingers:
+            transport.write_eof()
+            self._regulate()
+        else:
+            transport.close()
+
+    def _has_answer_in_transit(self) -> bool:
+        """Whether bytes of a finite response may still wait in our or the kernel's buffers."""
+        connection, transport = self.connection, self.transport
+        if transport is None or not isinstance(connection, GrpcConnection):
+            return False
+        if connection.answered and not _unsent_bytes(transport):
+            connection.answered = False
+        return connection.answered
 
     def pause_writing(self) -> None:
         """Stop taking from the connection, and reading from a peer that does not read."""
@@ -277,7 +345,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def _regulate(self) -> None:
         connection = self.connection
         full = isinstance(connection, Http1Connection) and not connection.reading
-        pause = self._paused_writing or full
+        pause = (self._paused_writing or full) and not self._lingers
         transport = self.transport
         if pause == self._paused_reading or transport is None or transport.is_closing():
             return
@@ -324,6 +392,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
         transport, connection = self.transport, self.connection
         if transport is None or connection is None:
             return False
+        if self._has_answer_in_transit():
+            return True
         if connection.busy and not connection.closed and not transport.is_closing():
             return connection.owes
         return transport.get_write_buffer_size() > 0
@@ -343,7 +413,8 @@ class ClientServer:
     hears of clients that TLS does not let in. `may_accept(connections)` is asked before each
     accept; on False the client is left to others, and it is asked again LEAVE_PAUSE later.
     `intercept` decides over every call of connections made after it was set. While it `holds`, gRPC
-    clients are connected and get no answer; HTTP/1.1 is served.
+    clients are connected and get no answer; HTTP routes are served. While it `is_congested`, large
+    requests over HTTP/2 are not received.
     """
 
     def __init__(
@@ -370,6 +441,7 @@ class ClientServer:
         self.may_accept: Callable[[int], bool] | None = None
         self.intercept: Intercept | None = None
         self.identify: Identify | None = None
+        self.is_congested: Callable[[], bool] = bool
         self.caution = Caution()
         self.bytes_received = 0
         self.bytes_sent = 0
@@ -449,9 +521,6 @@ class ClientServer:
                     self._loop.call_later(ACCEPT_PAUSE, self.resume_accept)
                 return
             self.accepted += 1
-            client.setblocking(False)
-            if client.family in (socket.AF_INET, socket.AF_INET6):
-                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             task: asyncio.Task[object] = self._loop.create_task(
                 self._connect(client, self._sockets[sock])
             )
@@ -463,6 +532,9 @@ class ClientServer:
     ) -> None:
         try:
             client.getpeername()  # raises if the client has gone already
+            client.setblocking(False)
+            if client.family in (socket.AF_INET, socket.AF_INET6):
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await self._loop.connect_accepted_socket(lambda: speak(self), client)
         except OSError:
             client.close()
@@ -503,7 +575,10 @@ class ClientServer:
         """Write what every connection has to send, now."""
         dirty, self._dirty = self._dirty, []
         for protocol in dirty:
-            protocol.flush()
+            try:
+                protocol.flush()
+            except Exception as error:  # noqa: BLE001
+                protocol.fail(error)
 
     # Timers.
 
@@ -535,8 +610,12 @@ class ClientServer:
             if due != protocol.timer_at:
                 continue  # an earlier entry was made since
             protocol.timer_at = NEVER
-            if protocol.due_at() <= now:
-                protocol.wake(now)
+            try:
+                if protocol.due_at() <= now:
+                    protocol.wake(now)
+            except Exception as error:  # noqa: BLE001
+                protocol.fail(error)
+                continue
             if protocol.transport is not None and protocol.due_at() < NEVER:
                 self.schedule(protocol)
         self._set_timer()
@@ -580,6 +659,15 @@ class ClientServer:
         if now != self._date[0]:
             self._date = (now, time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime(now)))
         return self._date[1]
+
+
+def _unsent_bytes(transport: asyncio.Transport) -> int:
+    """Return how many written bytes the peer's kernel has not acknowledged."""
+    unsent = transport.get_write_buffer_size()
+    if not transport.is_closing():
+        descriptor = transport.get_extra_info("socket").fileno()
+        unsent += int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    return unsent
 
 
 def peer_name(peer: object) -> str:

@@ -21,7 +21,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from trouped.api.handshake_errors import NO_HANDSHAKE, reason_of
-from trouped.api.http2 import PREFACE
 from trouped.api.server import (
     CLOSE_TIMEOUT,
     RECEIVE_BYTES,
@@ -73,7 +72,11 @@ class Handshakes:
         until = self._clock() + HANDSHAKE_SECONDS
         try:
             while self._waiting:
-                self._waiting.popleft().shake_hands()
+                protocol = self._waiting.popleft()
+                try:
+                    protocol.shake_hands()
+                except Exception as error:  # noqa: BLE001
+                    protocol.fail(error)
                 if self._clock() >= until:
                     break
         finally:
@@ -112,10 +115,18 @@ class TlsTransport:
     def close(self) -> None:
         """Say goodbye; what was written still leaves."""
         if not self._plain.is_closing():
-            with suppress(ssl.SSLError):  # it would wait for the client's goodbye
-                self._tls.unwrap()
-            self.push()
+            self._notify_close()
             self._plain.close()
+
+    def write_eof(self) -> None:
+        """Close the sending direction; what was written still leaves."""
+        self._notify_close()
+        self._plain.write_eof()
+
+    def _notify_close(self) -> None:
+        with suppress(ssl.SSLError):  # it would wait for the client's goodbye
+            self._tls.unwrap()
+        self.push()
 
     def push(self) -> None:
         """Send what TLS itself has to say."""
@@ -157,7 +168,7 @@ class TlsProtocol(ClientProtocol):
         self._queued = False
         self._held_up = False  # not read from, for it sends more than it may before it is let in
 
-    def buffer_updated(self, nbytes: int) -> None:
+    def received(self, nbytes: int) -> None:
         """Decrypt what has arrived, or take it for the handshake."""
         buffer = self._server.buffer
         if self._incoming is None:
@@ -263,7 +274,7 @@ class TlsProtocol(ClientProtocol):
                     break
                 filled += cast(int, count)
                 if filled > RECEIVE_BYTES - _RECORD_BYTES:
-                    super().buffer_updated(filled)
+                    super().received(filled)
                     filled = 0
         except ssl.SSLWantReadError:
             pass  # the rest of a record is under way
@@ -272,16 +283,11 @@ class TlsProtocol(ClientProtocol):
                 self.abort()
             return
         if filled:
-            super().buffer_updated(filled)
+            super().received(filled)
         if self._secured is not None:
             self._secured.push()
         if ended and self.transport is not None and not self.eof_received():
             self.transport.close()
-
-    def go_on(self) -> None:
-        """Serve a client that was held."""
-        if self.connection is None and self._first.startswith(PREFACE):
-            super().buffer_updated(0)
 
     def wake(self, now: float) -> None:
         """Cut off a client whose handshake takes too long."""

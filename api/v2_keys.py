@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, Protocol
 
 from trouped.api.backend import Backend
+from trouped.api.containment import guarded
 from trouped.api.http1 import Request, Response, form_of
 from trouped.api.v2_form import Parameters, read_parameters
 from trouped.api.v2_json import ERRORS, error_text, file_text, get_texts
@@ -257,11 +258,11 @@ class KeysService:
         def serve(view: Any, _: Any) -> None:
             # Who is silent meets the changes that the log has already, one more does no harm.
             if view.release() >= ABLE_RELEASE or view.v2().index() > FIRST_INDEX:
-                backend.soon(propose)
+                backend.soon(guarded(asked, propose))
             elif view.release():
                 refuse(OLD_MEMBERS)
             elif time.monotonic() - begun < START_SECONDS:
-                backend.later(LOOK_SECONDS, look)
+                backend.later(LOOK_SECONDS, guarded(asked, look))
             else:
                 refuse(SILENT_MEMBERS)
 

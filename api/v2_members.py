@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from trouped.api.backend import Backend
+from trouped.api.containment import guarded
 from trouped.api.http1 import NO_SNIFFING, Request, Response
 from trouped.api.json_syntax import TOO_SOON, reason
 from trouped.api.urls import URLS_MAX, parse_urls
@@ -153,7 +154,7 @@ class MembersService:
             if any(member.client_urls for member in members) or time.monotonic() > until:
                 waiting.reply(answer(members))
             else:
-                self._backend.later(LOOK_SECONDS, ask)
+                self._backend.later(LOOK_SECONDS, guarded(waiting, ask))
 
         def ask() -> None:
             self._backend.read(waiting, serve, serializable=True)

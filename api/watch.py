@@ -22,6 +22,7 @@ from typing import Any, Final, Protocol, cast
 from google.protobuf.message import DecodeError
 
 from trouped.api.backend import Backend
+from trouped.api.containment import guarded
 from trouped.api.grpc import Call, Method
 from trouped.api.grpc_call import PREFIX
 from trouped.api.grpc_frames import MALFORMED_MESSAGE
@@ -232,12 +233,16 @@ class WatchStream:
     def _identify(self, view: Any, _: Call) -> None:
         """Find out who sends. Raises EtcdError, which comes back to `fail`."""
         self._service.backend.guard.caller(self.call, view)
-        self._service.backend.soon(self._go_on)
+        self._service.backend.soon(guarded(self.call, self._go_on))
+
+    def abort(self) -> None:
+        """End the stream after an unexpected exception while finding out who sends."""
+        self.call.abort()
 
     def fail(self, status: Status) -> None:
         """Refuse what was held: it can't be told who sends."""
         self._refused = status
-        self._service.backend.soon(self._go_on)
+        self._service.backend.soon(guarded(self.call, self._go_on))
 
     def _go_on(self) -> None:
         held, self._held = self._held or [], None

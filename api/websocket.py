@@ -15,7 +15,6 @@ from __future__ import annotations
 import binascii
 from base64 import b64decode
 from collections.abc import Callable
-from http.cookies import CookieError, SimpleCookie
 from typing import Final
 
 from wsproto.connection import Connection, ConnectionState, ConnectionType
@@ -23,7 +22,7 @@ from wsproto.events import BytesMessage, CloseConnection, Ping, TextMessage
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import generate_accept_token
 
-from trouped.api.http1 import NO_SNIFFING, Request, Response
+from trouped.api.http1 import NO_SNIFFING, Http1Connection, Request, Response
 
 VERSION: Final = "13"
 KEY_BYTES: Final = 16
@@ -36,7 +35,8 @@ class WebSocket:
     """What speaks on a connection after its request was accepted; `on_message` has a client's."""
 
     def __init__(self, request: Request, on_message: Callable[[bytes], None]) -> None:
-        self._request = request
+        assert isinstance(request.connection, Http1Connection)
+        self._connection = request.connection
         self._on_message = on_message
         self._frames = Connection(ConnectionType.SERVER)
         self._message = bytearray()  # as much as has come of it
@@ -44,7 +44,7 @@ class WebSocket:
 
     def receive(self, data: bytes) -> None:
         """Take bytes from the client."""
-        connection = self._request.connection
+        connection = self._connection
         self._frames.receive_data(data)
         for event in self._frames.events():
             if isinstance(event, TextMessage | BytesMessage):
@@ -58,7 +58,7 @@ class WebSocket:
 
     def _take(self, event: TextMessage | BytesMessage) -> None:
         self._message += event.data.encode() if isinstance(event, TextMessage) else event.data
-        if len(self._message) > self._request.connection.limits.http1_body_bytes_max:
+        if len(self._message) > self._connection.limits.http1_body_bytes_max:
             self._close(CloseReason.MESSAGE_TOO_BIG)
         elif event.message_finished:
             message, self._message = bytes(self._message), bytearray()
@@ -66,7 +66,7 @@ class WebSocket:
 
     def _close(self, code: int) -> None:
         """End the connection, and the call with it."""
-        connection = self._request.connection
+        connection = self._connection
         if self._frames.state in (ConnectionState.OPEN, ConnectionState.REMOTE_CLOSING):
             told = CloseReason.NORMAL_CLOSURE if code == CloseReason.NO_STATUS_RCVD else code
             connection.put(self._frames.send(CloseConnection(told)))
@@ -119,12 +119,17 @@ def _metadata(headers: dict[str, str], protocols: str) -> dict[str, str]:
     """Return the headers that the call has (rule 2)."""
     found = {}
     if protocols:
-        token = protocols.partition("Bearer,")[2].strip()
-        found["authorization"] = f"Bearer {token}" if token else ""
-    try:
-        cookie = SimpleCookie(headers.get("cookie", "")).get("token")
-    except CookieError:
-        cookie = None
-    if cookie is not None:
-        found["authorization"] = f"Bearer {cookie.value}"
+        offered = protocols.partition("Bearer,")[2].strip()
+        found["authorization"] = f"Bearer {offered}" if offered else ""
+    if (token := _cookie(headers.get("cookie", ""), "token")) is not None:
+        found["authorization"] = f"Bearer {token}"
     return found
+
+
+def _cookie(header: str, wanted: str) -> str | None:
+    """Return a cookie's value. As in Go, and unlike in http.cookies, odd ones hide no others."""
+    for pair in header.split(";"):
+        name, _, value = pair.strip().partition("=")
+        if name.strip() == wanted:
+            return value[1:-1] if len(value) > 1 and value[0] == value[-1] == '"' else value
+    return None

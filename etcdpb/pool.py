@@ -17,7 +17,7 @@ try:
 except ImportError:  # protobuf in Python only
     upb = None
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 TYPE_INT64, TYPE_UINT64, TYPE_INT32, TYPE_BOOL, TYPE_STRING = 3, 4, 5, 8, 9
 TYPE_BYTES, TYPE_UINT32, TYPE_ENUM = 12, 13, 14
@@ -46,6 +46,24 @@ def make(serialized, scope):
     for name, message in file.message_types_by_name.items():
         scope[name] = _class(message, scope["__name__"], "")
     return file
+
+
+def parse_trusted(message_type: type[Message], data: bytes) -> Message:
+    """Parse a message of our own making, however deeply it is nested.
+
+    The response to the deepest txn that protobuf parses is one level deeper than that txn. Never
+    use this for a client's bytes: without the limit they could overflow the C stack.
+    """
+    try:
+        return message_type.FromString(data)
+    except DecodeError:
+        if upb is None:
+            raise
+    upb.SetAllowOversizeProtos(True)
+    try:
+        return message_type.FromString(data)
+    finally:
+        upb.SetAllowOversizeProtos(False)
 
 
 def _added(serialized):

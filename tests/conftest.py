@@ -59,6 +59,7 @@ os.fsync = os.fdatasync = _sync_nothing  # members, in processes of their own, s
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     pluginmanager.import_plugin("tests.retry_report")
+    pluginmanager.import_plugin("tests.contained_exceptions")
     parser.addoption("--rewrite", action="store_true", help="regenerate golden outputs")
 
 

@@ -296,7 +296,8 @@ class Gateway(BackendActor):
         self._scans.took = self._times.scanned
         interceptor, holds = Interceptor(status), not self._publisher.is_known()
         pages = self._make_pages(config)
-        self._front.begin(self.loop, router, interceptor, pages, self.guard, holds=holds)
+        busy = self._proposals.is_congested
+        self._front.begin(self.loop, router, interceptor, pages, self.guard, busy, holds=holds)
         self.board.set(self.name, Cell.ACCEPTED, self.context.incarnation)
         self._serving = True
         self._open_session(time.monotonic())

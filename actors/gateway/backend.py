@@ -29,6 +29,7 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics import Timing
 from trouped.api.backend import Changed, Found, Serve
+from trouped.api.containment import fail_request, guarded
 from trouped.api.grpc import Call
 from trouped.api.guard import Guard
 from trouped.api.header import HeaderWriter
@@ -122,7 +123,7 @@ class BackendActor(LoopActor):
         def serve(view: Any, answer: Any) -> None:
             if self.guard.on:
                 check(self.guard.caller(answer, view))
-            self.loop.call_soon(self.propose, op, request, answer)
+            self.loop.call_soon(guarded(answer, self.propose, op, request, answer))
 
         self._reads.add(answer, serve, serializable=False)
         self.schedule_flush()
@@ -132,7 +133,8 @@ class BackendActor(LoopActor):
 
         def serve(view: Any, call: Call) -> None:
             check(view)
-            self.loop.call_soon(self.propose, op, request, call)  # which may need a view itself
+            # Deferred, since it may need a view itself.
+            self.loop.call_soon(guarded(call, self.propose, op, request, call))
 
         self.read(call, serve, serializable=False)
 
@@ -248,18 +250,24 @@ class BackendActor(LoopActor):
         return self._status
 
     def _deliver(self, answer: Any, revision: int, body: bytes) -> None:
-        if not isinstance(answer, Call):
-            answer.answered(revision, body)
-        elif len(body) > ROOMLESS_BYTES and answer.unread_bytes > UNREAD_BYTES_MAX:
-            answer.finish(Code.RESOURCE_EXHAUSTED, UNREAD)
-        else:
-            answer.reply(self.header(revision) + body)
+        try:
+            if not isinstance(answer, Call):
+                answer.answered(revision, body)
+            elif len(body) > ROOMLESS_BYTES and answer.unread_bytes > UNREAD_BYTES_MAX:
+                answer.finish(Code.RESOURCE_EXHAUSTED, UNREAD)
+            else:
+                answer.reply(self.header(revision) + body)
+        except Exception as error:  # noqa: BLE001
+            fail_request(answer, error)
 
     def _refuse(self, answer: Any, status: Status) -> None:
-        if isinstance(answer, Call):
-            refused(self, answer, status)
-        else:
-            answer.fail(status)
+        try:
+            if isinstance(answer, Call):
+                refused(self, answer, status)
+            else:
+                answer.fail(status)
+        except Exception as error:  # noqa: BLE001
+            fail_request(answer, error)
 
     def _send_propose(self, message: Propose) -> bool:
         return self.send("raft-node", message, message.count)

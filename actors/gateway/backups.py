@@ -14,11 +14,13 @@ import subprocess
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Final
 
 from trouped.actors.cpu_wait import CpuWait
+from trouped.api.containment import guarded
 from trouped.api.grpc import Call
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code
@@ -29,6 +31,7 @@ from trouped.transport.log import Logger
 PROGRAM: Final = "trouped.storage.bolt.save"
 BACKUPS_MAX: Final = 4
 """At once; each takes as much of the disk as the database."""
+WAITING_MAX: Final = 1000
 BLOB_BYTES: Final = 32 << 10
 BLOBS_A_TURN: Final = 4
 RESTS: Final = 6
@@ -48,15 +51,28 @@ class Backups:
         self._log = log
         self._cpu = cpu
         self._running: set[_Backup] = set()
+        self._waiting: deque[tuple[Call, str]] = deque()
 
     def __len__(self) -> int:
-        return len(self._running)
+        return len(self._running) + len(self._waiting)
 
     def start(self, call: Call, version: str) -> None:
-        """Answer a call with SnapshotResponses; too many at once are refused."""
-        if len(self._running) >= BACKUPS_MAX:
+        """Answer a call with SnapshotResponses; when too many are running, after those."""
+        if len(self._waiting) >= WAITING_MAX:
+            self._waiting = deque(each for each in self._waiting if not each[0].closed)
+        if len(self._waiting) >= WAITING_MAX:
             call.fail(REQUEST_TOO_MANY_REQUESTS)
             return
+        self._waiting.append((call, version))
+        self._begin_waiting()
+
+    def _begin_waiting(self) -> None:
+        while self._waiting and len(self._running) < BACKUPS_MAX:
+            call, version = self._waiting.popleft()
+            if not call.closed:
+                self._begin(call, version)
+
+    def _begin(self, call: Call, version: str) -> None:
         try:
             backup = _Backup(call, version, self._directory, self._loop, self._cpu, self._ended)
         except OSError as error:
@@ -68,6 +84,7 @@ class Backups:
     def _ended(self, backup: _Backup | None, call: Call, reason: str) -> None:
         if backup is not None:
             self._running.discard(backup)
+            self._loop.call_soon(self._begin_waiting)
         if not reason:
             assert backup is not None
             call.finish()
@@ -161,7 +178,8 @@ class _Backup:
                 return
         now = time.monotonic()
         self._cpu.look(now)
-        self._loop.call_later(RESTS * (now - begun) if self._cpu.spacing else 0, self._send)
+        pause = RESTS * (now - begun) if self._cpu.spacing else 0
+        self._loop.call_later(pause, guarded(self._call, self._send))
 
     def _give_up(self) -> None:
         """The client has gone."""

@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 
 from trouped.actors import failpoints
 from trouped.actors.messages import LeaseAsk
+from trouped.api.containment import INTERNAL_ERROR, contain
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.kv.lease import AGAIN, UNKNOWN
 
@@ -147,7 +148,11 @@ class LeaseCalls:
                 continue
             if left >= 0:
                 self._waiting -= 1
-                question.answer.told(question.token, left)
+                try:
+                    question.answer.told(question.token, left)
+                except Exception as error:  # noqa: BLE001
+                    contain(error)
+                    question.answer.refused(question.token, INTERNAL_ERROR)
                 settled[question.answer] = None
             elif question.answer.closed:
                 self._waiting -= 1

@@ -15,9 +15,11 @@ from typing import Final
 
 from trouped.actors.gateway.balance import Balance
 from trouped.actors.gateway.json_door import JsonDoor
+from trouped.actors.gateway.request_errors import is_fatal
 from trouped.actors.metrics import GatewayMetric
 from trouped.actors.pages.client_requests import ClientRequests
 from trouped.actors.pages.http import MemberPages
+from trouped.api import containment
 from trouped.api.grpc import Kind, Limits, Method
 from trouped.api.guard import Guard
 from trouped.api.http1 import ANY_HOST, HttpRoutes
@@ -53,6 +55,12 @@ class Front:
         words = board.block(context.name) + Cell.METRICS
         self._received_before = board.words[words + GatewayMetric.RECEIVED_BYTES]
         self._sent_before = board.words[words + GatewayMetric.SENT_BYTES]
+        self._contained = board.words[words + GatewayMetric.CONTAINED_EXCEPTIONS]
+        containment.install(containment.Containment(log.error, self._count_contained, is_fatal))
+
+    def _count_contained(self) -> None:
+        self._contained += 1
+        self._metric(GatewayMetric.CONTAINED_EXCEPTIONS, self._contained)
 
     def begin(
         self,
@@ -61,6 +69,7 @@ class Front:
         interceptor: Interceptor,
         pages: MemberPages,
         guard: Guard,
+        is_congested: Callable[[], bool],
         *,
         holds: bool = False,
     ) -> None:
@@ -77,6 +86,7 @@ class Front:
             routes = named
         clients = ClientServer(loop, router, routes, limits.within(descriptors, sixteenths=14))
         clients.holds = holds
+        clients.is_congested = is_congested
         clients.may_accept = self._balance.may_accept
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
         clients.intercept = ClientRequests(self._board, self._context.name, interceptor, streams)

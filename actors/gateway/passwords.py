@@ -17,11 +17,12 @@ from hashlib import blake2b
 from typing import Any, Final
 
 from trouped.api.auth import PASSWORD_BYTES_MAX, Asker
+from trouped.api.containment import guarded
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT
 from trouped.transport.log import Logger
 
 PROGRAM: Final = "trouped.actors.gateway.password_hasher"
-WAITING_MAX: Final = 1000
+WAITING_MAX: Final = 100_000
 UNDER_WAY_MAX: Final = 16
 RIGHT_KEPT: Final = 10_000
 HASH_BYTES_MAX: Final = 255
@@ -32,7 +33,8 @@ COSTS: Final = range(4, 32)
 DEFAULT_COST: Final = 10
 
 Done = Callable[[bytes], None]
-Job = tuple[bytes, Done, Asker]
+Job = tuple[bytes, Done, Asker, bytes]
+"""The frame for the hasher, its callback, the caller, and a check's digest (else empty)."""
 
 
 class Passwords:
@@ -73,21 +75,25 @@ class Passwords:
             done(answer == b"\1")
 
         hashed = hashed[:HASH_BYTES_MAX]
-        self._add(bytes((0, len(hashed))) + hashed + secret, checked, asker)
+        self._add(bytes((0, len(hashed))) + hashed + secret, checked, asker, digest)
 
-    def _add(self, job: bytes, done: Done, asker: Asker) -> None:
+    def _add(self, job: bytes, done: Done, asker: Asker, digest: bytes = b"") -> None:
         if len(self._waiting) >= WAITING_MAX:
             asker.fail(REQUEST_TOO_MANY_REQUESTS)
             return
-        self._waiting.append((job, done, asker))
+        self._waiting.append((job, done, asker, digest))
         self._go_on()
 
     def _go_on(self) -> None:
         while self._waiting and len(self._under_way) < UNDER_WAY_MAX:
-            job = self._waiting.popleft()
-            if not job[2].closed:
+            frame, done, asker, digest = job = self._waiting.popleft()
+            if asker.closed:
+                continue
+            if digest in self._right:  # verified for another client while this one waited
+                guarded(asker, done, b"\1")()
+            else:
                 self._under_way.append(job)
-                self._send(job[0])
+                self._send(frame)
 
     def _send(self, job: bytes) -> None:
         if self._process is None:
@@ -127,9 +133,9 @@ class Passwords:
                 break
             answer, self._received = self._received[4:size], self._received[size:]
             self._deaths = 0
-            _, done, asker = self._under_way.popleft()
+            _, done, asker, _ = self._under_way.popleft()
             if not asker.closed:
-                done(answer)
+                guarded(asker, done, answer)()
         self._go_on()
 
     def _ended(self, process: Any) -> None:
@@ -154,6 +160,6 @@ class Passwords:
         jobs = [*self._under_way, *self._waiting]
         self._under_way.clear()
         self._waiting.clear()
-        for _, _, asker in jobs:
+        for _, _, asker, _ in jobs:
             if not asker.closed:
                 asker.fail(TIMEOUT)

@@ -208,6 +208,10 @@ class Proposals:
     def _queued(self) -> int:
         return len(self._urgent) + len(self._queue)
 
+    def is_congested(self) -> bool:
+        """Whether so much is queued that clients should send no further large requests for now."""
+        return self._queue.bytes >= CREDIT_BYTES
+
     def refuses(self, op: int, *, overloaded: bool = False) -> bool:
         """Whether a new request must be refused with `too many requests`.
 

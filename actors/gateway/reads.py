@@ -17,12 +17,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import field
 from typing import Final
 
 from trouped.actors.gathering import Gathering
 from trouped.api.backend import Found, Serve
+from trouped.api.containment import fail_request, guarded
 from trouped.api.grpc import Call
 from trouped.api.tokens import TokenAheadError
 from trouped.kv.errors import INVALID_AUTH_TOKEN, TIMEOUT, EtcdError, Status
@@ -136,9 +136,15 @@ class Reads:
         """Find the answer to a lone read while its index is asked for."""
         find, self._find = self._find, None
         assert find is not None, "there is no lone read"
-        with suppress(EtcdError), self.reader.view() as view:
+        with self.reader.view() as view:
             self.look(view)
-            answer = find(view)
+            try:
+                answer = find(view)
+            except EtcdError:
+                return  # only a view that is known to be fresh may refuse the read
+            except Exception as error:  # noqa: BLE001
+                fail_request(self._rounds[0].reads[0][0], error)
+                return
             if answer is not None:
                 self._rounds[0].found = answer, view.applied_index
 
@@ -162,7 +168,7 @@ class Reads:
                 if applied_index >= index:
                     call = first.reads[0][0]
                     if not call.closed:
-                        call.reply(answer)
+                        guarded(call, call.reply, answer)()
                     self._gathering.answered(1)
                     continue
                 was_behind = True
@@ -198,8 +204,8 @@ class Reads:
                 serve(view, call)
             except TokenAheadError:
                 ahead.append((call, serve))
-            except EtcdError as error:
-                call.fail(error.status)
+            except Exception as error:  # noqa: BLE001
+                fail_request(call, error)
         return ahead
 
     def ask_again(self) -> None:

@@ -13,6 +13,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from trouped.api.backend import Backend
+from trouped.api.containment import fail_request
 from trouped.api.grpc import Call
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
@@ -25,7 +26,9 @@ if TYPE_CHECKING:
     from trouped.storage.history_hash import HistoryHash
 
 SCANS_MAX: Final = 1000
-"""Jobs at once that have not waited for their clients; and, of one connection, that have."""
+"""Jobs that take turns at once, not counting those that have waited for their clients."""
+BACKLOG_MAX: Final = 100_000
+"""Jobs that wait to begin; and, of one connection, jobs that wait for their client."""
 REST_LOOK_SECONDS: Final = 0.005
 Finished = Callable[[int, int, int, int], None]
 
@@ -68,6 +71,7 @@ class Scans:
         self._header = header
         self._call_soon = call_soon
         self._jobs: deque[tuple[Call, Job]] = deque()
+        self._backlog: deque[tuple[Call, Job]] = deque()
         self._scheduled = False
         self._stalled = 0
         self._slow: dict[Call, object] = {}  # calls that have waited -> their connections
@@ -77,7 +81,7 @@ class Scans:
         """Is told how long a call took, from its first slice to its last."""
 
     def __len__(self) -> int:
-        return len(self._jobs) + self._stalled
+        return len(self._jobs) + self._stalled + len(self._backlog)
 
     def start_range(self, call: Call, request: RangeRequest, view: View, *, stream: bool) -> None:
         """Start a range over a state no older than a view."""
@@ -102,15 +106,17 @@ class Scans:
         self.start(call, _HashJob(self._reader.hash_state(floor), finished))
 
     def start(self, call: Call, job: Job) -> None:
-        """Queue a job; too many at once are refused."""
-        if len(self) - len(self._slow) >= SCANS_MAX:
+        """Queue a job. Raises EtcdError if the backlog is full."""
+        if len(self._backlog) >= BACKLOG_MAX:
             job.close()
             raise EtcdError(REQUEST_TOO_MANY_REQUESTS)
-        self._jobs.append((call, job))
+        self._backlog.append((call, job))
         self._began[call] = monotonic()
         self._schedule()
 
     def _schedule(self) -> None:
+        while self._backlog and len(self._jobs) + self._stalled - len(self._slow) < SCANS_MAX:
+            self._jobs.append(self._backlog.popleft())
         if self._jobs and not self._scheduled:
             self._scheduled = True
             self._call_soon(self._turn)
@@ -129,14 +135,15 @@ class Scans:
 
     def _work(self, call: Call, job: Job) -> None:
         try:
-            if job.step():
-                job.finish(call)
-                self._end(call, job)
-            else:
+            if not job.step():
                 self._jobs.append((call, job))
-        except EtcdError as error:
+                return
+            job.finish(call)
+        except Exception as error:  # noqa: BLE001
             self._end(call, job)
-            call.fail(error.status)
+            fail_request(call, error)
+        else:
+            self._end(call, job)
 
     def _end(self, call: Call, job: Job) -> None:
         job.close()
@@ -151,7 +158,7 @@ class Scans:
         """Wait until the client reads, or has gone; too many that wait for one client fail."""
         if call not in self._slow:
             connection = call.connection
-            if self._slow_of[connection] >= SCANS_MAX:
+            if self._slow_of[connection] >= BACKLOG_MAX:
                 call.fail(REQUEST_TOO_MANY_REQUESTS)
                 del self._began[call]
                 return

@@ -51,6 +51,13 @@ def _out(*words: Edge) -> Callable[[Board, str], float]:
     )
 
 
+def _of_gateways(metric: int) -> Callable[[Board, str], float]:
+    """Return what reads a counter that only gateways have."""
+    return lambda board, actor: (
+        board.get(actor, Cell.METRICS + metric) if actor.startswith("gateway-") else 0
+    )
+
+
 _Value = Callable[[Board, str], float]
 _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
     (
@@ -91,11 +98,12 @@ _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
     (
         "trouped_actor_expired",
         "Requests it gave up because their time was over; gateways do.",
-        lambda board, actor: (
-            board.get(actor, Cell.METRICS + GatewayMetric.EXPIRED)
-            if actor.startswith("gateway-")
-            else 0
-        ),
+        _of_gateways(GatewayMetric.EXPIRED),
+    ),
+    (
+        "trouped_actor_contained_exceptions",
+        "Unexpected exceptions that failed one client's request or connection; each is a defect.",
+        _of_gateways(GatewayMetric.CONTAINED_EXCEPTIONS),
     ),
 )
 _GAUGES: Final[tuple[tuple[str, str, _Value], ...]] = (

@@ -688,3 +688,31 @@ def test_a_content_length_may_have_any_number_of_zeros_before_it() -> None:
     assert body_of(empty) == b"ok"
     assert body_of(two) == b"hi"
     assert status_of(large) == 413
+
+
+@pytest.mark.parametrize("piece", [1, 2, 5, 1000])
+@pytest.mark.parametrize("end", [b"\n", b"\r\n"])
+def test_lines_of_a_head_may_end_in_a_bare_lf(piece: int, end: bytes) -> None:
+    site = Site()
+    data = b"POST /echo HTTP/1.1\nHost: x\r\nContent-Length: 4%b%ba\n\nb" % (end, end)
+
+    for _ in range(2):
+        sent = [site.send(data[at : at + piece]) for at in range(0, len(data), piece)]
+        assert body_of(b"".join(sent)) == b"a\n\nb"
+
+
+@pytest.mark.parametrize("chunks", [b"2\nab\r\n0\r\n\r\n", b"2;x\nab\r\n0\r\n\r\n"])
+def test_a_bare_lf_in_a_chunked_body_is_refused(chunks: bytes) -> None:
+    head = b"POST /echo HTTP/1.1\nHost: x\nTransfer-Encoding: chunked\n\n"
+
+    assert status_of(Site().send(head + chunks)) == 400
+
+
+def test_endless_empty_lines_are_refused() -> None:
+    assert status_of(Site().send(b"\n" * 100_000)) == 431
+
+
+def test_spaces_after_a_header_value_do_not_count() -> None:
+    answer = Site().send(b"POST /echo HTTP/1.1\r\nHost: x \t\r\nContent-Length: 1 \r\n\r\na")
+
+    assert body_of(answer) == b"a"

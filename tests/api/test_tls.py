@@ -16,8 +16,8 @@ import pytest
 from tests.api.test_edge import PATIENCE, serve, until
 from tests.api.wire import ECHO
 from tests.certificates import Authority, Pair
-from trouped.api import tls as tls_module
 from trouped.api.certificates import Certificates, TlsSettings
+from trouped.api.http2 import PREFACE
 from trouped.api.server import ClientServer
 from trouped.api.tls import Handshakes, TlsProtocol
 
@@ -164,7 +164,7 @@ def test_a_client_is_known_by_its_certificate_if_asked_for(
         _, writer = await asyncio.open_connection(
             "127.0.0.1", site.port, ssl=context, server_hostname="localhost"
         )
-        writer.write(tls_module.PREFACE)
+        writer.write(PREFACE)
         protocols = site.server._protocols
         await until(lambda: any(each.connection is not None for each in protocols))
         names.extend(each.connection.certificate_name for each in protocols)  # type: ignore[union-attr]

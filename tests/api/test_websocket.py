@@ -164,3 +164,15 @@ def test_elsewhere_the_offer_is_ignored() -> None:
     site.connection.receive(offer)
 
     assert site.connection.data_to_send().startswith(b"HTTP/1.1 404 ")
+
+
+@pytest.mark.parametrize(
+    "cookies", ["flag; token=t", 'a={"b": 1}; token="t"; token=u', "path=/;token=t", "=; token=t"]
+)
+def test_odd_cookies_do_not_hide_the_token(cookies: str) -> None:
+    site = Site()
+    offer = Request(host="x", target="/v3/watch", extra_headers=[(b"cookie", cookies.encode())])
+
+    site.connection.receive(WSConnection(ConnectionType.CLIENT).send(offer))
+
+    assert site.seen == [{b"authorization": b"Bearer t"}]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from ngh2 import Configuration, Connection, Role, events
 
-from trouped.api.authority import Caution
 from trouped.api.grpc import Call, GrpcConnection, Limits, Method
 
 ECHO = b"/test.Echo/Echo"
@@ -113,7 +113,7 @@ class Wire:
         *,
         limits: Limits | None = None,
         reads: bool = True,
-        caution: Caution | None = None,
+        **options: Any,
     ) -> None:
         self.clock = Clock()
         self.service = Service()
@@ -122,7 +122,7 @@ class Wire:
             limits or Limits(),
             self.clock,
             peer="client:1",
-            caution=caution,
+            **options,
         )
         self.client = Connection(
             Role.CLIENT,

@@ -165,16 +165,23 @@ def test_nothing_is_left_of_a_client_that_hangs_up(
     assert not [name for name in os.listdir(directory) if name.startswith("snapshot")]
 
 
-def test_too_many_at_once_are_refused(loop: asyncio.AbstractEventLoop, directory: Path) -> None:
+def test_too_many_at_once_wait_for_their_turn(
+    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trouped.actors.gateway.backups.WAITING_MAX", 1)
     backups = Backups(directory, loop, Log(), CpuWait())
-    calls = [Caller(loop) for _ in range(BACKUPS_MAX + 1)]
+    calls = [Caller(loop) for _ in range(BACKUPS_MAX + 2)]
 
     for call in calls:
         backups.start(call, "")
 
-    assert [call.outcome for call in calls] == [None] * BACKUPS_MAX + [REQUEST_TOO_MANY_REQUESTS]
-    for call in calls[:-1]:
+    *running, waiting, refused = calls
+    assert refused.outcome == REQUEST_TOO_MANY_REQUESTS
+    assert waiting.on_close is None  # not begun
+    for call in running:
         call.hang_up()
+    until(loop, lambda: waiting.on_close is not None)
+    waiting.hang_up()
 
 
 def test_what_goes_wrong_is_told_in_one_line(

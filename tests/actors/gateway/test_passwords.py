@@ -81,6 +81,18 @@ def test_a_password_is_hashed_as_etcd_does_and_known_again() -> None:
     with_passwords(scene)
 
 
+def test_a_crowd_with_one_password_waits_and_is_not_hashed_one_by_one() -> None:
+    async def scene(passwords: Passwords) -> None:
+        sent: list[bytes] = []
+        send = passwords._send
+        passwords._send = lambda job: (sent.append(job), send(job))  # type: ignore[assignment]
+
+        assert all(await asyncio.gather(*(check(passwords, "right") for _ in range(3000))))
+        assert len(sent) == module.UNDER_WAY_MAX
+
+    with_passwords(scene)
+
+
 def test_what_a_killed_process_owes_another_does() -> None:
     async def scene(passwords: Passwords) -> None:
         assert not await check(passwords, "wrong")

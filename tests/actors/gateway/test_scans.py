@@ -198,8 +198,28 @@ def stall(desk: Desk, count: int, connection: object) -> list[tuple[Caller, Job]
     return stalled
 
 
-def test_too_many_scans_at_once_are_refused(desk: Desk) -> None:
+def test_scans_past_the_limit_wait_for_their_turn(desk: Desk) -> None:
     for _ in range(SCANS_MAX):
+        desk.start(Job(3))
+    late = Job(1)
+    caller = desk.start(late)
+
+    for _ in range(2 * SCANS_MAX):
+        desk.loop.turn()
+    assert late.stepped == 0
+    for _ in range(SCANS_MAX + 1):
+        desk.loop.turn()
+    assert caller.outcome == "done"
+
+
+@pytest.fixture
+def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trouped.actors.gateway.scans.BACKLOG_MAX", SCANS_MAX)
+
+
+@pytest.mark.usefixtures("small_backlog")
+def test_scans_past_the_backlog_are_refused(desk: Desk) -> None:
+    for _ in range(2 * SCANS_MAX):
         desk.start(Job(1))
     refused = Job(1)
 
@@ -210,6 +230,7 @@ def test_too_many_scans_at_once_are_refused(desk: Desk) -> None:
     assert refused.closings == 1
 
 
+@pytest.mark.usefixtures("small_backlog")
 def test_a_client_that_does_not_read_takes_no_place_from_others(desk: Desk) -> None:
     stalled = stall(desk, SCANS_MAX + 5, "deaf")
 
@@ -222,6 +243,7 @@ def test_a_client_that_does_not_read_takes_no_place_from_others(desk: Desk) -> N
     assert [job.closings for job in failed] == [1] * 5
 
 
+@pytest.mark.usefixtures("small_backlog")
 def test_a_client_that_reads_again_has_its_places_back(desk: Desk) -> None:
     for caller, job in stall(desk, SCANS_MAX, "slow"):
         job.room = True

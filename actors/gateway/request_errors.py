@@ -1,0 +1,28 @@
+"""Which exceptions crash a gateway even when they occur in a single client's request."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.storage.failures import UNUSABLE
+
+CORE_PACKAGES: Final = ("trouped.raft.", "trouped.kv.", "trouped.storage.")
+
+
+def is_fatal(error: Exception) -> bool:
+    """Whether storage has failed, or an invariant of Raft, the state machine or storage is broken.
+
+    Answers to other clients could be wrong after either, so the gateway must not go on.
+    """
+    if isinstance(error, UNUSABLE):
+        return True
+    return isinstance(error, AssertionError) and _raised_in(error).startswith(CORE_PACKAGES)
+
+
+def _raised_in(error: Exception) -> str:
+    """Return the name of the module that raised an exception."""
+    entry, module = error.__traceback__, ""
+    while entry is not None:
+        module = entry.tb_frame.f_globals.get("__name__", "")
+        entry = entry.tb_next
+    return module

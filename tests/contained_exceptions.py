@@ -1,0 +1,69 @@
+"""A pytest plugin that fails a test when a server contained an unexpected exception during it.
+
+Containment keeps a defect from crashing a gateway or proxy; it must not keep it from being noticed.
+Every `*.log` file that a test opens for writing is searched after each test and its teardown. The
+first exception of a process is always logged, whatever the rate limit. Code in the test's own
+process needs no check, since nothing is contained there (api/containment.py).
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Generator
+from typing import Any, Final
+
+import pytest
+
+from trouped.api.containment import LOG_MESSAGE
+
+MARK: Final = "provokes_exception"
+_searched_bytes: dict[str, int] = {}
+
+
+def _note_log(event: str, arguments: tuple[Any, ...]) -> None:
+    if event == "open" and arguments[2] & os.O_WRONLY and str(arguments[0]).endswith(".log"):
+        _searched_bytes.setdefault(os.path.abspath(arguments[0]), 0)
+
+
+sys.addaudithook(_note_log)
+
+
+def new_reports() -> list[str]:
+    """Return the log lines about contained exceptions that were written since the last call."""
+    found = []
+    for path, offset in list(_searched_bytes.items()):
+        if not os.path.isfile(path):
+            del _searched_bytes[path]
+            continue
+        with open(path, "rb") as log:
+            log.seek(offset)
+            text = log.read().rpartition(b"\n")[0]
+        _searched_bytes[path] = offset + len(text)
+        if LOG_MESSAGE.encode() in text:
+            lines = text.decode(errors="replace").splitlines()
+            found += [f"{path}: {line}" for line in lines if LOG_MESSAGE in line]
+    return found
+
+
+def _check(item: pytest.Item) -> Generator[None, object, object]:
+    try:
+        return (yield)
+    finally:
+        reports = new_reports()
+        if reports and item.get_closest_marker(MARK) is None:
+            pytest.fail("\n".join(reports).replace("\\n", "\n"), pytrace=False)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", f"{MARK}: makes a server contain an exception on purpose")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    return (yield from _check(item))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, object, object]:
+    return (yield from _check(item))
