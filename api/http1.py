@@ -229,6 +229,7 @@ class Request:
     keep_alive = True
     is_old = False  # HTTP/1.0
     offers_websocket = False  # set only if the parser has stopped behind it, ready for `switch`
+    is_secure = False  # whether it came over TLS
     closed = False
     begun = False
     cors: tuple[tuple[str, str], ...] = ()  # what its answer says to browsers
@@ -377,6 +378,8 @@ class HttpRoutes:
     """Whose pages may call from a browser (--cors); `*` is any, so is none. None: not served."""
     websockets: tuple[str, ...] = ()
     """Prefixes of the paths below which WebSocket is spoken if a client offers it."""
+    is_secure: bool = False
+    """Whether these are the routes of TLS connections (`by_any_name`)."""
     heads: KnownHeads = field(default_factory=KnownHeads)
     quick: Callable[[Http1Connection, bytes], bool] | None = None
     """Is offered each request that came in one piece, before anybody reads it, where any name and
@@ -395,7 +398,7 @@ class HttpRoutes:
 
     def by_any_name(self) -> HttpRoutes:
         """Return the same for clients of TLS, whom `hosts` is not about."""
-        return replaced(self, hosts=ANY_HOST)
+        return replaced(self, hosts=ANY_HOST, is_secure=True)
 
     def add(self, path: str, handler: Handler, *methods: str) -> None:
         """Route a path; without `methods`, GET and HEAD."""
@@ -425,6 +428,8 @@ class HttpRoutes:
 
         421 is for a name that is not allowed.
         """
+        if self.is_secure:
+            request.is_secure = True
         if self.hosts and "*" not in self.hosts:
             host = host_of(request.headers.get("host", ""))
             if host not in self.hosts:

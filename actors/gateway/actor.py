@@ -60,6 +60,7 @@ from trouped.actors.messages import (
 from trouped.actors.metrics import ApplierMetric, GatewayMetric, RaftMetric, TransportMetric
 from trouped.actors.pages.call_counts import CallCounts
 from trouped.actors.pages.check_counts import CheckCounts
+from trouped.actors.pages.debug_access import DebugAccess
 from trouped.actors.pages.http import MemberPages
 from trouped.actors.pages.memory import ActorMemory
 from trouped.actors.pages.request_metrics import EXTENSIVE, RequestTimes
@@ -335,6 +336,9 @@ class Gateway(BackendActor):
             debug,
             memory,
             refresh=self._refresh,
+            access=DebugAccess(
+                config, self.guard, self._passwords, self._reader, self._probe, self.loop
+            ),
         )
         if config.get("enable_v2"):
             self._open_v2(pages, unguarded=bool(config["unsafe_v2_without_users"]))
