@@ -28,8 +28,9 @@ ASK: Final = 252
 INTRODUCE: Final = 253
 PING: Final = 254
 PONG: Final = 255
-CONNECTION_OF_LANE: Final = dict.fromkeys((0, 3, 4, ASK, INTRODUCE, PING, PONG), 0) | {1: 1, 2: 2}
-"""Which of a link's connections carries a lane; see transport.peers.lanes.Lane."""
+CONNECTION_OF_LANE: Final = dict.fromkeys((0, 3, 4, INTRODUCE, PING, PONG), 0) | {1: 1, 2: 2}
+"""Which of a link's connections carries a lane; see transport.peers.lanes.Lane. An ASK is not part
+of a link: it is answered the same way whoever sends it."""
 _LENGTH_BYTES: Final = 4
 _PROBE: Final = struct.Struct("<QIIIQIII")
 _PROBE_BYTES_MIN: Final = 16  # without the standing
