@@ -16,7 +16,9 @@ from trouped import __version__
 ROOT = Path(__file__).parent.parent
 SETUP = configparser.ConfigParser()
 SETUP.read(ROOT / "setup.cfg")
-FOLDERS = sorted(path.name for path in (ROOT / "src" / "trouped").iterdir() if path.is_symlink())
+FOLDERS = sorted(
+    {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests", "benchmarks"}
+)
 MADE = SETUP["options.entry_points"]["console_scripts"].strip().splitlines()
 PROGRAMS = [
     *(Path(file).name for file in SETUP["options"]["scripts"].split()),
@@ -41,13 +43,28 @@ def test_one_import_name_is_installed() -> None:
     assert [name for name, found in owners.items() if "trouped" in found] == ["trouped"]
 
 
-def test_every_folder_with_code_is_linked_and_typed() -> None:
-    there = {path.parent.name for path in ROOT.glob("*/__init__.py")}
+def test_every_folder_with_code_is_mapped_linked_and_typed() -> None:
+    mapped = SETUP["options"]["package_dir"].strip().splitlines()
 
-    assert set(FOLDERS) == there - {"tests", "benchmarks"}
+    assert mapped == ["= src", *(f"trouped.{folder} = {folder}" for folder in FOLDERS)]
     for folder in FOLDERS:
-        assert (ROOT / "src" / "trouped" / folder).readlink() == Path("../..") / folder
+        link = ROOT / "src" / "trouped" / folder
+        # A checkout without links has a plain file that holds the target.
+        target = str(link.readlink()) if link.is_symlink() else link.read_text()
+        assert target == f"../../{folder}"
         assert (ROOT / folder / "py.typed").exists(), folder
+
+
+def test_setup_cfg_lists_every_sub_package() -> None:
+    """An editable install finds an unlisted sub-package, but every other install lacks it."""
+    modules = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")]
+    found = {".".join(("trouped", *path.parent.relative_to(ROOT).parts)) for path in modules}
+
+    assert set(SETUP["options"]["packages"].split()) == {"trouped", *found}
+
+
+def test_no_script_is_a_link() -> None:
+    assert not [path for path in (ROOT / "bin").iterdir() if path.is_symlink()]
 
 
 def test_types_of_generated_modules_are_installed_with_them() -> None:

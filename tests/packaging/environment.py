@@ -11,6 +11,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT_SECONDS = 300
+NO_PART = (".*", "__pycache__", "*.egg-info", "build", "dist")
 
 
 def environ() -> dict[str, str]:

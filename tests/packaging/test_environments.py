@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -10,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.packaging.environment import ROOT, Environment, environ, run
+from tests.packaging.environment import NO_PART, ROOT, Environment, environ, run
 from tests.plugin.test_examples import EXAMPLES
+from trouped import __version__
 from trouped.pytest_trouped.member import free_port
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-NO_PART = (".*", "__pycache__", "*.egg-info", "build", "dist")
 
 
 @pytest.fixture(scope="module")
@@ -50,17 +51,44 @@ def wheel(built: Path) -> Path:
     return next(built.glob("trouped-*.whl"))
 
 
-@pytest.mark.parametrize("kind", ["clone", "wheel", "sdist", "git"])
-def test_a_member_starts_from_any_source(
-    kind: str, environment: Environment, source: Path, built: Path, tmp_path: Path
-) -> None:
-    sources = {
+@pytest.fixture(scope="module")
+def sources(source: Path, built: Path) -> dict[str, str | Path]:
+    """Everything that pip can install from, by kind."""
+    archive, unlinked = source.parent / "trouped.zip", source.parent / "unlinked"
+    run(source, "git", "archive", "--format=zip", "--prefix=trouped/", "-o", archive, "HEAD")
+    run(source, "git", "clone", "-q", "-c", "core.symlinks=false", source, unlinked)
+    assert (unlinked / "src" / "trouped" / "actors").is_file()
+    return {
         "clone": source,
+        "clone without links": unlinked,
+        "zip": archive,
         "wheel": next(built.glob("trouped-*.whl")),
         "sdist": next(built.glob("trouped-*.tar.gz")),
         "git": f"git+file://{source}",
     }
+
+
+def files_below(folder: Path) -> set[Path]:
+    """The files that the package needs at run time, following links."""
+    return {
+        Path(parent, name).relative_to(folder)
+        for parent, _, names in os.walk(folder, followlinks=True)
+        for name in names
+        if not name.endswith((".pyc", ".md", ".proto"))
+    }
+
+
+@pytest.mark.parametrize("kind", ["clone", "clone without links", "zip", "wheel", "sdist", "git"])
+def test_any_source_installs_every_file_and_starts_a_member(
+    kind: str, environment: Environment, sources: dict[str, str | Path], tmp_path: Path
+) -> None:
     environment.install(sources[kind])
+    (package,) = environment.folder.glob("lib/*/site-packages/trouped")
+
+    assert files_below(package) == files_below(Path(sources["clone"], "src", "trouped"))
+    assert package.with_name(f"trouped-{__version__}.dist-info").is_dir()
+    assert __version__ in run(tmp_path, environment.bin("troupectl"), "--version")
+
     port = free_port()
     url = f"http://127.0.0.1:{port}"
     peer = f"http://127.0.0.1:{free_port()}"
@@ -118,15 +146,31 @@ def test_it_lives_beside_the_process_manager_supervisor(
     assert "trouped Version" in run(tmp_path, environment.bin("trouped"), "--version")
 
 
+@pytest.mark.parametrize("kind", ["clone", "clone without links"])
 def test_a_new_file_needs_no_second_installation(
+    kind: str, sources: dict[str, str | Path], tmp_path: Path
+) -> None:
+    environment = Environment(tmp_path / "venv")
+    environment.install("-e", sources[kind])
+    added = Path(sources[kind], "actors", "newcomer.py")
+    added.write_text("HERE = 1\n")
+    code = "from trouped.actors.newcomer import HERE; print(HERE)"
+
+    printed = run(tmp_path, environment.bin("python"), "-c", code)
+    added.unlink()
+
+    assert printed == "1\n"
+    assert __version__ in run(tmp_path, environment.bin("trouped"), "--version")
+
+
+def test_an_editable_install_wins_over_another_folder_named_trouped(
     environment: Environment, source: Path, tmp_path: Path
 ) -> None:
     environment.install("-e", source)
-    (source / "actors" / "newcomer.py").write_text("HERE = 1\n")
+    (tmp_path / "trouped").mkdir()
+    code = "import trouped; print(trouped.__version__)"
 
-    code = "from trouped.actors.newcomer import HERE; print(HERE)"
-
-    assert run(tmp_path, environment.bin("python"), "-c", code) == "1\n"
+    assert run(tmp_path, environment.bin("python"), "-c", code) == f"{__version__}\n"
 
 
 def test_the_type_checker_sees_through_the_links(source: Path) -> None:

@@ -70,12 +70,13 @@ def test_the_image_knows_its_health_its_ports_and_its_data() -> None:
 
 
 def test_the_image_holds_every_package_and_command_there_is() -> None:
-    linked = {path.name for path in (ROOT / "src" / "trouped").iterdir() if path.is_symlink()}
+    mapped = re.findall(r"^ +trouped\.\w+ = (\w+)$", (ROOT / "setup.cfg").read_text(), re.MULTILINE)
 
     allowed = re.findall(r"^!(\w+)$", (ROOT / ".dockerignore").read_text(), re.MULTILINE)
 
     assert ("COPY", ". .") in instructions()
-    assert linked | {"src", "bin"} <= set(allowed)
+    assert "actors" in mapped
+    assert {*mapped, "src", "bin"} <= set(allowed)
 
 
 def test_the_compose_file_starts_three_members_that_listen_everywhere_and_keep_their_data() -> None:
