@@ -1,4 +1,4 @@
-"""The console command `troupectl`: looks at a running member. Exit 0, 1 unhealthy or not found."""
+"""The console command `troupectl`. It exits with 1 if the member is unhealthy or not found."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from io import TextIOWrapper
 
 from trouped.control.arguments import parser as parser
 from trouped.control.arguments import run_directory
+from trouped.control.isolate import hand_over, other_program
 from trouped.transport.run_directory import RunDirectoryError
 
 
@@ -23,10 +24,8 @@ def main() -> None:
 
 def run(argv: Sequence[str]) -> int:
     """Run one command; return the exit code."""
-    if argv[:1] in (["isolate"], ["snapshot"], ["defrag"]):  # other programs
-        from trouped.control import isolate
-
-        isolate.hand_over(argv[1:], isolate.PROGRAMS[argv[0]])
+    if (program := other_program(argv)) is not None:
+        hand_over(*program)
     if not argv:
         parser().print_help(sys.stderr)
         return 2

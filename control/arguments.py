@@ -19,7 +19,7 @@ def parser() -> argparse.ArgumentParser:
     common = _common()
     made = argparse.ArgumentParser(
         prog="troupectl",
-        description="Look at a running member, also while it is stuck.",
+        description="Read and write keys, handle backups, and inspect a running member.",
         epilog="troupectl COMMAND --help tells what a command takes.",
     )
     made.add_argument("--version", action="version", version=f"troupectl version: {__version__}")
@@ -38,6 +38,10 @@ def parser() -> argparse.ArgumentParser:
         command.add_argument("actor", metavar="ACTOR", help="a name that troupectl tree shows")
         return command
 
+    commands.add_parser("put", help="store a key")
+    commands.add_parser("get", help="print a key or a range of keys")
+    commands.add_parser("del", help="delete a key or a range of keys")
+    commands.add_parser("watch", help="print changes of keys as they happen")
     add("tree", "who runs, who restarted, how often and why")
     command = add("top", "what every actor does now, live; q ends it")
     command.add_argument("--once", action="store_true", help="print one table and end")
@@ -60,7 +64,7 @@ def parser() -> argparse.ArgumentParser:
     _fault(command)
     commands.add_parser("isolate", help="run one actor alone, between scripted neighbours")
     commands.add_parser("snapshot", help="save, restore or look at a backup of trouped or etcd")
-    commands.add_parser("defrag", help="make the database of a member that is down shorter")
+    commands.add_parser("defrag", help="defragment the database of a stopped member")
     command = add("crash", "the reports of actors that ended and should not have")
     command.add_argument("what", choices=("list", "show"))
     command.add_argument(

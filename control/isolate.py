@@ -1,6 +1,6 @@
-"""`troupectl isolate`, `snapshot` and `defrag`: hand over to programs of their own.
+"""The commands of `troupectl` that are programs of their own, and the handover to them.
 
-They need no running member, and all layers above this one: so they run in this one's place.
+They need the layers above this one, so they replace this process instead of being imported.
 """
 
 from __future__ import annotations
@@ -16,6 +16,33 @@ PROGRAMS: Final = {
     "snapshot": "trouped.supervisor.backup",
     "defrag": "trouped.supervisor.defragment",
 }
+KEY_COMMANDS: Final = ("put", "get", "del", "watch")
+KEY_PROGRAM: Final = "trouped.supervisor.etcdctl"
+BOOLEAN_FLAGS: Final = (
+    "--debug",
+    "--hex",
+    "--insecure-discovery",
+    "--insecure-skip-tls-verify",
+    "--insecure-transport",
+)
+"""etcdctl's global flags that take no separate value."""
+
+
+def other_program(argv: Sequence[str]) -> tuple[str, list[str]] | None:
+    """Return the module and the arguments of the program that runs a command line, if any does.
+
+    As with etcdctl and etcdutl, flags may stand before the command's name.
+    """
+    position = 0
+    while position < len(argv) and (word := argv[position]).startswith("-"):
+        is_alone = "=" in word or word in (*BOOLEAN_FLAGS, "-h", "--help")
+        position += 1 if is_alone or (word[:2] != "--" and len(word) > 2) else 2
+    name = argv[position] if position < len(argv) else ""
+    if name in KEY_COMMANDS:
+        return KEY_PROGRAM, list(argv)
+    if name in PROGRAMS:
+        return PROGRAMS[name], [*argv[:position], *argv[position + 1 :]]
+    return None
 
 
 def add_arguments(command: argparse.ArgumentParser) -> None:
@@ -30,7 +57,7 @@ def add_arguments(command: argparse.ArgumentParser) -> None:
     command.add_argument("flags", nargs="*", metavar="-- FLAG", help="flags of trouped")
 
 
-def hand_over(argv: Sequence[str], program: str) -> NoReturn:
-    """Become the other program, with what stood behind the command's name."""
+def hand_over(program: str, argv: Sequence[str]) -> NoReturn:
+    """Replace this process by a Python module that is run with these arguments."""
     sys.stdout.flush()
     os.execv(sys.executable, [sys.executable, "-P", "-m", program, *argv])

@@ -16,6 +16,7 @@ from tests.supervisor.toys import ToyMember, eventually
 from trouped.control import edges, peek, top, tree
 from trouped.control.__main__ import parser, run
 from trouped.control.draw.top import follow
+from trouped.control.isolate import other_program
 from trouped.control.observe import MemberView, ObserveError, exit_words, pss_bytes
 from trouped.pytest_trouped.member import freeze_all
 from trouped.transport.counters import Cell, Edge, State
@@ -268,7 +269,7 @@ def test_the_help_of_every_command_fits_into_80_characters(
     assert commands.choices is not None
 
     for name in commands.choices:
-        if name not in ("isolate", "snapshot", "defrag"):  # other programs
+        if other_program([name]) is None:
             with pytest.raises(SystemExit, match="0"):
                 run([name, "--help"])
 

@@ -1,0 +1,19 @@
+"""The program behind `troupectl put`, `get`, `del` and `watch`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from trouped.supervisor.etcdctl.command_line import run_command
+from trouped.supervisor.etcdctl.keys import DELETE, GET, PUT
+from trouped.supervisor.etcdctl.watch import WATCH
+
+
+def run(argv: Sequence[str]) -> int:
+    """Run one command; return the exit code."""
+    return run_command("troupectl", (PUT, GET, DELETE, WATCH), argv)
+
+
+if __name__ == "__main__":
+    sys.exit(run(sys.argv[1:]))

@@ -1,0 +1,26 @@
+"""How a command fails: etcdctl's message format and exit codes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+FAILED: Final = 1
+BAD_CONNECTION: Final = 2
+BAD_FEATURE: Final = 4
+INTERRUPTED: Final = 5
+BAD_ARGUMENTS: Final = 128
+
+
+class CommandError(Exception):
+    """Ends the command with `Error: <text>` on standard error and an exit code."""
+
+    def __init__(self, text: str, exit_code: int = FAILED) -> None:
+        super().__init__(text)
+        self.exit_code = exit_code
+
+
+class UsageError(CommandError):
+    """The arguments do not fit together."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text, BAD_ARGUMENTS)
