@@ -6,15 +6,15 @@ another program, run in its place.
 
 from __future__ import annotations
 
-import argparse
 import json
-import os
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final
 
 from trouped.api.urls import format_initial_cluster, parse_initial_cluster, parse_urls
+from trouped.kv.identity import cluster_id
 from trouped.kv.version import CLUSTER_VERSION
 from trouped.storage.bolt.hashkv import hash_keys
 from trouped.storage.bolt.load import check
@@ -25,24 +25,36 @@ from trouped.storage.bolt.status import Status, status_of
 from trouped.storage.database import DatabaseError
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.same_urls import difference
+from trouped.supervisor.etcdctl.command_line import Arguments, Command, run_command
+from trouped.supervisor.etcdctl.errors import CommandError, UsageError
 from trouped.supervisor.in_units import in_units
+from trouped.supervisor.proxy.options import Option
 from trouped.supervisor.resolver import resolve_host
+from trouped.transport.log import timestamp
 
-BAD_ARGUMENTS: Final = 128
 FORMATS: Final = ("simple", "table", "json", "fields")
 DEFAULT_URL: Final = "http://localhost:2380"
 
-
-class UsageError(Exception):
-    """The arguments don't go together; the text is etcdutl's."""
-
-
-class Parser(argparse.ArgumentParser):
-    """Prints what is wrong as etcdutl does."""
-
-    def error(self, message: str) -> NoReturn:
-        """End with one line."""
-        self.exit(1, f"Error: {message}\n")
+WRITE_OUT: Final = Option("write-out", "string", "simple", f"one of {', '.join(FORMATS)}")
+TIMEOUT: Final = Option("timeout", "duration", 0, "no effect: backup files are not locked")
+REVISION: Final = Option("rev", "uint", 0, "hash the history up to this revision (default: all)")
+RESTORE_FLAGS: Final = (
+    Option("data-dir", "string", "", "the data directory to create (default: NAME.etcd)"),
+    Option("wal-dir", "string", "", "where the Raft log goes (default: in the data directory)"),
+    Option("name", "string", "default", "the member's name"),
+    Option(
+        "initial-cluster",
+        "string",
+        f"default={DEFAULT_URL}",
+        "NAME=URL of all members of the new cluster; each restores the same file",
+    ),
+    Option("initial-cluster-token", "string", "etcd-cluster", "the new cluster's token"),
+    Option("initial-advertise-peer-urls", "string", DEFAULT_URL, "this member's peer URLs"),
+    Option("skip-hash-check", "bool", False, "accept a file copied from a data directory"),
+    Option("bump-revision", "uint", 0, "raise the revision by this much"),
+    Option("mark-compacted", "bool", False, "compact to the raised revision; with --bump-revision"),
+    Option("initial-memory-map-size", "uint", 0, "no effect"),
+)
 
 
 def main() -> None:
@@ -52,169 +64,124 @@ def main() -> None:
 
 def run(argv: Sequence[str]) -> int:
     """Run one of the commands; return the exit code."""
-    arguments = parser().parse_args(argv)
-    try:
-        arguments.command(arguments)
-    except UsageError as error:
-        print(f"Error: {error}", file=sys.stderr)
-        return BAD_ARGUMENTS
-    except OSError as error:
-        path = f"{error.filename}: " if error.filename else ""
-        print(f"Error: {path}{(error.strerror or str(error)).lower()}", file=sys.stderr)
-        return 1
-    except (BoltError, ValueError, DatabaseError, WalDiskError, WalSpaceError) as error:
-        print(f"Error: {error}", file=sys.stderr)
-        return 1
-    return 0
+    commands = (
+        _command("save", "save a backup of a running member", _save, connects=True),
+        _command("restore", "create a data directory from a backup", _restore, *RESTORE_FLAGS),
+        _command("status", "print hash, revision, keys and size of a backup", _status, WRITE_OUT),
+        _command("hashkv", "print the HashKV of a backup", _hashkv, REVISION, WRITE_OUT),
+        Command("version", "", "print the version of etcd's file format", _version),
+    )
+    return run_command("troupectl snapshot", commands, argv)
 
 
-def parser() -> Parser:
-    """Return the parser of the command line."""
-    made = Parser(
-        prog="troupectl snapshot",
-        description="Backup files, of trouped or etcd, as `etcdctl snapshot save` stores them.",
-    )
-    commands = made.add_subparsers(title="commands", required=True, metavar="COMMAND")
-    saving = commands.add_parser("save", help="store a snapshot of a running member")
-    saving.set_defaults(command=_save)
-    _add_save(saving)
-    restoring = commands.add_parser(
-        "restore", help="make a member's data directory from a snapshot"
-    )
-    restoring.set_defaults(command=_restore)
-    _add_restore(restoring)
-    status = commands.add_parser("status", help="hash, revision, keys and size of a snapshot")
-    status.set_defaults(command=_status)
-    hashkv = commands.add_parser("hashkv", help="the hash that members tell as HashKV")
-    hashkv.set_defaults(command=_hashkv)
-    hashkv.add_argument(
-        "--rev", type=_count, default=0, metavar="N", help="of the history up to N (default: all)"
-    )
-    for command in (status, hashkv):
-        command.add_argument("file", nargs="*", metavar="FILE")
-        command.add_argument(
-            "-w", "--write-out", choices=FORMATS, default="simple", help="(default: %(default)s)"
-        )
-    version = commands.add_parser("version", help="whose files it reads")
-    version.set_defaults(command=lambda _: print(f"API version: {CLUSTER_VERSION[:-2]}"))
-    return made
+def _command(
+    name: str,
+    summary: str,
+    function: Callable[[Arguments], None],
+    *flags: Option,
+    connects: bool = False,
+) -> Command:
+    """Return a command that works on one backup file."""
+
+    def run_it(arguments: Arguments) -> None:
+        try:
+            function(arguments)
+        except (BoltError, ValueError, DatabaseError, WalDiskError, WalSpaceError) as error:
+            raise CommandError(str(error)) from error
+
+    flags = flags if connects else (*flags, TIMEOUT)
+    return Command(name, "FILE", summary, run_it, flags, connects=connects, abbreviates=True)
 
 
-def _add_save(command: argparse.ArgumentParser) -> None:
-    """Declare etcdctl's flags, which have its variables too."""
-
-    def add(name: str, text: str, metavar: str, default: str = "") -> None:
-        variable = f"ETCDCTL_{name.upper()}"
-        default = os.environ.get(variable, default)
-        text = f"{text} ({variable})"
-        command.add_argument(f"--{name}", default=default, metavar=metavar, help=text)
-
-    command.add_argument("file", nargs="*", metavar="FILE")
-    add("endpoints", "the member to ask, if not 127.0.0.1:2379", "URL", "127.0.0.1:2379")
-    add("user", "who asks, where there are users", "NAME:PASSWORD")
-    add("cacert", "the authority of the member's certificate", "FILE")
-    add("cert", "a certificate to show to the member", "FILE")
-    add("key", "its key", "FILE")
+def _version(_: Arguments) -> None:
+    print(f"API version: {CLUSTER_VERSION[:-2]}")
 
 
-def _add_restore(command: argparse.ArgumentParser) -> None:
-    add = command.add_argument
-    add("file", nargs="*", metavar="FILE")
-    add(
-        "--data-dir",
-        metavar="FOLDER",
-        default="",
-        help="the data directory to make (default: NAME.etcd)",
-    )
-    add(
-        "--wal-dir",
-        metavar="FOLDER",
-        default="",
-        help="of the log (default: in the data directory)",
-    )
-    add("--name", default="default", help="the member's name (default: %(default)s)")
-    add(
-        "--initial-cluster",
-        metavar="NAME=URL,...",
-        default=f"default={DEFAULT_URL}",
-        help="all members of the new cluster, each restores the same file (default: %(default)s)",
-    )
-    add(
-        "--initial-cluster-token",
-        metavar="TOKEN",
-        default="etcd-cluster",
-        help="(default: %(default)s)",
-    )
-    add(
-        "--initial-advertise-peer-urls",
-        metavar="URL,...",
-        default=DEFAULT_URL,
-        help="this member's peer URLs (default: %(default)s)",
-    )
-    add(
-        "--skip-hash-check",
-        action="store_true",
-        help="take a file without SHA-256: one that was copied from a data directory",
-    )
-    add("--bump-revision", type=_count, default=0, metavar="N", help="raise the revision by N")
-    add(
-        "--mark-compacted",
-        action="store_true",
-        help="compact all before the raised revision (goes with --bump-revision)",
-    )
-    add("--initial-memory-map-size", type=_count, default=0, metavar="N", help="ignored")
-
-
-def _count(text: str) -> int:
-    if not text.isdecimal():
-        raise argparse.ArgumentTypeError(f"{text!r} is no number")
-    return int(text)
+def _format(arguments: Arguments) -> str:
+    chosen: str = arguments.flags["write-out"]
+    if chosen not in FORMATS:
+        raise CommandError(f"unsupported output format; choose from {', '.join(FORMATS)}")
+    return chosen
 
 
 # --- save -----------------------------------------------------------------------------------------
 
 
-def _save(arguments: argparse.Namespace) -> None:
-    if len(arguments.file) != 1:
-        raise UsageError("snapshot save expects one argument")
-    from trouped.supervisor.save_backup import Source, save  # a network's: others read files
+def _save(arguments: Arguments) -> None:
+    if len(arguments.positional) != 1:
+        raise UsageError("snapshot save expects one argument <filename>")
+    # The other commands load no networking.
+    from trouped.supervisor.etcdctl.config import client_config
+    from trouped.supervisor.save_backup import save
 
-    told = arguments
-    source = Source(told.endpoints, told.user, told.cacert, told.cert, told.key)
-    version = save(source, Path(arguments.file[0]))
-    print(f"Snapshot saved at {arguments.file[0]}\nServer version {version}")
+    (name,) = arguments.positional
+    config = client_config(arguments)
+    seconds = config.command_seconds if "command-timeout" in arguments.given else None
+    version = save(config, Path(name), seconds)
+    print(f"Snapshot saved at {name}")
+    if version:
+        print(f"Server version {version}")
 
 
 # --- restore --------------------------------------------------------------------------------------
 
 
-def _restore(arguments: argparse.Namespace) -> None:
-    if len(arguments.file) != 1:
+def _restore(arguments: Arguments) -> None:
+    flags = arguments.flags
+    if len(arguments.positional) != 1:
         raise UsageError("snapshot restore requires exactly one argument")
-    if bool(arguments.bump_revision) != arguments.mark_compacted:
+    if bool(flags["bump-revision"]) != flags["mark-compacted"]:
         raise UsageError("--mark-compacted required if --revision-bump > 0")
+    (name,) = arguments.positional
     founding = _founding(arguments)
-    data_dir = Path(arguments.data_dir or f"{arguments.name}.etcd")
-    wal_dir = Path(arguments.wal_dir) if arguments.wal_dir else None
+    data_dir = Path(flags["data-dir"] or f"{flags['name']}.etcd")
+    wal_dir = Path(flags["wal-dir"]) if flags["wal-dir"] else None
     _check_free(data_dir, wal_dir)
-    with _open(arguments.file[0], "open") as file:
-        if not arguments.skip_hash_check:
+    places = {
+        "path": name,
+        "wal-dir": str(wal_dir or data_dir / "member" / "wal"),
+        "data-dir": str(data_dir),
+    }
+    with _open(name, "open") as file:
+        if not flags["skip-hash-check"]:
             if not file.has_sha:
                 raise BoltError("snapshot missing hash but --skip-hash-check=false")
             file.check_sha()
         check(file)
-        restore(file, data_dir, founding, wal_dir=wal_dir, bump=arguments.bump_revision)
+        _log("restoring snapshot", places)
+        restore(file, data_dir, founding, wal_dir=wal_dir, bump=flags["bump-revision"])
     if any(url.startswith("https:") for url in founding.members[founding.name]):
         from trouped.actors.peer_tls import mark
 
         mark(data_dir)
+    _log_members(founding)
+    _log("restored snapshot", places)
 
 
-def _founding(arguments: argparse.Namespace) -> Founding:
+def _log(message: str, fields: Mapping[str, object]) -> None:
+    """Write a line in etcdutl's console format."""
+    print(timestamp(time.time()), "info", message, json.dumps(fields), sep="\t", file=sys.stderr)
+
+
+def _log_members(founding: Founding) -> None:
+    names = founding.ids()
+    for member in sorted(names):
+        fields = {
+            "cluster-id": f"{cluster_id(sorted(names)):x}",
+            "local-member-id": "0",  # as in etcdutl's line
+            "added-peer-id": f"{member:x}",
+            "added-peer-peer-urls": list(founding.members[names[member]]),
+            "added-peer-is-learner": False,
+        }
+        _log("added member", fields)
+
+
+def _founding(arguments: Arguments) -> Founding:
     """Return the cluster to be. Raises ValueError."""
-    name = arguments.name
-    members = parse_initial_cluster(arguments.initial_cluster)
-    advertised = [url.text for url in parse_urls(arguments.initial_advertise_peer_urls.split(","))]
+    flags = arguments.flags
+    name = flags["name"]
+    members = parse_initial_cluster(flags["initial-cluster"])
+    advertised = [url.text for url in parse_urls(flags["initial-advertise-peer-urls"].split(","))]
     if name not in members:
         raise ValueError(f'couldn\'t find local name "{name}" in the initial cluster configuration')
     differs = difference(advertised, members[name], resolve_host)
@@ -223,7 +190,7 @@ def _founding(arguments: argparse.Namespace) -> Founding:
             f"--initial-cluster has {format_initial_cluster({name: members[name]})} but missing "
             f"from --initial-advertise-peer-urls={','.join(advertised)} ({differs})"
         )
-    return Founding(name, members, arguments.initial_cluster_token)
+    return Founding(name, members, flags["initial-cluster-token"])
 
 
 def _check_free(data_dir: Path, wal_dir: Path | None) -> None:
@@ -250,25 +217,26 @@ def _open(name: str, doing: str) -> BoltFile:
 # --- hashkv ---------------------------------------------------------------------------------------
 
 
-def _hashkv(arguments: argparse.Namespace) -> None:
-    if len(arguments.file) != 1:
-        raise ValueError(f"accepts 1 arg(s), received {len(arguments.file)}")
-    with _open(arguments.file[0], "stat") as file:
-        found = hash_keys(file, arguments.rev)
+def _hashkv(arguments: Arguments) -> None:
+    if len(arguments.positional) != 1:
+        raise ValueError(f"accepts 1 arg(s), received {len(arguments.positional)}")
+    form = _format(arguments)
+    with _open(arguments.positional[0], "stat") as file:
+        found = hash_keys(file, arguments.flags["rev"])
     numbers = {
         "hash": found.hash,
         "hashRevision": found.revision,
         "compactRevision": found.compact_revision,
     }
-    if arguments.write_out == "json":
+    if form == "json":
         print(json.dumps(numbers, separators=(",", ":")))
-    elif arguments.write_out == "fields":
+    elif form == "fields":
         heads = ("Hash", "Hash revision", "Compact revision")
         print(
             *(f'"{head}" : {each}' for head, each in zip(heads, numbers.values(), strict=True)),
             sep="\n",
         )
-    elif arguments.write_out == "table":
+    elif form == "table":
         heads = ("HASH", "HASH REVISION", "COMPACT REVISION")
         print(in_table(heads, [str(each) for each in numbers.values()]))
     else:
@@ -278,11 +246,11 @@ def _hashkv(arguments: argparse.Namespace) -> None:
 # --- status ---------------------------------------------------------------------------------------
 
 
-def _status(arguments: argparse.Namespace) -> None:
-    if len(arguments.file) != 1:
+def _status(arguments: Arguments) -> None:
+    if len(arguments.positional) != 1:
         raise UsageError("snapshot status requires exactly one argument")
-    with _open(arguments.file[0], "stat") as file:
-        print(shown(status_of(file), arguments.write_out))
+    with _open(arguments.positional[0], "stat") as file:
+        print(shown(status_of(file), _format(arguments)))
 
 
 def shown(status: Status, form: str) -> str:

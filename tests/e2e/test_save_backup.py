@@ -63,6 +63,19 @@ def test_what_a_script_says_everywhere_does_no_harm(member: Member, tmp_path: Pa
     assert plain.returncode == 0, plain.stderr
 
 
+def test_etcdctls_global_flags_may_stand_anywhere(member: Member, tmp_path: Path) -> None:
+    before = ("--endpoints", member.endpoint, "--dial-timeout=20s", "--insecure-transport")
+    command = [TROUPECTL, *before, "snapshot", "--command-timeout", "1m", "save", tmp_path / "a"]
+
+    subprocess.run(command, check=True)
+    late = save(
+        tmp_path / "b", *before, ETCDCTL_COMMAND_TIMEOUT="1ns", ETCDCTL_DIAL_TIMEOUT="ignored"
+    )
+
+    assert (late.returncode, late.stderr) == (1, "Error: context deadline exceeded\n")
+    assert [path.name for path in tmp_path.iterdir()] == ["a"]
+
+
 def test_who_speaks_no_tls_is_told_apart(member: Member, tmp_path: Path) -> None:
     ended = save(tmp_path / "backup.db", f"--endpoints=https://{member.endpoint}")
 
@@ -103,11 +116,13 @@ def test_by_tls_as_a_user(tmp_path: Path) -> None:
         wrong = save(tmp_path / "none", *flags, "--user=root:b")
         strange = save(tmp_path / "none", f"--endpoints={secure}")
         ended = save(tmp_path / "backup.db", *flags, ETCDCTL_USER="root:a:b")
+        apart = save(tmp_path / "apart.db", *flags, "--user=root", "--password", "a:b")
 
     assert nobody.stderr == "Error: etcdserver: user name is empty\n"
     assert wrong.stderr.startswith("Error: etcdserver: authentication failed")
     assert "certificate verify failed" in strange.stderr
     assert not list(tmp_path.glob("none*"))
+    assert apart.returncode == 0, apart.stderr
     assert ended.returncode == 0, ended.stderr
 
 
@@ -151,8 +166,8 @@ def test_what_is_not_whole_leaves_the_backup_before(
 def test_mistakes_are_named(tmp_path: Path) -> None:
     port = free_port()
 
-    refused = save(tmp_path / "a", f"--endpoints=127.0.0.1:{port}")
-    several = save(tmp_path / "a", "--endpoints=127.0.0.1:1,127.0.0.1:2")
+    refused = save(tmp_path / "a", f"--endpoints=127.0.0.1:{port}", "--dial-timeout=1s")
+    several = save(tmp_path / "a", f"--endpoints=127.0.0.1:{port},127.0.0.1:{free_port()}")
 
     assert refused.stderr == f"Error: 127.0.0.1:{port}: Connection refused\n"
     assert "must be requested to one selected node" in several.stderr

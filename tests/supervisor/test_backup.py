@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -107,7 +108,37 @@ def test_a_wrong_sha_is_told_unless_nobody_asks(
 
     assert run(restore) == 1
     assert capsys.readouterr().err.startswith("Error: expected sha256 [")
-    assert run([*restore, "--skip-hash-check"]) == 0
+    assert run([*restore, "--skip-hash-check=false"]) == 1
+    assert run([*restore, "--skip-hash-check=true"]) == 0
+    assert run(["restore", "--skip-hash-check", file, "--data", f"{file}.abbreviated"]) == 0
+
+
+def test_flags_may_precede_the_subcommand(file: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["-w", "json", "--timeout=1s", "--endpoints=unused", "status", file]) == 0
+
+    assert json.loads(capsys.readouterr().out)["revision"] == 6
+
+
+def test_restore_logs_the_members_as_etcdutl_does(
+    file: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["restore", file, f"--data-dir={file}.new"]) == 0
+
+    lines = [line.split("\t")[1:] for line in capsys.readouterr().err.splitlines()]
+
+    assert [line[:2] for line in lines] == [
+        ["info", "restoring snapshot"],
+        ["info", "added member"],
+        ["info", "restored snapshot"],
+    ]
+    assert json.loads(lines[1][2]) == {  # etcd's well-known default ids
+        "cluster-id": "cdf818194e3a8c32",
+        "local-member-id": "0",
+        "added-peer-id": "8e9e05c52164694d",
+        "added-peer-peer-urls": ["http://localhost:2380"],
+        "added-peer-is-learner": False,
+    }
+    assert json.loads(lines[2][2])["data-dir"] == f"{file}.new"
 
 
 def test_the_log_may_have_its_own_place(file: str) -> None:
