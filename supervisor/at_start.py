@@ -8,6 +8,9 @@ A descriptor below 3 that is closed would become a lock or a listening socket, w
 makes of its output would then replace. To a file that a shell's `>` has opened everybody appends:
 the log opens it anew, and whoever shares the old descriptor would write over its lines.
 
+etcd ignores OpenSSL's variables. They are removed before OpenSSL reads them, also for a member that
+was not started by `bin/trouped`. The system's openssl.cnf is the machine's policy and applies.
+
 While modules are loaded there is no garbage to look for: whoever goes on for long turns that on
 again.
 """
@@ -36,6 +39,7 @@ IGNORED = (
     *range(signal.SIGRTMIN + 1, signal.SIGRTMAX + 1),
 )
 """By Go's runtime, and so by etcd, besides those that do nothing anyway. Children inherit that."""
+OPENSSL_VARIABLES = ("OPENSSL_CONF", "OPENSSL_CONF_INCLUDE", "OPENSSL_MODULES", "OPENSSL_ENGINES")
 
 
 def prepare() -> None:
@@ -56,4 +60,6 @@ def prepare() -> None:
 
 
 gc.disable()
+for _name in OPENSSL_VARIABLES:
+    os.environ.pop(_name, None)
 prepare()
