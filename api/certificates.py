@@ -9,31 +9,44 @@ Errors are etcd's and Go's texts, as far as they are about the same things.
 
 from __future__ import annotations
 
-import ipaddress
+import ctypes
 import os
 import ssl
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
+from trouped.api import pem
 from trouped.api.cipher_suites import openssl_ciphers
 from trouped.api.client_ca_list import name_authorities
 from trouped.api.go_syntax import quote
+from trouped.api.host_names import matches as matches
+from trouped.api.verification import DER, disable_session_cache, verify_like_go
 from trouped.raft.message import field_names, frozen
 
 PROTOCOLS: Final = ("h2", "http/1.1")
 """By preference. Reverse proxies offer both and send gRPC, which needs `h2`."""
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 NO_CERTIFICATE: Final = "tls: failed to find any PEM data in certificate input"
-DER: Final = 2  # _ssl.ENCODING_DER
 WRONG_NAME: Final = "client certificate authentication failed"  # etcd's text
 NAMES_TOLD: Final = 5
 """Of those in a certificate that is refused for them."""
-SESSIONS_MAX: Final = 1000
-"""Of clients of TLS 1.2, kept for when they come back: 10 KB each. OpenSSL would keep 20,000."""
+SECURITY_LEVEL_MIN: Final = 2
+"""OpenSSL's level for 112 bits of security: RSA keys of 2048 bits, and no SHA-1 signatures."""
 Connected: TypeAlias = ssl.SSLObject | ssl.SSLSocket
-_BEGIN: Final = b"-----BEGIN "
-_CERTIFICATE: Final = _BEGIN + b"CERTIFICATE-----"
+_CERTIFICATE_LABELS: Final = (b"CERTIFICATE", b"X509 CERTIFICATE")
+_MFD_CLOEXEC: Final = 1
+_STRONGER_KEY: Final = "an RSA key of at least 2048 bits or an ECDSA key of at least 256 bits"
+_PAIR_ERRORS: Final = {
+    "KEY_VALUES_MISMATCH": "tls: private key does not match public key",
+    "KEY_TYPE_MISMATCH": "tls: private key type does not match public key type",
+    "EE_KEY_TOO_SMALL": "tls: the certificate's key is too small in {cert}: "
+    f"issue a certificate with {_STRONGER_KEY}",
+    "CA_KEY_TOO_SMALL": "tls: the key of a CA is too small in {cert}: "
+    f"use a CA with {_STRONGER_KEY}",
+    "CA_MD_TOO_WEAK": "tls: a certificate's signature is too weak in {cert}: "
+    "issue it again with SHA-256 or stronger",
+}
 
 
 class CertificateError(Exception):
@@ -71,32 +84,54 @@ class TlsSettings:
 def make_context(settings: TlsSettings) -> ssl.SSLContext:
     """Read the files into what a server needs. Raises CertificateError."""
     _check_pair(settings)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = new_context(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_CIPHER_SERVER_PREFERENCE
     context.set_alpn_protocols(list(PROTOCOLS))
-    # A ticket holds the client's certificate without those that vouch for it: who comes back with
-    # one could not be looked at again. Go's clients keep none.
+    # OpenSSL does not verify the certificate of a resumed session, which may have expired since.
     context.options |= ssl.OP_NO_TICKET  # of TLS 1.2
     context.num_tickets = 0
-    _set_up(context, settings)
-    if settings.trusted_ca_file:
-        name_authorities(context, settings.trusted_ca_file)
+    disable_session_cache(context)
+    name_authorities(context, _set_up(context, settings))
     return context
 
 
 def make_dialling_context(settings: TlsSettings) -> ssl.SSLContext:
     """Read the files into what a member needs that dials another, which must have the name dialled.
 
-    Without `wants_certificate` anybody will do. Raises CertificateError.
+    Without `wants_certificate` the server is not verified. Raises CertificateError.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.hostname_checks_common_name = False  # Go has given it up
+    context = new_context(ssl.PROTOCOL_TLS_CLIENT)
     if not settings.wants_certificate:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     if settings.cert_file or settings.key_file:
         _check_pair(settings)
     _set_up(context, settings)
+    return context
+
+
+def make_client_context(
+    protocol: str, *, authority: str = "", cert: str = "", key: str = "", trusting: bool = False
+) -> ssl.SSLContext:
+    """Return the context of an outgoing connection. Raises CertificateError.
+
+    `protocol` is offered by ALPN. A `trusting` client does not verify the server.
+    """
+    settings = TlsSettings(cert, key, trusted_ca_file=authority, client_cert_auth=True)
+    context = make_dialling_context(settings)
+    context.set_alpn_protocols([protocol])
+    if trusting:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def new_context(protocol: int) -> ssl.SSLContext:
+    """Return a context that refuses weak keys and signatures even if the system allows them."""
+    context = ssl.SSLContext(protocol)
+    if context.security_level < SECURITY_LEVEL_MIN:
+        ciphers = [cipher["name"] for cipher in context.get_ciphers()]
+        context.set_ciphers(":".join([*ciphers, f"@SECLEVEL={SECURITY_LEVEL_MIN}"]))
     return context
 
 
@@ -107,8 +142,8 @@ def _check_pair(settings: TlsSettings) -> None:
         raise CertificateError(text)
 
 
-def _set_up(context: ssl.SSLContext, settings: TlsSettings) -> None:
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # who is trusted need not be a root
+def _set_up(context: ssl.SSLContext, settings: TlsSettings) -> list[bytes]:
+    """Apply the settings of both directions; return the certificates of the CA file."""
     context.minimum_version = VERSIONS.get(settings.tls_min_version, ssl.TLSVersion.TLSv1_2)
     if settings.tls_max_version:
         context.maximum_version = VERSIONS[settings.tls_max_version]
@@ -117,89 +152,88 @@ def _set_up(context: ssl.SSLContext, settings: TlsSettings) -> None:
     if settings.cert_file:
         load_pair(context, settings.cert_file, settings.key_file)
     if settings.wants_certificate:
-        context.verify_mode = ssl.CERT_REQUIRED
+        verify_like_go(context)
         if settings.trusted_ca_file:
-            _trust(context, settings.trusted_ca_file)
-        else:
-            context.set_default_verify_paths()  # the system's authorities, as for Go
-
-
-def make_client_context(
-    protocol: str, *, authority: str = "", cert: str = "", key: str = "", trusting: bool = False
-) -> ssl.SSLContext:
-    """Return what a client of others needs. Raises CertificateError.
-
-    `protocol` is the one it speaks; a `trusting` one verifies nobody.
-    """
-    try:
-        context = ssl.create_default_context(cafile=authority or None)
-    except (ssl.SSLError, OSError):
-        raise CertificateError(f"no certificate can be read from {authority}") from None
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 wants extensions, Go does not
-    context.set_alpn_protocols([protocol])
-    if bool(cert) != bool(key):
-        text = f"KeyFile and CertFile must both be present[key: {key}, cert: {cert}]"
-        raise CertificateError(text)
-    if cert:
-        load_pair(context, cert, key)
-    if trusting:
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    return context
+            return _trust(context, settings.trusted_ca_file)
+        context.set_default_verify_paths()  # the system's authorities, as for Go
+    return []
 
 
 def load_pair(context: ssl.SSLContext, cert: str, key: str) -> None:
     """Have a context show a certificate, or say what is wrong with it. Raises CertificateError."""
-    shown, secret = _read(cert), _read(key)
-    if _CERTIFICATE not in shown:
-        if _BEGIN not in shown:
+    cert_blocks, key_blocks = pem.decode(_read(cert)), pem.decode(_read(key))
+    chain = _certificates(cert_blocks)
+    if not chain:
+        if not cert_blocks:
             raise CertificateError(NO_CERTIFICATE)
         found = ", but did find a private key; PEM inputs may have been switched"
         text = "tls: failed to find certificate PEM data in certificate input"
-        raise CertificateError(text + (found if b" PRIVATE KEY-----" in shown else ""))
-    if b" PRIVATE KEY-----" not in secret:
+        raise CertificateError(text + (found if _keys(cert_blocks) else ""))
+    if not _keys(key_blocks):
         text = "tls: failed to find any PEM data in key input"
-        if _CERTIFICATE in secret:
+        if _certificates(key_blocks):
             text = "tls: found a certificate rather than a key in the PEM for the private key"
         raise CertificateError(text)
     try:
-        # The password is for keys that have one: OpenSSL would ask for it at the terminal.
-        context.load_cert_chain(cert, key, password="")
-    except (ssl.SSLError, OSError, ValueError) as error:
-        reason = getattr(error, "reason", None) or ""
-        text = "tls: failed to parse private key"
-        if reason == "KEY_VALUES_MISMATCH":
-            text = "tls: private key does not match public key"
-        elif reason == "KEY_TYPE_MISMATCH":
-            text = "tls: private key type does not match public key type"
-        elif reason == "EE_KEY_TOO_SMALL":
-            text = "tls: the certificate's key is too small for this system's OpenSSL"
-        elif reason == "CA_MD_TOO_WEAK":  # SHA-1, say
-            text = "tls: the certificate's signature is too weak for this system's OpenSSL"
-        elif not _is_certificate(shown):
-            text = NO_CERTIFICATE
+        # With a password OpenSSL does not ask for one at the terminal.
+        try:
+            context.load_cert_chain(cert, key, password="")
+        except ssl.SSLError:  # perhaps a spelling of PEM that only Go reads
+            with _memory_file(pem.encode([*chain, _keys(key_blocks)[0]])) as path:
+                context.load_cert_chain(path, password="")
+    except (OSError, ValueError) as error:
+        if known := _PAIR_ERRORS.get(getattr(error, "reason", None) or ""):
+            raise CertificateError(known.format(cert=cert)) from None
+        text = "tls: failed to parse private key" if _is_parsable(chain) else NO_CERTIFICATE
         raise CertificateError(text) from None
 
 
-def _is_certificate(shown: bytes) -> bool:
+def _certificates(blocks: list[pem.Block]) -> list[pem.Block]:
+    return [block for block in blocks if block.label in _CERTIFICATE_LABELS]
+
+
+def _keys(blocks: list[pem.Block]) -> list[pem.Block]:
+    return [block for block in blocks if block.label.endswith(b"PRIVATE KEY")]
+
+
+@contextmanager
+def _memory_file(data: bytes) -> Iterator[str]:
+    """Yield a path to `data`: `ssl` loads keys only from files, and no key may reach a disk."""
+    # os.memfd_create is missing from Pythons that were built for an old C library, such as conda's.
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise CertificateError(f"memfd_create: {os.strerror(ctypes.get_errno()).lower()}")
+    with open(descriptor, "wb") as file:
+        file.write(data)
+        file.flush()
+        yield f"/proc/self/fd/{descriptor}"
+
+
+def _is_parsable(certificates: list[pem.Block]) -> bool:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=_ascii(shown))
+        context.load_verify_locations(cadata=pem.encode(certificates).decode())
     except ssl.SSLError:
         return False
     return True
 
 
-def _trust(context: ssl.SSLContext, path: str) -> None:
+def _trust(context: ssl.SSLContext, path: str) -> list[bytes]:
+    certificates = read_certificates(path)
     try:
-        context.load_verify_locations(cadata=_ascii(_read(path)))
-    except (ssl.SSLError, ValueError, TypeError):
+        for der in certificates:
+            context.load_verify_locations(cadata=der)
+    except (ssl.SSLError, ValueError):
         raise CertificateError(f"no certificate can be read from {path}") from None
+    return certificates
 
 
-def _ascii(pem: bytes) -> str:
-    """Return certificates as Python's `ssl` takes them: comments may be in any language."""
-    return pem.decode("ascii", "backslashreplace")
+def read_certificates(path: str) -> list[bytes]:
+    """Return the certificates of a PEM file as DER, at least one. Raises CertificateError."""
+    certificates = [block.der for block in _certificates(pem.decode(_read(path)))]
+    if not certificates:
+        raise CertificateError(f"no certificate can be read from {path}")
+    return certificates
 
 
 def _read(path: str) -> bytes:
@@ -221,11 +255,9 @@ def revoked_serials(path: str) -> frozenset[int]:
     from cryptography import x509
 
     data = _read(path)
+    lists = [block.der for block in pem.decode(data) if block.label == b"X509 CRL"] or [data]
     try:
-        if data.startswith(_BEGIN):
-            found = x509.load_pem_x509_crl(data)
-        else:
-            found = x509.load_der_x509_crl(data)
+        found = [revoked for der in lists for revoked in x509.load_der_x509_crl(der)]
         return frozenset(revoked.serial_number for revoked in found)
     except ValueError:
         raise CertificateError(f"no revocation list can be read from {path}") from None
@@ -271,7 +303,8 @@ class Certificates:
         if seen != self._seen:
             first, self._seen = self._seen is None, seen
             self._load(first=first)
-        elif self._context is not None and self._context.session_stats()["number"] > SESSIONS_MAX:
+        elif self._context is not None and self._context.session_stats()["number"]:
+            # The session cache could not be disabled. A new context has an empty one.
             with suppress(CertificateError):  # the files are broken now, and that was told
                 self._context = self._make(self._settings)
 
@@ -357,26 +390,3 @@ def subject_names(tls: Connected) -> tuple[tuple[str, str], ...]:
     """Return the names and addresses that the client's certificate is for."""
     names: Any = (tls.getpeercert() or {}).get("subjectAltName", ())
     return tuple(names)
-
-
-def matches(wanted: str, shown: Iterable[tuple[str, str]]) -> bool:
-    """Whether a certificate with these names is for a host name or an address, as Go sees it."""
-    text = wanted[1:-1] if wanted.startswith("[") and wanted.endswith("]") else wanted
-    try:
-        address = ipaddress.ip_address(text)
-    except ValueError:
-        host = wanted.lower().removesuffix(".")
-        return any(kind == "DNS" and _is_host(host, name.lower()) for kind, name in shown)
-    return any(
-        kind == "IP Address" and ipaddress.ip_address(value.strip()) == address
-        for kind, value in shown
-    )
-
-
-def _is_host(host: str, pattern: str) -> bool:
-    """Whether a name, or one with `*` as its first part, stands for a host."""
-    pattern = pattern.removesuffix(".")
-    if pattern.startswith("*."):
-        first, dot, rest = host.partition(".")
-        return bool(first and dot) and rest == pattern[2:]
-    return bool(host) and host == pattern

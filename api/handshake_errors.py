@@ -13,12 +13,20 @@ _REASONS: Final = {
     "WRONG_VERSION_NUMBER": NO_HANDSHAKE,
     "HTTP_REQUEST": NO_HANDSHAKE,
 }
+_REMEDIES: Final = {
+    66: "issue it with an RSA key of at least 2048 bits, or an ECDSA key",  # EE_KEY_TOO_SMALL
+    67: "use a CA with an RSA key of at least 2048 bits, or an ECDSA key",  # CA_KEY_TOO_SMALL
+    68: "issue it again with SHA-256 or stronger",  # CA_MD_TOO_WEAK
+}
+"""By OpenSSL's X509_V_ERR code."""
 
 
 def reason_of(error: Exception) -> str:
     """Say in words why a handshake has failed."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"tls: failed to verify certificate: {error.verify_message}"
+        text = f"tls: failed to verify certificate: {error.verify_message}"
+        remedy = _REMEDIES.get(error.verify_code)
+        return f"{text}: {remedy}" if remedy else text
     reason = getattr(error, "reason", None) or str(error)
     if reason in _REASONS:
         return _REASONS[reason]

@@ -14,7 +14,14 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from trouped.api.certificates import CertificateError, TlsSettings, load_pair, make_context
+from trouped.api.certificate_warnings import warnings_for
+from trouped.api.certificates import (
+    CertificateError,
+    TlsSettings,
+    load_pair,
+    make_context,
+    new_context,
+)
 from trouped.api.urls import is_ip, split_host_port
 from trouped.raft.message import replaced
 from trouped.supervisor.config.errors import ConfigError
@@ -60,7 +67,14 @@ def with_certificates(config: Config, sink: LogSink) -> Config:
     )
     suites = {"cipher-suites": list(config.cipher_suites)}
     sink.log("info", "starting with client TLS", **{"tls-info": described}, **suites)
+    warn_about_certificates(TlsSettings.of(config.to_dict()), sink)
     return config
+
+
+def warn_about_certificates(settings: TlsSettings, sink: LogSink) -> None:
+    """Log what loads but will fail in handshakes, with the remedy."""
+    for warning in warnings_for(settings):
+        sink.log("warn", "some TLS connections will be refused", **warning)
 
 
 def _check(config: Config) -> None:
@@ -70,7 +84,7 @@ def _check(config: Config) -> None:
         text = "ClientKeyFile and ClientCertFile must both be present or both absent"
         raise CertificateError(f"{text}: key: {key}, cert: {cert}]")
     if cert:
-        load_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), cert, key)
+        load_pair(new_context(ssl.PROTOCOL_TLS_CLIENT), cert, key)
     pages = config.listen_client_http_urls or config.listen_client_urls
     suites = set(config.cipher_suites)
     if suites and not suites & HTTP2_CIPHERS and any(url.is_secure for url in pages):

@@ -32,6 +32,7 @@ class Authority:
         issuer = above or self
         builder = issuer._builder(self._name, self._key, days)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), True)
+        builder = builder.add_extension(key_usage("key_cert_sign", "crl_sign"), True)
         self._own = builder.sign(issuer._key, hashes.SHA256())
         self.path = folder / f"{name}.crt"
         self.path.write_bytes(self._own.public_bytes(serialization.Encoding.PEM))
@@ -46,6 +47,11 @@ class Authority:
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - datetime.timedelta(days=30))
             .not_valid_after(now + datetime.timedelta(days=days))
+            # Python's default context, which tests use as a client, requires these since 3.13.
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), False
+            )
         )
 
     def issue(
@@ -60,7 +66,7 @@ class Authority:
         """Issue a certificate, for `days` from now (it has run out where they are below 0)."""
         key = ec.generate_private_key(ec.SECP256R1())
         builder = self._builder(_named(name if common_name is None else common_name), key, days)
-        builder = builder.add_extension(x509.SubjectAlternativeName(_alternatives(hosts)), False)
+        builder = builder.add_extension(alternative_names(hosts), False)
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), False)
         certificate = builder.sign(self._key, hashes.SHA256())
@@ -102,11 +108,21 @@ def _named(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)] if name else [])
 
 
-def _alternatives(hosts: Sequence[str]) -> list[x509.GeneralName]:
+def key_usage(*allowed: str) -> x509.KeyUsage:
+    """Return the extension with these bits set, named as `cryptography` names them."""
+    names = (
+        "digital_signature", "content_commitment", "key_encipherment", "data_encipherment",
+        "key_agreement", "key_cert_sign", "crl_sign", "encipher_only", "decipher_only",
+    )  # fmt: skip
+    return x509.KeyUsage(**dict.fromkeys(names, False) | dict.fromkeys(allowed, True))
+
+
+def alternative_names(hosts: Sequence[str]) -> x509.SubjectAlternativeName:
+    """Return the extension for these host names and IP addresses."""
     found: list[x509.GeneralName] = []
     for host in hosts:
         try:
             found.append(x509.IPAddress(ipaddress.ip_address(host)))
         except ValueError:
             found.append(x509.DNSName(host))
-    return found
+    return x509.SubjectAlternativeName(found)

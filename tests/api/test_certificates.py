@@ -20,7 +20,7 @@ from trouped.api.certificates import (
     make_client_context,
     make_context,
     make_dialling_context,
-    matches,
+    new_context,
     revoked_serials,
 )
 
@@ -203,36 +203,17 @@ def test_without_files_that_can_be_used_there_is_nothing_to_shake_hands_with(
     assert [msg for msg, _ in replaced.told] == ["certificates can't be used"]
 
 
-def meet(server: ssl.SSLContext, client: ssl.SSLContext, session: Any = None) -> tuple[Any, Any]:
+def meet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Any, Any]:
     """Shake hands in memory; return both sides."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = (
-        client.wrap_bio(to_client, to_server, server_hostname="localhost", session=session),
+        client.wrap_bio(to_client, to_server, server_hostname="localhost"),
         server.wrap_bio(to_server, to_client, server_side=True),
     )
     for side in sides * 3:
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
     return sides
-
-
-def test_certificates_need_no_more_extensions_than_for_go(
-    authority: Authority, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    make = ssl.create_default_context
-
-    def make_as_python_3_13(**given: Any) -> ssl.SSLContext:
-        context = make(**given)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", make_as_python_3_13)
-    folder = authority.folder
-    server = make_context(TlsSettings(str(folder / "server.crt"), str(folder / "server.key")))
-
-    client, _ = meet(server, make_client_context("h2", authority=str(authority.path)))
-
-    assert client.getpeercert()
 
 
 def test_an_authority_below_another_is_trusted_without_it(tmp_path: Path) -> None:
@@ -261,50 +242,6 @@ def test_an_authority_below_another_is_trusted_without_it(tmp_path: Path) -> Non
         meet(make_context(TlsSettings(*files["good"])), make_client_context("h2"))
 
 
-@pytest.mark.parametrize("options", [0, ssl.OP_NO_TICKET])
-def test_who_resumes_a_session_is_looked_at_again(tmp_path: Path, options: int) -> None:
-    authority = Authority(tmp_path)
-    server, alice, mallory = map(authority.issue, ("server", "alice", "mallory"))
-    revoked = authority.revoke(tmp_path / "crl", mallory)
-    settings = TlsSettings(
-        str(server.cert), str(server.key), str(authority.path), client_crl_file=str(revoked)
-    )
-    certificates = Certificates(settings, lambda *_: None)
-    found = []
-
-    for pair in (alice, mallory):
-        client = ssl.create_default_context(cafile=authority.path)
-        client.maximum_version = ssl.TLSVersion.TLSv1_2
-        client.options |= options
-        client.load_cert_chain(pair.cert, pair.key)
-        context = certificates.context
-        assert context is not None
-        first, kept = meet(context, client)
-        _, again = meet(context, client, first.session)
-        found.append([bool(certificates.refusal(side)) for side in (kept, again)])
-
-    assert found == [[False, False], [True, True]]
-
-
-def test_sessions_are_kept_for_so_many_clients(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("trouped.api.certificates.SESSIONS_MAX", 2)
-    replaced = Replaced(tmp_path)
-    client = ssl.create_default_context(cafile=replaced.authority.path)
-    client.maximum_version = ssl.TLSVersion.TLSv1_2
-    kept, numbers = [], []
-
-    for _ in range(5):
-        context = replaced.look()
-        assert context is not None
-        kept.append(meet(context, client))
-        numbers.append(context.session_stats()["number"])
-
-    assert numbers == [1, 2, 3, 1, 2]
-    assert replaced.told == []
-
-
 @pytest.mark.parametrize("pem", [True, False])
 def test_a_revocation_list_is_its_numbers(tmp_path: Path, pem: bool) -> None:
     authority = Authority(tmp_path)
@@ -317,25 +254,12 @@ def test_a_revocation_list_is_its_numbers(tmp_path: Path, pem: bool) -> None:
         revoked_serials(str(alice.cert))
 
 
-@pytest.mark.parametrize(
-    ("wanted", "name", "expected"),
-    [
-        ("db.example.com", "db.example.com", True),
-        ("DB.example.com.", "db.Example.com", True),
-        ("db.example.com", "*.example.com", True),
-        ("a.db.example.com", "*.example.com", False),
-        ("example.com", "*.example.com", False),
-        ("db.example.com", "example.com", False),
-        ("", "*.", False),
-    ],
-)
-def test_a_host_name_is_one_of_the_certificates(wanted: str, name: str, expected: bool) -> None:
-    assert matches(wanted, [("DNS", name)]) is expected
+def test_low_security_level_of_the_system_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
+    default = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    monkeypatch.setattr("trouped.api.certificates.SECURITY_LEVEL_MIN", default.security_level + 1)
 
+    context = new_context(ssl.PROTOCOL_TLS_SERVER)
 
-def test_an_address_is_compared_as_one() -> None:
-    shown = [("DNS", "10.0.0.1"), ("IP Address", "10.0.0.2"), ("IP Address", "0:0:0:0:0:0:0:1\n")]
-
-    found = [matches(each, shown) for each in ("10.0.0.1", "10.0.0.2", "::1", "[::1]", "::2")]
-
-    assert found == [False, True, True, True, False]
+    assert context.get_ciphers() == default.get_ciphers()
+    context.set_ciphers("ECDHE-RSA-AES128-GCM-SHA256")  # as --cipher-suites does
+    assert context.security_level == default.security_level + 1

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 
+from tests.certificate_chains import chains
 from tests.certificates import Authority
 from trouped.supervisor.client_tls import with_certificates
 from trouped.supervisor.config.config import Config, parse
@@ -151,3 +152,14 @@ def test_health_checks_show_the_clients_certificate_if_there_is_one(tmp_path: Pa
     assert own_certificate(read(tmp_path, *own)) is None
     assert own_certificate(read(tmp_path, *own, "--client-cert-auth")) == ("/c", "/k")
     assert own_certificate(read(tmp_path, *own, *client, "--trusted-ca-file=a")) == ("/cc", "/ck")
+
+
+def test_ca_that_cannot_issue_is_logged_at_startup(tmp_path: Path, given: list[str]) -> None:
+    _, _, ca = chains()["issuer with certSign only"].write(tmp_path)
+    sink = Sink()
+
+    prepared(read(tmp_path, *given, f"--trusted-ca-file={ca}"), sink)
+
+    level, msg, fields = sink.lines[-1]
+    assert (level, msg, fields["path"]) == ("warn", "some TLS connections will be refused", ca)
+    assert "basicConstraints=CA:TRUE" in fields["remedy"]
