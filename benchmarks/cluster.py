@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import bench, report, results
+from benchmarks.children import tied_to_parent
 from benchmarks.cluster_members import Cluster, clusters
 from benchmarks.workloads import KEYS, Workload
 
@@ -47,7 +48,7 @@ def check_perf(cluster: Cluster) -> list[str]:
     if not program.exists():
         return ["no etcdctl beside this Python"]
     done = subprocess.run(
-        [str(program), f"--endpoints={endpoints}", "check", "perf", "--load=m"],
+        tied_to_parent([program, f"--endpoints={endpoints}", "check", "perf", "--load=m"]),
         capture_output=True,
         text=True,
         timeout=PERF_TIMEOUT,

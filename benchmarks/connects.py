@@ -18,6 +18,7 @@ from typing import Final, cast
 
 import uvloop
 
+from benchmarks.children import tied_to_parent
 from benchmarks.generator import ROOT, GeneratorError
 from benchmarks.load import tls_of
 
@@ -83,7 +84,9 @@ def connects(endpoint: str, cacert: Path | None, seconds: float) -> float:
     """Measure in a process of its own. Raises GeneratorError."""
     command = [sys.executable, "-m", "benchmarks.connects", "--endpoint", endpoint]
     command += ["--seconds", str(seconds), *(["--cacert", str(cacert)] if cacert else [])]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, check=False)
+    done = subprocess.run(
+        tied_to_parent(command), capture_output=True, text=True, cwd=ROOT, check=False
+    )
     if done.returncode:
         raise GeneratorError(f"no connections to {endpoint}: {done.stderr}")
     return float(done.stdout)

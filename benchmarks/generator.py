@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.children import tied_to_parent
 from benchmarks.latency import LoadResult
 
 ROOT: Final = Path(__file__).resolve().parent.parent
@@ -65,7 +66,7 @@ def running(endpoint: str, options: Options) -> Iterator[Running]:
     """Run the load while the body runs; after it `result` is there. Raises GeneratorError."""
     command = [sys.executable, "-m", "benchmarks.load", "--endpoint", endpoint, "--announce"]
     process = subprocess.Popen(
-        [*command, *options.arguments()],
+        tied_to_parent([*command, *options.arguments()]),
         stdout=subprocess.PIPE,
         stdin=subprocess.DEVNULL,
         text=True,
@@ -79,7 +80,7 @@ def running(endpoint: str, options: Options) -> Iterator[Running]:
         finished = True
     finally:
         if not finished:
-            process.terminate()
+            process.kill()  # SIGTERM does not end a load of a fixed count
         process.communicate()
 
 

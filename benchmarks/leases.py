@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import tempfile
 import time
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,7 +28,7 @@ from benchmarks import bench, report, results
 from benchmarks.calls import Calls, check, connect
 from benchmarks.client import ClosedLoop, LoadConnection
 from benchmarks.generator import Options, running
-from benchmarks.members import Member, Server
+from benchmarks.members import Member, Server, folder_for_servers
 from benchmarks.pairs import turns
 from benchmarks.payloads import PUT_PATH, Request, frame, headers
 from trouped.etcdpb import rpc_pb2
@@ -305,10 +304,10 @@ SCENES: Final = {"kept": kept, "expiring": expiring}
 
 def run(server: Server, scene: str, size: Size, folder: Path | None) -> dict[str, float]:
     """Run one scene on a fresh member and return its figures."""
-    with tempfile.TemporaryDirectory(prefix="trouped-bench-", dir=folder) as directory:
-        member = Member(server, Path(directory))
-        member.start()
+    with folder_for_servers(folder) as directory:
+        member = Member(server, directory)
         try:
+            member.start()
             return uvloop.run(SCENES[scene](member, size))
         finally:
             member.stop()

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks import bench, report, results
+from benchmarks.children import tied_to_parent
 from benchmarks.compaction import IN_FLIGHT, KEYS, MARGIN_SECONDS, saturation
 from benchmarks.generator import GeneratorError, Options, running
 from benchmarks.latency import percentile, read_samples
@@ -70,7 +71,7 @@ def run(*command: str | Path) -> float:
     """Run a program and return the seconds it took. Raises GeneratorError if it fails."""
     began = time.monotonic()
     done = subprocess.run(
-        [str(word) for word in command],
+        tied_to_parent(command),
         capture_output=True,
         text=True,
         env={**os.environ, "ETCDCTL_API": "3"},

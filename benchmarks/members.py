@@ -13,13 +13,14 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
 from benchmarks import procfs
+from benchmarks.children import tied_to_parent
 from benchmarks.unary import CallError, linearizable_range, put
 
 QUOTA_BYTES: Final = 8 << 30
@@ -132,7 +133,7 @@ class Member:
         """Start the process and return at once."""
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
-                self.command(),
+                tied_to_parent(self.command()),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -245,19 +246,22 @@ def make_certificate(folder: Path) -> Path:
 
 @contextmanager
 def folder_for_servers(parent: Path | None) -> Iterator[Path]:
-    """Give a folder that is deleted at the end; until then SIGTERM ends all as Ctrl-C does."""
+    """Give a folder that is deleted at the end. Until then SIGTERM and SIGHUP raise SystemExit."""
+    exiting = False
 
     def end(number: int, _: object) -> None:
-        sys.exit(128 + number)
+        nonlocal exiting
+        if not exiting:  # a second signal must not interrupt the cleanup
+            exiting = True
+            sys.exit(128 + number)
 
-    is_main = threading.current_thread() is threading.main_thread()
-    before = signal.signal(signal.SIGTERM, end) if is_main else None
-    try:
+    with ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            for number in (signal.SIGTERM, signal.SIGHUP):
+                if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
+                    stack.callback(signal.signal, number, signal.signal(number, end))
         with tempfile.TemporaryDirectory(prefix="trouped-bench-", dir=parent) as folder:
             yield Path(folder)
-    finally:
-        if is_main:
-            signal.signal(signal.SIGTERM, before)
 
 
 @contextmanager

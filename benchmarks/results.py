@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.children import tied_to_parent
 from benchmarks.generator import ROOT
 from benchmarks.members import Server
 
@@ -86,6 +87,11 @@ def _processor() -> str:
 
 def _output(command: list[str]) -> str:
     done = subprocess.run(
-        command, cwd=ROOT, check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+        tied_to_parent(command),
+        cwd=ROOT,
+        check=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        text=True,
     )
     return done.stdout.strip()

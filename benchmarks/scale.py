@@ -10,7 +10,6 @@ import argparse
 import os
 import signal
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,7 +17,7 @@ from typing import Any, Final
 
 from benchmarks import bench, report, results
 from benchmarks.generator import Options, load
-from benchmarks.members import Member, MemberError, Server, answers_reads
+from benchmarks.members import Member, MemberError, Server, answers_reads, folder_for_servers
 from benchmarks.pairs import turns
 from benchmarks.unary import count_keys, put
 from benchmarks.workloads import VALUE_BYTES
@@ -130,10 +129,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "ranges": ranges,
         "idle_seconds": idle_seconds,
     }
-    with tempfile.TemporaryDirectory(prefix="trouped-bench-", dir=given.directory) as folder:
+    with folder_for_servers(given.directory) as folder:
         result["servers"] = measure(
             servers,
-            Path(folder),
+            folder,
             keys=keys,
             ranges=ranges,
             rounds=given.rounds,

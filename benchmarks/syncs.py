@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import procfs
+from benchmarks.children import tied_to_parent
 from benchmarks.generator import Options, load
 from benchmarks.members import Member
 
@@ -71,7 +72,9 @@ def traced(member: Member, folder: Path, puts: int, in_flight: int) -> dict[str,
     command = ["strace", "-f", "-q", "-e", "trace=fdatasync,fsync", "-o", str(output)]
     for pid in pids:
         command += ["-p", pid]
-    tracer = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    tracer = subprocess.Popen(
+        tied_to_parent(command), stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
     try:
         time.sleep(_ATTACH_SECONDS)
         if tracer.poll() is not None:

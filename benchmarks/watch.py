@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import struct
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -32,7 +31,7 @@ from ngh2.events import DataReceived
 from benchmarks import bench, report, results
 from benchmarks.client import ClosedLoop, Load, LoadConnection, OpenLoop
 from benchmarks.generator import Options, load, running
-from benchmarks.members import Member, Server
+from benchmarks.members import Member, Server, folder_for_servers
 from benchmarks.pairs import turns
 from benchmarks.payloads import PUT_PATH, Request, frame, headers, key
 from trouped.etcdpb import rpc_pb2
@@ -280,10 +279,10 @@ def run(
     server: Server, scene: str, seconds: float, history: int, folder: Path | None
 ) -> dict[str, Any]:
     """Run one scene on a fresh member and return its figures."""
-    with tempfile.TemporaryDirectory(prefix="trouped-bench-", dir=folder) as directory:
-        member = Member(server, Path(directory))
-        member.start()
+    with folder_for_servers(folder) as directory:
+        member = Member(server, directory)
         try:
+            member.start()
             if scene in SCENES:
                 return uvloop.run(SCENES[scene](member, seconds))
             return uvloop.run(catch_up(member, seconds, history))

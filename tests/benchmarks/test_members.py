@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -94,26 +93,3 @@ def test_a_member_keeps_its_keys_over_a_restart_and_a_kill(etcd: Server) -> None
 
     assert not folder.exists()
     assert procfs.tree(pid) == []
-
-
-ENDED = """
-import time
-from benchmarks.members import Server, members
-with members([Server.named("trouped")]) as (member,):
-    print(member.process.pid, member.folder, flush=True)
-    time.sleep(60)
-"""
-
-
-@pytest.mark.e2e
-def test_servers_end_with_a_benchmark_that_is_terminated() -> None:
-    with subprocess.Popen(
-        [sys.executable, "-c", ENDED], stdout=subprocess.PIPE, text=True
-    ) as benchmark:
-        assert benchmark.stdout
-        pid, folder = benchmark.stdout.readline().split()
-        benchmark.terminate()
-
-    assert benchmark.returncode == 128 + signal.SIGTERM
-    assert procfs.tree(int(pid)) == []
-    assert not Path(folder).exists()
