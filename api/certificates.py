@@ -21,6 +21,7 @@ from trouped.api.cipher_suites import openssl_ciphers
 from trouped.api.client_ca_list import name_authorities
 from trouped.api.go_syntax import quote
 from trouped.api.host_names import matches as matches
+from trouped.api.tls_socket import TlsSocket
 from trouped.api.verification import DER, disable_session_cache, verify_like_go
 from trouped.raft.message import field_names, frozen
 
@@ -129,6 +130,7 @@ def make_client_context(
 def new_context(protocol: int) -> ssl.SSLContext:
     """Return a context that refuses weak keys and signatures even if the system allows them."""
     context = ssl.SSLContext(protocol)
+    context.sslsocket_class = TlsSocket
     if context.security_level < SECURITY_LEVEL_MIN:
         ciphers = [cipher["name"] for cipher in context.get_ciphers()]
         context.set_ciphers(":".join([*ciphers, f"@SECLEVEL={SECURITY_LEVEL_MIN}"]))

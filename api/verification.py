@@ -28,6 +28,7 @@ from typing import Any, Final
 
 from trouped.api import libssl
 from trouped.api.host_names import names_for
+from trouped.api.tls_socket import TlsSocket
 
 CHAIN_LENGTH_MAX: Final = 16
 """Certificates that a peer may send. Bounds the work done for an unauthenticated peer."""
@@ -250,7 +251,7 @@ class _VerifiedObject(ssl.SSLObject):
         _check_chain(self)
 
 
-class _VerifiedSocket(ssl.SSLSocket):
+class _VerifiedSocket(TlsSocket):
     def do_handshake(self, block: bool = False) -> None:
         super().do_handshake(block)
         _check_chain(self)

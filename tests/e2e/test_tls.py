@@ -20,6 +20,7 @@ from google.protobuf.message import Message
 from tests.certificates import Authority, Pair
 from tests.e2e.etcdctl import PATIENT, binaries
 from tests.supervisor.toys import eventually
+from trouped.api.tls_socket import TlsSocket
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.member import Member, MemberError, distro_binary, free_port
@@ -88,6 +89,7 @@ def alice(secure: SecureMember) -> Pair:
 def connect(member: SecureMember, pair: Pair | None, port: int = 0) -> ssl.SSLSocket:
     """Open a connection that speaks TLS."""
     context = ssl.create_default_context(cafile=str(member.authority.path))
+    context.sslsocket_class = TlsSocket  # a refused connection must not fail the others
     context.set_ecdh_curve("prime256v1")
     if pair is not None:
         context.load_cert_chain(pair.cert, pair.key)

@@ -1,0 +1,43 @@
+"""A TLS socket whose failure does not spread to the other connections of its thread.
+
+OpenSSL has one error queue for each thread. With recent versions of OpenSSL, Python 3.13 and 3.14
+leave a system error such as EPIPE in that queue. The next read that would block, on any socket,
+then raises that error instead of SSLWantReadError. One lost peer would break the links to others.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from functools import wraps
+from typing import ParamSpec, TypeVar
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
+
+
+def _clearing_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
+    @wraps(method)
+    def call(*arguments: _P.args, **options: _P.kwargs) -> _R:
+        try:
+            return method(*arguments, **options)
+        except ssl.SSLError:  # Python has emptied the queue
+            raise
+        except OSError:
+            # `ssl` has no call for ERR_clear_error, but makes it when a cipher list is invalid.
+            with suppress(ssl.SSLError):
+                ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers("invalid")
+            raise
+
+    return call
+
+
+class TlsSocket(ssl.SSLSocket):
+    """Empties OpenSSL's error queue after a system error. The other I/O methods call these."""
+
+    do_handshake = _clearing_errors(ssl.SSLSocket.do_handshake)
+    read = _clearing_errors(ssl.SSLSocket.read)
+    write = _clearing_errors(ssl.SSLSocket.write)
+    send = _clearing_errors(ssl.SSLSocket.send)
+    unwrap = _clearing_errors(ssl.SSLSocket.unwrap)
