@@ -33,7 +33,8 @@ class LeaseCounts:
                 words[block + ApplierMetric.LEASES_GRANTED] += 1
                 first = block + ApplierMetric.LEASE_TTL
                 words[first + bisect_left(TTL_BOUNDS, seconds)] += 1
-                words[first + len(TTL_BOUNDS) + 1] += seconds
+                total = first + len(TTL_BOUNDS) + 1
+                words[total] = (words[total] + seconds) % (1 << 64)  # the largest TTL has 34 bits
             elif event == LeaseEvent.REVOKED:
                 words[block + ApplierMetric.LEASES_REVOKED] += 1
 

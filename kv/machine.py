@@ -115,7 +115,8 @@ class Machine:
     ) -> None:
         """`begins(ops)` is told of each batch before it is carried out.
 
-        `goes_on()` is called before each request that may take long: any but a plain put.
+        `goes_on()` is called before each request that may take long: any but a plain put. It is
+        also called before each range that a request reads.
         """
         self._begins = begins
         self._goes_on = goes_on
@@ -130,7 +131,7 @@ class Machine:
         """Forget everything since the last commit: the store has been rolled back."""
         self._state = self._store.load()
         self._progress = self._state.progress
-        self._writer = HistoryWriter(self._store, self._progress.hash, self.counts)
+        self._writer = HistoryWriter(self._store, self._progress.hash, self.counts, self._goes_on)
         self._leases = Leases(self._store, self._writer)
         self._sessions = Sessions(self._store, self._state.sessions)
         self._alarmed = bool(self._state.alarms)

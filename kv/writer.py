@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from struct import Struct
 from typing import Final, TypeAlias
 from zlib import crc32
@@ -33,9 +33,24 @@ _HASHED = _HEAD.pack
 class HistoryWriter:
     """Collects the changes of the open transaction. Implements kv.store.Reads."""
 
-    __slots__ = ("_base", "_store", "_sub", "_who", "attached", "changes", "counts", "hash")
+    __slots__ = (
+        *("_base", "_note_progress", "_store", "_sub", "_who"),
+        *("attached", "changes", "counts", "hash"),
+    )
 
-    def __init__(self, store: Store, rolling_hash: int, counts: Counts | None = None) -> None:
+    def __init__(
+        self,
+        store: Store,
+        rolling_hash: int,
+        counts: Counts | None = None,
+        note_progress: Callable[[], None] | None = None,
+    ) -> None:
+        """`note_progress()` is called before each read of a range.
+
+        One nested txn can hold 100,000 of them. An applier that is killed as stuck in the middle
+        would be killed again after every restart, on every member.
+        """
+        self._note_progress = note_progress or (lambda: None)
         self.counts = counts or Counts()
         self._store = store
         self._base = 0
@@ -93,11 +108,13 @@ class HistoryWriter:
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
     ) -> Sequence[KV]:
         """See Reads."""
+        self._note_progress()
         self.sync()
         return self._store.scan(key, end, revision, limit)
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
         """See Reads."""
+        self._note_progress()
         self.sync()
         return self._store.count(key, end, revision)
 

@@ -81,6 +81,9 @@ _CHANGE: Final = (
 )
 EVENTS_ROW_BYTES: Final = 1 << 20
 """Whoever reads one event has those of its row in memory."""
+BUFFER_BYTES_MAX: Final = 16 << 20
+"""Of the paths, values and events that the writer holds in memory. Requests of a few bytes can
+each produce megabytes of them, and running out of memory would stop every member."""
 _DUE: Final = (
     "SELECT expires, parent, name FROM v2_node WHERE expires != 0 "
     "ORDER BY expires, parent, name LIMIT 1"
@@ -95,12 +98,22 @@ class TreeReads:
     `events` told of last, `_row` and `_data` one of those rows.
     """
 
-    __slots__ = ("_data", "_execute", "_ids", "_index", "_known", "_places", "_row")
+    __slots__ = (
+        "_cached_bytes",
+        "_data",
+        "_execute",
+        "_ids",
+        "_index",
+        "_known",
+        "_places",
+        "_row",
+    )
 
     def __init__(self, queries: Queries) -> None:
         self._execute = queries.execute
         self._index = 0
         self._known: dict[bytes, Node | None] = {}
+        self._cached_bytes = 0
         self._ids: dict[bytes, int] = {}
         self._places: dict[int, tuple[int, int, int]] = {}
         self._row, self._data = 0, b""
@@ -119,10 +132,17 @@ class TreeReads:
     def node(self, path: bytes) -> Node | None:
         """See Reads."""
         known = self._known
-        if path not in known:
-            rows = self._execute(_NODE, path.rpartition(b"/")[::2]).fetchall()
-            known[path] = Node(path, bool(rows[0][0]), *rows[0][1:]) if rows else None
-        return known[path]
+        if path in known:
+            return known[path]
+        rows = self._execute(_NODE, path.rpartition(b"/")[::2]).fetchall()
+        node = known[path] = Node(path, bool(rows[0][0]), *rows[0][1:]) if rows else None
+        self._cached_bytes += len(path) + (len(node.value) if node else 0)
+        if self._cached_bytes > BUFFER_BYTES_MAX:
+            self._empty_cache()
+        return node
+
+    def _empty_cache(self) -> None:
+        self._known, self._ids, self._cached_bytes = {}, {}, 0
 
     def look_up(self, paths: Sequence[bytes]) -> None:
         """Read many nodes by one statement; `node` is asked for them then."""
@@ -219,7 +239,7 @@ class TreeRows(TreeReads):
     Invariant: all that is in `_nodes`, which is not written yet, is in `_known`.
     """
 
-    __slots__ = ("_events", "_heads", "_nodes", "_write")
+    __slots__ = ("_event_bytes", "_events", "_heads", "_nodes", "_write")
 
     def __init__(self, store: SqliteStore) -> None:
         super().__init__(store)
@@ -227,6 +247,7 @@ class TreeRows(TreeReads):
         self._nodes: dict[bytes, Node] = {}
         self._heads: list[tuple[bytes, int, int]] = []
         self._events: list[bytes] = []
+        self._event_bytes = 0
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
         """See Reads."""
@@ -235,17 +256,20 @@ class TreeRows(TreeReads):
 
     def save(self, index: int, counts: list[int]) -> None:
         """See Rows."""
-        self._write_nodes()
-        if self._events:
-            self._write("INSERT INTO v2_events VALUES (?, ?, ?, ?)", self._event_rows(index))
-            self._execute("DELETE FROM v2_events WHERE last <= ?", (index - EVENTS_KEPT,))
-            self._heads, self._events = [], []
+        self._write_events(index)
         self._execute("UPDATE v2_state SET number = ?, counts = ?", (index, msgpack.packb(counts)))
         self._index = index
         self._forget()
 
+    def _write_events(self, index: int) -> None:
+        """Write the buffered events, the last of which has this index."""
+        if self._events:
+            self._write("INSERT INTO v2_events VALUES (?, ?, ?, ?)", self._event_rows(index))
+            self._execute("DELETE FROM v2_events WHERE last <= ?", (index - EVENTS_KEPT,))
+            self._heads, self._events, self._event_bytes = [], [], 0
+
     def _event_rows(self, index: int) -> Iterator[tuple[int, int, bytes, bytes]]:
-        """Return the rows of the transaction's events, the last of which has this index."""
+        """Return the rows of the buffered events, the last of which has this index."""
         heads, events = self._heads, self._events
         first, begin, size = index - len(events) + 1, 0, 0
         for end, (_, _, length) in enumerate(heads, 1):
@@ -256,8 +280,12 @@ class TreeRows(TreeReads):
                 begin, size = end, 0
 
     def _forget(self) -> None:
-        self._known, self._ids, self._places = {}, {}, {}
-        self._row = 0
+        self._empty_cache()
+        self._places, self._row = {}, 0
+
+    def _empty_cache(self) -> None:
+        self._write_nodes()
+        super()._empty_cache()
 
     def put(self, node: Node) -> None:
         """See Rows."""
@@ -278,7 +306,6 @@ class TreeRows(TreeReads):
 
     def remove(self, node: Node) -> None:
         """See Rows."""
-        self._write_nodes()
         self._forget()
         parent, _, name = node.path.rpartition(b"/")
         self._execute("DELETE FROM v2_node WHERE parent = ? AND name = ?", (parent, name))
@@ -299,6 +326,9 @@ class TreeRows(TreeReads):
         """See Rows."""
         self._heads.append((path, kind, len(data)))
         self._events.append(data)
+        self._event_bytes += len(data)
+        if self._event_bytes > BUFFER_BYTES_MAX:
+            self._write_events(index)
 
 
 def _row(node: Node) -> tuple[Any, ...]:

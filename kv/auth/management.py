@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
+from copy import deepcopy
 from enum import IntEnum
 from typing import Any, Final
 
@@ -42,6 +43,7 @@ from trouped.kv.errors import (
     PASSWORD_CHECKED_EARLY,
     PERMISSION_NOT_GIVEN,
     PERMISSION_NOT_GRANTED,
+    REQUEST_TOO_LARGE,
     ROLE_ALREADY_EXIST,
     ROLE_EMPTY,
     ROLE_NOT_FOUND,
@@ -54,6 +56,10 @@ from trouped.kv.errors import (
     EtcdError,
 )
 from trouped.kv.store import AuthRows, Progress, Result
+
+ROW_BYTES_MAX: Final = 1_000_000_000 - 16
+"""Of a user's or role's row with its name: SQLite's limit, less the record header. A lower limit
+would refuse grants that members of 0.2 apply."""
 
 
 class AuthOp(IntEnum):
@@ -159,6 +165,12 @@ class AuthManager:
             self._forget_tokens(lambda user, used: True)
             self._commit()
 
+    def _save_row(self, name: str, row: bytes) -> None:
+        """Save a user or a role. Each grant adds to one row, so it can outgrow the database."""
+        if len(name.encode()) + len(row) > ROW_BYTES_MAX:
+            raise EtcdError(REQUEST_TOO_LARGE)
+        self._store.save_auth(name, row)
+
     def _commit(self) -> None:
         self.state.revision += 1
         self.state.changed()
@@ -167,14 +179,15 @@ class AuthManager:
     # --- users ------------------------------------------------------------------------------------
 
     def _user(self, name: str) -> User:
+        """Return a copy, so that a change which is refused later leaves the user as it was."""
         user = self.state.users.get(name)
         if user is None:
             raise EtcdError(USER_NOT_FOUND)
-        return user
+        return deepcopy(user)
 
     def _save_user(self, name: str, user: User) -> None:
+        self._save_row(USER_ROW + name, user.SerializeToString())
         self.state.users[name] = user
-        self._store.save_auth(USER_ROW + name, user.SerializeToString())
 
     def _add_user(self, request: AuthUserAddRequest) -> None:
         if not request.name:
@@ -228,14 +241,15 @@ class AuthManager:
     # --- roles ------------------------------------------------------------------------------------
 
     def _role(self, name: str) -> Role:
+        """Return a copy, as `_user` does."""
         role = self.state.roles.get(name)
         if role is None:
             raise EtcdError(ROLE_NOT_FOUND)
-        return role
+        return deepcopy(role)
 
     def _save_role(self, name: str, role: Role) -> None:
+        self._save_row(ROLE_ROW + name, role.SerializeToString())
         self.state.roles[name] = role
-        self._store.save_auth(ROLE_ROW + name, role.SerializeToString())
 
     def _add_role(self, request: AuthRoleAddRequest) -> None:
         if not request.name:

@@ -112,7 +112,7 @@ class Tree:
                 raise V2Error(V2Code.UNAUTHORIZED, b"Insufficient credentials")
             outcome = carry_out(self, request)
         except V2Error as error:
-            outcome = error
+            outcome = error.with_traceback(None)  # a cycle would keep every parent path alive
             place += len(COUNTED)
         self.counts[place] += 1
         return encode_result(self.index, outcome, made=self._made)

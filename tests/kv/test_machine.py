@@ -222,7 +222,7 @@ def test_whoever_waits_is_told_that_slow_requests_go_on() -> None:
     store = MemoryStore()
     store.begin()
     machine = Machine(store, goes_on=lambda: told.append(None))
-    slow = [DeleteRangeRequest(key=b"a", range_end=b"z"), TxnRequest()]
+    slow = [DeleteRangeRequest(key=b"a"), TxnRequest()]
     ops = bytes([Op.PUT, *(OPS[type(request).__name__] for request in slow)])
     requests = [put(b"k").SerializeToString(), *(r.SerializeToString() for r in slow)]
 
