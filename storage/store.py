@@ -303,7 +303,8 @@ def meta(queries: Queries, name: str, default: int) -> int:
 def load_auth_rows(queries: Queries, prefix: str) -> dict[str, bytes]:
     """Return the rows of users, roles or tokens whose names begin with a prefix."""
     statement = "SELECT name, value FROM meta WHERE name >= ? AND name < ?"
-    return dict(queries.execute(statement, (prefix, prefix + chr(0x10FFFF))).fetchall())
+    end = prefix[:-1] + chr(ord(prefix[-1]) + 1)
+    return dict(queries.execute(statement, (prefix, end)).fetchall())
 
 
 def load_conf_state(queries: Queries) -> ConfState:

@@ -14,7 +14,7 @@ import msgpack
 
 from trouped.etcdpb.auth_pb2 import Role, User
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW
-from trouped.kv.store import HistoryRow, Latest, Progress
+from trouped.kv.store import REVISION_MAX, HistoryRow, Latest, Progress
 from trouped.kv.writer import NO_ROW
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
@@ -24,6 +24,7 @@ from trouped.storage.bolt.records import (
     AUTH_REVISION,
     AUTH_ROLES,
     AUTH_USERS,
+    COUNTER_MAX,
     KEY,
     META,
     Entry,
@@ -33,11 +34,12 @@ from trouped.storage.bolt.records import (
     decode_change,
     decode_leases,
     decode_revision,
-    revision_key,
 )
 from trouped.storage.history_hash import BLANKS
 from trouped.storage.store import SqliteStore
 
+RESTORED_REVISION_MAX: Final = REVISION_MAX - (1 << 32)
+"""Leaves room for writes: the state machine stops at REVISION_MAX."""
 _BATCH_BYTES: Final = 1 << 20
 _ROW_BYTES: Final = 100  # what a small row takes in memory besides its data, at least
 
@@ -65,15 +67,19 @@ def load(file: BoltFile, store: SqliteStore, bump: int = 0) -> Progress:
         progress.revision = max(progress.revision, decode_revision(batch[-1][0])[0])
     if bump:
         progress.revision += bump
-        decode_revision(revision_key(progress.revision))
         progress.compact_revision = progress.revision
         blanks.append(progress.revision)
+    if progress.revision > RESTORED_REVISION_MAX:
+        raise BoltError(
+            f"revision {progress.revision} is beyond what trouped can count to: a restored "
+            f"cluster starts at {RESTORED_REVISION_MAX} at most"
+        )
     if blanks:
         store.set_meta(BLANKS, msgpack.packb(blanks))
     _load_auth(file, store)
     for lease in decode_leases(file):
         store.save_lease(lease)
-    store.save_alarms(decode_alarms(file))
+    store.save_alarms(set(decode_alarms(file)))
     return progress
 
 
@@ -84,13 +90,20 @@ def _load_auth(file: BoltFile, store: SqliteStore) -> None:
             store.save_auth(prefix + name, row)
     state = dict(file.entries(AUTH))
     revision = int.from_bytes(state.get(AUTH_REVISION, b"\1"))
+    if revision > COUNTER_MAX:
+        raise BoltError("snapshot file corrupted: the auth revision is out of range")
     store.save_auth_state(2 * revision + (state.get(AUTH_ENABLED) == b"\1"))
 
 
 def _batches(file: BoltFile) -> Iterator[list[Entry]]:
     batch: list[Entry] = []
     size = 0
+    last = (-1, -1)
     for rows in file.leaves(KEY):
+        for place, _ in rows:
+            previous, last = last, decode_revision(place)
+            if last <= previous:  # the keys ascend, but may differ in the tombstone mark alone
+                raise BoltError(f"snapshot file corrupted: revision {last[0]} is there twice")
         batch += rows
         size += sum(len(value) + _ROW_BYTES for _, value in rows)
         if size >= _BATCH_BYTES:

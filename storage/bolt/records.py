@@ -17,6 +17,7 @@ from trouped.etcdpb.auth_pb2 import Role, User
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.lease_pb2 import Lease as LeaseRecord
 from trouped.etcdpb.rpc_pb2 import AlarmMember, AlarmType
+from trouped.kv.lease_ops import TTL_MAX
 from trouped.kv.store import REVISION_MAX, SUB_BITS, SUB_MAX, Lease, row_id
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
@@ -33,6 +34,9 @@ FINISHED_COMPACT: Final = b"finishedCompactRev"
 STORAGE_VERSION: Final = b"storageVersion"
 AUTH_ENABLED: Final = b"authEnabled"
 AUTH_REVISION: Final = b"authRevision"
+
+COUNTER_MAX: Final = 1 << 61
+"""Of a key's version and the auth revision, which must keep fitting into SQLite's int64."""
 
 M = TypeVar("M", bound=Message)
 Entry: TypeAlias = tuple[bytes, bytes]
@@ -82,12 +86,16 @@ def decode_change(entry: Entry) -> Change | None:
     place, value = entry
     row = row_id(*decode_revision(place))
     if not value:
+        if row & SUB_MAX:
+            raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} changes no key")
         return None
     found = _parse(KeyValue, value)
     if place[_REVISION.size :] == _TOMBSTONE:
         return row, found.key, 0, 0, 0, b""
     if not found.key or found.version < 1:
         raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} changes no key")
+    if found.version > COUNTER_MAX:
+        raise BoltError(f"snapshot file corrupted: version {found.version} is out of range")
     return row, found.key, found.create_revision, found.version, found.lease, found.value
 
 
@@ -101,6 +109,8 @@ def decode_leases(file: BoltFile) -> Iterator[Lease]:
     """Yield all leases; no entry of a log has granted them. Raises BoltError."""
     for _, value in file.entries(LEASE):
         record = _parse(LeaseRecord, value)
+        if max(abs(record.TTL), abs(record.RemainingTTL)) > TTL_MAX:
+            raise BoltError(f"snapshot file corrupted: lease {record.ID:x} has a TTL out of range")
         yield Lease(record.ID, record.TTL, record.RemainingTTL, 0)
 
 
@@ -113,7 +123,8 @@ def decode_alarms(file: BoltFile) -> Iterator[tuple[int, int]]:
     """Yield (member id, alarm type) of all alarms. Raises BoltError."""
     for key, _ in file.entries(ALARM):
         record = _parse(AlarmMember, key)
-        yield record.memberID, record.alarm
+        if record.alarm != AlarmType.NONE:
+            yield record.memberID, record.alarm
 
 
 def decode_auth(kind: type[User] | type[Role], entry: Entry) -> tuple[str, bytes]:
