@@ -124,7 +124,7 @@ def duration_complaint(text: str) -> str:
     while term := _TERM.match(rest):
         rest = rest[term.end() :]
     number = re.match(r"[0-9]+(?:\.[0-9]*)?|\.[0-9]+", rest)
-    if number is None or int(number[0].partition(".")[0] or "0") > 1 << 63:
+    if number is None or int(number[0].partition(".")[0].lstrip("0")[:20] or "0") > 1 << 63:
         return f"time: invalid duration {shown}"
     unit = re.match(r"[^0-9.]*", rest[number.end() :])
     assert unit is not None

@@ -17,6 +17,8 @@ from typing import Final, Protocol
 HOUR_SECONDS: Final = 3600.0
 REVISION_INTERVAL_SECONDS: Final = 300.0
 SAMPLES_PER_INTERVAL: Final = 10
+WINDOW_MAX: Final = 1 << 30
+"""Samples: 12,000 years of them. A longer retention would overflow a deque's length."""
 _MILLISECONDS: Final = 1000
 
 
@@ -55,7 +57,7 @@ class Periodic:
         """`retention` in seconds, > 0."""
         assert retention > 0
         self._step = min(retention, HOUR_SECONDS) / SAMPLES_PER_INTERVAL
-        self._window = max(1, int(retention / self._step)) + 1
+        self._window = min(max(1, int(retention / self._step)) + 1, WINDOW_MAX)
         self._noted: deque[int] = deque(maxlen=self._window)
         self.next_poll = 0.0
         self._rest = 0  # notes until an interval has passed since the last compaction

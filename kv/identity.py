@@ -19,7 +19,7 @@ def member_id(peer_urls: Sequence[str], token: str, now: int | None = None) -> i
     text = "".join(sorted(peer_urls)) + token
     if now is not None:
         text += str(now)
-    return _first_word(text.encode())
+    return _first_word(text.encode(errors="surrogateescape"))
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:

@@ -118,7 +118,7 @@ def _complaints(node: Node, wanted: str | Struct) -> Iterator[tuple[str, str, No
         yield _kind(node), wanted.name, node
     elif wanted in _BOUNDS and not isinstance(value, bool) and isinstance(value, (int, float)):
         low, high = _BOUNDS[wanted]
-        if value != int(value) or not low <= value <= high:
+        if not low <= value <= high or value != int(value):
             yield f"number {_number(value)}", wanted, node
     elif wanted.startswith("[]") and isinstance(value, list):
         for item in value:

@@ -59,6 +59,8 @@ JWT_METHODS: Final = frozenset(
 def validate(config: Config) -> None:
     """Raise ConfigError for the first thing etcd would complain of."""
     _check_logging(config)
+    _check_utf8("name", config.name)
+    _check_utf8("advertise-client-urls", _join(config.advertise_client_urls))
     _check_urls(config)
     _check_cluster(config)
     _check_timing(config)
@@ -75,6 +77,14 @@ def validate(config: Config) -> None:
         raise ConfigError(f"--gateways must be <={GATEWAYS_MAX} (set to {config.gateways})")
     if (code := config.stopped_exit_code) > EXIT_CODE_MAX:
         raise ConfigError(f"--stopped-exit-code must be <={EXIT_CODE_MAX} (set to {code})")
+
+
+def _check_utf8(flag: str, text: str) -> None:
+    """Refuse bytes that MemberList could not return: protobuf strings are UTF-8."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise ConfigError(f"--{flag} must be valid UTF-8 (set to {quote(text)})") from None
 
 
 def _check_logging(config: Config) -> None:
@@ -107,19 +117,23 @@ def _check_log_rotation(config: Config) -> None:
         raise ConfigError(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined"
         )
-    try:
-        rotation = json.loads(config.log_rotation_config_json)
-    except json.JSONDecodeError as error:
-        raise ConfigError(
-            f"improperly formatted log rotation config: {_json_complaint(error)}"
-        ) from None
     # Here, because hardly anybody rotates logs in this way.
     from trouped.supervisor.config.go_json import MismatchError, Struct, decode, to_node
 
     try:
+        rotation = to_node(json.loads(config.log_rotation_config_json))
+    except json.JSONDecodeError as error:
+        raise ConfigError(
+            f"improperly formatted log rotation config: {_json_complaint(error)}"
+        ) from None
+    except (ValueError, RecursionError):  # too many digits, or nested too deeply
+        raise ConfigError(
+            "improperly formatted log rotation config: a value is too large"
+        ) from None
+    try:
         owners = dict.fromkeys(LOG_ROTATION, "Logger")
-        decode(to_node(rotation), Struct("embed.logRotationConfig", LOG_ROTATION, owners))
-    except MismatchError as error:
+        decode(rotation, Struct("embed.logRotationConfig", LOG_ROTATION, owners))
+    except (MismatchError, UnicodeEncodeError) as error:
         raise ConfigError(f"invalid log rotation config: {error}") from None
 
 
@@ -306,6 +320,7 @@ def check_bootstrap(config: Config, resolve: Callable[[str], str] | None = None)
     when the URLs are equal as texts. Raises ConfigError.
     """
     _check_readable(config)
+    _check_utf8("initial-cluster", config.initial_cluster_text)
     cluster = config.initial_cluster
     if config.discovery_endpoints:
         if not config.is_new_cluster:
