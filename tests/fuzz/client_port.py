@@ -1,0 +1,236 @@
+"""A client connection to the real server, without a socket or an event loop.
+
+Containment is not installed here, so an exception that a gateway would contain is raised and counts
+as a finding. The methods and routes are either cheap fakes or the real services over SQLite.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Final
+
+from google.protobuf.message import DecodeError
+
+from tests.api.wire import Clock
+from tests.fuzz.choices import Choices
+from tests.fuzz.replica import Replica
+from tests.fuzz.state_machine import services
+from tests.fuzz.v2_forms import v2_router
+from trouped.actors.gateway.json_door import VERBS, JsonDoor
+from trouped.api.grpc import Call, Limits, Method
+from trouped.api.http1 import HttpRoutes, Request, Response
+from trouped.api.json_gateway import PATHS, _Target
+from trouped.api.server import ClientProtocol, ClientServer
+from trouped.kv.errors import KEY_NOT_FOUND
+
+TARGETS: Final = {path: _Target.of(name) for path, name in PATHS.items()}
+"""The JSON gateway's methods by what follows /v3/."""
+SMALL_LIMITS: Final = Limits(
+    message_bytes_max=200,
+    concurrent_streams=2,
+    assembly_bytes_max=300,
+    stream_queue_bytes=16,
+    connection_queue_bytes=64,
+    header_count_max=12,
+    http1_header_bytes_max=400,
+    http1_body_bytes_max=400,
+)
+TURNS_MAX: Final = 100_000
+
+
+class Loop:
+    """The part of an event loop that the server uses, on a clock that is moved by hand."""
+
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.ready: deque[Callable[[], None]] = deque()
+        self._timers: list[SimpleNamespace] = []
+
+    def call_soon(self, callback: Callable[..., None], *arguments: Any) -> None:
+        self.ready.append(lambda: callback(*arguments))
+
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> Any:
+        timer = SimpleNamespace(due=self.clock.now + seconds, callback=callback)
+        timer.cancel = lambda: setattr(timer, "callback", lambda: None)
+        self._timers.append(timer)
+        return timer
+
+    def advance(self, seconds: float) -> None:
+        self.clock.now += seconds
+        timers, self._timers = self._timers, []
+        for timer in timers:
+            if timer.due <= self.clock.now:
+                self.ready.append(lambda timer=timer: timer.callback())  # type: ignore[misc]
+            else:
+                self._timers.append(timer)
+
+
+class Transport:
+    """Keeps what the server writes."""
+
+    def __init__(self, loop: Loop, protocol: ClientProtocol) -> None:
+        self._loop, self._protocol = loop, protocol
+        self.written = bytearray()
+        self.closing = self.paused = self.at_eof = False
+
+    def write(self, data: bytes) -> None:
+        assert not self.at_eof, "written after the end of the stream"
+        self.written += data
+
+    def close(self) -> None:
+        if not self.closing:
+            self.closing = True
+            self._loop.call_soon(self._protocol.connection_lost, None)
+
+    abort = close
+
+    def write_eof(self) -> None:
+        self.at_eof = True
+
+    def pause_reading(self) -> None:
+        self.paused = True
+
+    def resume_reading(self) -> None:
+        self.paused = False
+
+    def is_closing(self) -> bool:
+        return self.closing
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        """Nothing is buffered."""
+
+    def get_extra_info(self, name: str) -> Any:
+        return ("192.0.2.1", 1)
+
+
+class Stream:
+    """Answers each message of a stream."""
+
+    def __init__(self, call: Call, answer: Callable[[Call, bytes], None]) -> None:
+        self.on_message = lambda message: answer(call, message)
+        self.on_half_close = call.finish
+        self.on_cancel = self.on_drain = lambda: None
+
+
+class ClientPort:
+    """One connection. The fake methods add to `requests` and answer with `response`."""
+
+    def __init__(self, limits: Limits, replica: Any = None) -> None:
+        self.loop, self._replica = Loop(), replica
+        self.requests: list[bytes] = []
+        self.response = b""
+        self._router = {target.path: self._fake(target) for target in TARGETS.values()}
+        routes = HttpRoutes(origins=frozenset("*"))
+        routes.add("/echo/", self._echo, *VERBS)
+        if replica is not None:
+            self._router |= {
+                path: method
+                for path, method in services(replica).items()
+                if b".Maintenance/" not in path or path.endswith((b"/Alarm", b"/Status"))
+            }
+            v2_router(replica).add_to(routes)
+        nobody: Any = lambda *_: None  # noqa: E731
+        JsonDoor(
+            self.loop, self._router, nobody, nobody, limits.message_bytes_max, 128, bool
+        ).add_to(routes)
+        loop: Any = self.loop
+        self._server = ClientServer(loop, self._router, routes, limits, self.loop.clock)
+        self.protocol = ClientProtocol(self._server)
+        self.transport: Any = Transport(self.loop, self.protocol)
+        self.protocol.connection_made(self.transport)
+
+    def _fake(self, target: Any) -> Method:
+        def answer(call: Call, message: bytes) -> None:
+            self.requests.append(message)
+            try:
+                target.message_type.FromString(message)
+            except DecodeError:
+                call.fail(KEY_NOT_FOUND)
+                return
+            if not target.is_stream:
+                self.loop.call_soon(call.reply, self.response)
+            elif call.writable:
+                call.send(self.response)
+
+        if target.has_many:
+            return Method.stream(lambda call: Stream(call, answer))
+        return Method.server_stream(answer) if target.is_stream else Method.unary(answer)
+
+    def _echo(self, request: Request) -> None:
+        assert isinstance(request.takes_gzip, bool)
+        is_deferred = "later" in request.query
+        response = Response(200, request.body)
+        if is_deferred:
+            self.loop.call_soon(request.reply, response)
+        else:
+            request.reply(response)
+
+    def send(self, data: bytes, *, settle: bool = True) -> None:
+        """Give the server bytes as a socket would."""
+        while data and not self.transport.closing:
+            if self.transport.paused:
+                self.settle()
+                if self.transport.paused or self.transport.closing:
+                    break
+            buffer = self.protocol.get_buffer(-1)
+            piece, data = data[: len(buffer)], data[len(buffer) :]
+            buffer[: len(piece)] = piece
+            self.protocol.buffer_updated(len(piece))
+        if settle:
+            self.settle()
+
+    def send_roughly(self, choices: Choices, data: bytes) -> None:
+        """Send in pieces, while time passes, the client stops reading or the server drains."""
+        for piece in choices.pieces(data):
+            self.send(piece, settle=not choices.one_in(3))
+            if self.transport.closing:
+                break
+            match choices.below(24):
+                case 20:
+                    self.loop.advance(choices.pick((0.1, 2, 30, 8000)))
+                case 21:
+                    self.protocol.pause_writing()
+                    self.settle()
+                    self.protocol.resume_writing()
+                case 22:
+                    self.protocol.drain()
+        self.settle()
+
+    def settle(self) -> None:
+        """Run callbacks until there are none."""
+        for _ in range(TURNS_MAX):
+            if self._replica is not None:
+                self._replica.settle()
+            if not self.loop.ready:
+                return
+            self.loop.ready.popleft()()
+        raise AssertionError("the server never comes to rest")
+
+    def hang_up(self) -> None:
+        """End the connection; nothing of it may be left in the server."""
+        if not self.transport.closing and not self.protocol.eof_received():
+            self.transport.close()
+        self.settle()
+        self.transport.close()
+        self.settle()
+        assert self._server.connections == 0
+        for path, method in self._router.items():
+            assert method.started == sum(method.handled), f"a call of {path!r} did not end once"
+
+
+@contextmanager
+def connect(choices: Choices, folder: Path) -> Iterator[ClientPort]:
+    """Connect to a server with small or default limits, and fake or real services."""
+    limits = SMALL_LIMITS if choices.one_in(4) else Limits()
+    with ExitStack() as stack:
+        replica = stack.enter_context(closing(Replica(folder))) if choices.one_in(12) else None
+        port = ClientPort(limits, replica)
+        yield port
+        port.hang_up()

@@ -1,0 +1,150 @@
+"""Requests pass the gateway's validation, then go into the state machine, SQLite and the lessor.
+
+An exception in the state machine would stop every member at once, and again at each restart.
+Beyond replica.py's checks: every call gets one answer, a retried batch gets its first results, and
+a restart loses nothing.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+
+from tests.api.backend import Caller
+from tests.fuzz import protobufs
+from tests.fuzz.choices import Choices
+from tests.fuzz.replica import Replica
+from trouped.actors.lease_clocks import ClockFile
+from trouped.api.auth import AuthService
+from trouped.api.cluster import ClusterService
+from trouped.api.grpc import Method
+from trouped.api.guard import Guard
+from trouped.api.kv import KvService
+from trouped.api.lease import LeaseService
+from trouped.api.maintenance import MaintenanceService
+from trouped.api.tokens import SimpleTokens
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.auth.state import ROLE_ROW, USER_ROW, USERS_AND_ROLES
+from trouped.kv.batch import Op, encode_batch
+from trouped.kv.lease import SECOND_NS, Lessor
+from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
+from trouped.kv.recall import LOST
+from trouped.storage.leases import load_leases
+
+LEFT_OUT: Final = {"Snapshot", "Defragment", "Hash", "HashKV", "MoveLeader"}
+METHODS: Final = {
+    method.name: method
+    for service in ("KV", "Lease", "Auth", "Cluster", "Maintenance")
+    for method in pb.DESCRIPTOR.services_by_name[service].methods
+    if method.name not in LEFT_OUT and not (method.client_streaming or method.server_streaming)
+}
+WEIGHTED: Final = (
+    *["Put", "Txn"] * 8,
+    *["DeleteRange", "LeaseGrant", "RoleGrantPermission"] * 2,
+    *sorted(METHODS),
+)
+ENABLE_AUTH: Final = (
+    ("UserAdd", pb.AuthUserAddRequest(name="root", password="secret")),
+    ("UserAdd", pb.AuthUserAddRequest(name="u", password="secret")),
+    ("RoleAdd", pb.AuthRoleAddRequest(name="r")),
+    ("UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root")),
+    ("UserGrantRole", pb.AuthUserGrantRoleRequest(user="u", role="r")),
+    ("AuthEnable", pb.AuthEnableRequest()),
+)
+
+
+class PlainPasswords:
+    """Implements api.auth.Hasher without bcrypt's cost."""
+
+    def hash(self, password: str, done: Any, asker: Any) -> None:
+        done(password.encode())
+
+    def check(self, password: str, hashed: bytes, done: Any, asker: Any) -> None:
+        done(password.encode() == hashed)
+
+
+def services(replica: Any) -> dict[bytes, Method]:
+    """Return the API's methods by path. A call's user is its `certificate_name`."""
+    replica.guard = Guard(SimpleTokens(300), by_certificate=True)
+    return {
+        **KvService(replica, max_txn_ops=128, max_request_bytes=3 << 19).methods(),
+        **LeaseService(replica, min_ttl=2).methods(),
+        **AuthService(replica, PlainPasswords()).methods(),
+        **ClusterService(replica).methods(),
+        **MaintenanceService(replica).methods(),
+    }
+
+
+def run(choices: Choices, folder: Path) -> None:
+    with closing(Replica(folder)) as replica:
+        methods: Any = {
+            path.rpartition(b"/")[2].decode(): m for path, m in services(replica).items()
+        }
+        calls: list[Caller] = []
+
+        def call(name: str, request: bytes, user: str) -> None:
+            calls.append(Caller())
+            calls[-1].certificate_name = user
+            methods[name].message(calls[-1], request)
+
+        for name, request in ENABLE_AUTH[: choices.pick((0, 0, 5, 6))]:
+            call(name, request.SerializeToString(), "root")
+            replica.settle()
+        for _ in choices.repeat(40, least=4):
+            for _ in choices.repeat(3, least=1):
+                name = choices.pick(WEIGHTED)
+                data = protobufs.message(choices, METHODS[name].input_type)
+                call(name, data, choices.pick(("root", "root", "u", "")))
+            replica.settle()
+            _disturb(choices, replica, folder)
+        assert all(len(each.outcomes) == 1 for each in calls), "a call was not answered once"
+        _check_restart(replica)
+
+
+def _disturb(choices: Choices, replica: Replica, folder: Path) -> None:
+    """Do one of the things that happen between a client's requests."""
+    match choices.below(12):
+        case 1 | 2 if replica.batches:
+            entry, first_results = choices.pick(replica.batches)
+            before = replica.contents()
+            for result, first in zip(replica.apply(entry), first_results, strict=True):
+                assert result in (first, LOST), "a retry got another result"
+            assert replica.contents() == before, "a retry was applied twice"
+        case 3:
+            replica.database.prune()
+        case 4:
+            _check_restart(replica)
+        case 5:
+            _run_lessor(choices, replica, folder)
+
+
+def _check_restart(replica: Replica) -> None:
+    replica.database.restart()
+    store = replica.database.store
+    state, expected = store.load(), replica.model.store.load()
+    assert _replicated(state) == _replicated(expected)
+    rows = replica.model.store.auth_rows(USERS_AND_ROLES)
+    assert store.auth_rows(USERS_AND_ROLES) == rows
+    assert store.auth_rows(USER_ROW) | store.auth_rows(ROLE_ROW) == rows, "a backup loses a row"
+
+
+def _replicated(state: Any) -> list[Any]:
+    return [state.progress, state.members, state.past, state.alarms, state.auth, state.downgrade]
+
+
+def _run_lessor(choices: Choices, replica: Replica, folder: Path) -> None:
+    """Promote a lessor, let time pass, and apply what it proposes."""
+    term = replica.database.term
+    with closing(ClockFile(folder / "leases")) as clocks:
+        clocks.begin(term)
+        lessor = Lessor(clocks, checkpoint_ns=SECOND_NS)
+        lessor.promote(load_leases(replica.database.store), SECOND_NS, SECOND_NS)
+        now = choices.pick((3, 10, 10**8)) * SECOND_NS
+        for lease_id in list(lessor.clocks)[: choices.below(3)]:
+            lessor.renew(lease_id, now)
+        due = lessor.due_revocations(now)
+        requests = [encode_expiry(term, clock.id, clock.granted_index) for clock in due]
+        requests.append(encode_checkpoints(term, lessor.due_checkpoints(now)))
+    ops = bytes([Op.LEASE_EXPIRE] * len(due) + [Op.LEASE_CHECKPOINT])
+    replica.apply(encode_batch(0, 0, 0, ops, requests))

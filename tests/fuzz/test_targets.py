@@ -1,0 +1,34 @@
+"""A short run of every fuzz target, with the same inputs each time."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from tests.fuzz.harness import TARGETS, execute, random_input
+
+pytestmark = pytest.mark.thorough
+
+INPUTS: Final = {
+    "backup": 60,
+    "config": 500,
+    "grpc_frames": 120,
+    "http1": 200,
+    "json_requests": 200,
+    "peer_frames": 200,
+    "state_machine": 20,
+    "v2_forms": 25,
+    "websocket": 200,
+}
+"""About one second for each target."""
+
+
+@pytest.mark.parametrize("target", TARGETS)
+def test_seeded_inputs_find_nothing(target: str) -> None:
+    for seed in range(INPUTS[target]):
+        try:
+            execute(target, random_input(seed))
+        except BaseException as error:
+            error.add_note(f"input: tests.fuzz.harness.random_input({seed})")
+            raise
