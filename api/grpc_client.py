@@ -7,6 +7,7 @@ Who makes a call gets its messages and its end by callbacks, in the loop's threa
 2. What its reader has no room for is not read from the server either: `reading` is False until
    then. Each stream has a window of its own; that of the connection never is the narrower.
 3. What is sent in one turn of the loop leaves as one piece.
+4. An unexpected exception in a receiver ends that call alone (containment.py).
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from ngh2.events import (
 )
 from ngh2.exceptions import NGH2Error as Http2Error
 
+from trouped.api.containment import INTERNAL_ERROR, contain
 from trouped.api.grpc_call import PREFIX
 from trouped.api.grpc_frames import FrameError, FrameReader
 from trouped.api.tcp_keepalive import keep_alive
@@ -123,14 +125,22 @@ class ClientCall:
             if flag:
                 raise FrameError(Code.INTERNAL, "grpc: compressed flag set without an encoding")
             if self.receiver is not None:
-                self.receiver.on_message(message)
+                try:
+                    self.receiver.on_message(message)
+                except Exception as error:  # noqa: BLE001
+                    contain(error)
+                    self._connection.cancel(self.stream_id)
+                    self.end(INTERNAL_ERROR.code, INTERNAL_ERROR.text)
 
     def end(self, code: int, text: str) -> None:
         """End the call and tell its receiver, once."""
         self.ended = True
         receiver, self.receiver = self.receiver, None
         if receiver is not None:
-            receiver.on_end(code, text)
+            try:
+                receiver.on_end(code, text)
+            except Exception as error:  # noqa: BLE001
+                contain(error)
 
 
 class GrpcClientConnection(asyncio.Protocol):
@@ -162,7 +172,13 @@ class GrpcClientConnection(asyncio.Protocol):
         self._greeting: asyncio.Future[None] | None = None
         self._is_greeted = False
         self.heard = 0  # how often the server has said something
+        self.calls_begun = 0
         self.lost = False
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether any call is open."""
+        return bool(self._calls)
 
     async def greeted(self) -> None:
         """Return when the server has answered in HTTP/2. Raises ConnectionError if it does not."""
@@ -192,6 +208,7 @@ class GrpcClientConnection(asyncio.Protocol):
             *headers,
         )
         stream_id = self._engine.send_request(fields)
+        self.calls_begun += 1
         call = self._calls[stream_id] = ClientCall(self, stream_id, receiver, self._limit)
         if stream_id > STREAM_ID_MAX:
             self.lost = True  # what is open goes on
@@ -334,7 +351,7 @@ def _status(fields: dict[bytes, bytes]) -> tuple[int, str] | None:
     code = fields.get(b"grpc-status")
     if code is not None:
         text = unquote(fields.get(b"grpc-message", b"").decode("latin-1"))
-        return (int(code) if code.isdigit() else Code.UNKNOWN), text
+        return (int(code) if code.isdigit() and len(code) <= 2 else Code.UNKNOWN), text
     status = fields.get(b":status", b"200")
     if status == b"200":
         return None

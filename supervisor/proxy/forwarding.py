@@ -12,6 +12,7 @@ from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
+from trouped.api.containment import fail_request
 from trouped.api.grpc import Call, Method
 from trouped.api.grpc_client import ClientCall, GrpcClientConnection, Header
 from trouped.api.grpc_frames import MALFORMED_REQUEST
@@ -23,6 +24,7 @@ from trouped.supervisor.proxy.upstream import Upstream
 Change = Callable[[bytes], bytes]
 """What becomes of a message on its way. Raises DecodeError."""
 CREDENTIALS: Final = (b"token", b"authorization")
+MALFORMED_RESPONSE: Final = "grpc: failed to unmarshal the received message"
 
 
 def credentials(fields: Mapping[bytes, bytes]) -> tuple[Header, ...]:
@@ -122,15 +124,23 @@ class Forwarded:
         if connection is None:
             self.on_end(Code.UNAVAILABLE, self._upstream.error)
             return
-        self._upward = connection.call(call.path, self, headers_of(call))
-        self._upward.send(self._message, last=True)
-        self._message = b""
         call.on_close = self._leave
+        try:
+            self._upward = connection.call(call.path, self, headers_of(call))
+            self._upward.send(self._message, last=True)
+        except Exception as error:  # noqa: BLE001 - this may run for another client's request
+            fail_request(call, error)
+        self._message = b""
 
     def on_message(self, message: bytes) -> None:
         """Hand an answer back, as fast as the client reads."""
         if self._after is not None:
-            message = self._after(message)
+            try:
+                message = self._after(message)
+            except DecodeError as error:
+                self._call.finish(Code.INTERNAL, f"{MALFORMED_RESPONSE}: {error}")
+                self._leave()
+                return
         call = self._call
         if not self._is_stream:
             call.take_room(len(message))

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import uvloop
@@ -17,6 +19,7 @@ from trouped.supervisor.listen import bind_urls
 from trouped.supervisor.logs import LogSink
 from trouped.supervisor.process import raise_descriptor_limit
 from trouped.supervisor.proxy.endpoints import addresses_of, discover
+from trouped.supervisor.proxy.errors import contain_exceptions
 from trouped.supervisor.proxy.options import Option
 from trouped.supervisor.proxy.tcp_proxy import TcpProxy
 from trouped.supervisor.srv_records import SrvRecord
@@ -64,17 +67,19 @@ def start(values: dict[str, Any]) -> int:
     raise_descriptor_limit()
     listener = bind_urls([Url("http", address, "", "")])[0].socket
     retry = values["retry-delay"]
-    proxy = TcpProxy(
-        records,
-        (retry if retry > 0 else RETRY_WITHOUT_DELAY) / SECOND,
-        lambda level, msg, **fields: sink.log(level, msg, caller="gateway", **fields),
-    )
+    log = partial(sink.log, caller="gateway")
+    proxy = TcpProxy(records, (retry if retry > 0 else RETRY_WITHOUT_DELAY) / SECOND, log)
     if notified := os.environ.get("NOTIFY_SOCKET"):
         tell(notified, READY, sink)
     addresses = [remote.address for remote in proxy.remotes]
     sink.log("info", "ready to proxy client requests", endpoints=addresses, caller="gateway")
-    uvloop.run(proxy.serve(listener))
+    uvloop.run(_serve(proxy, listener, log))
     return 0
+
+
+async def _serve(proxy: TcpProxy, listener: socket.socket, log: Callable[..., None]) -> None:
+    contain_exceptions(log)
+    await proxy.serve(listener)
 
 
 def _record(endpoint: str) -> SrvRecord:

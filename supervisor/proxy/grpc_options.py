@@ -9,6 +9,7 @@ from trouped.supervisor.proxy.options import Option
 
 OPTIONS: Final = (
     Option("endpoints", "strings", ("127.0.0.1:2379",), "members to stand before"),
+    Option("endpoints-auto-sync-interval", "duration", 0, "how often to refresh them; 0 is never"),
     Option("listen-addr", "string", "127.0.0.1:23790", "where clients connect"),
     Option("advertise-client-url", "string", "127.0.0.1:23790", "told to who asks for members"),
     Option("namespace", "string", "", "prefix of all keys that clients see"),
@@ -46,7 +47,6 @@ OPTIONS: Final = (
     Option("self-signed-cert-validity", "uint", 1, "not used"),
     # Refused.
     Option("auto-tls", "bool", False, "not built yet"),
-    Option("endpoints-auto-sync-interval", "duration", 0, "not built yet"),
     Option("experimental-enable-grpc-logging", "bool", False, "not built yet"),
     Option("experimental-leasing-prefix", "string", "", "not built yet"),
     Option("experimental-serializable-ordering", "bool", False, "not built yet"),

@@ -39,6 +39,7 @@ from trouped.supervisor.listen import bind_urls
 from trouped.supervisor.logs import LogSink
 from trouped.supervisor.process import raise_descriptor_limit
 from trouped.supervisor.proxy.endpoints import addresses_of, discover
+from trouped.supervisor.proxy.errors import contain_exceptions
 from trouped.supervisor.proxy.forwarding import Forwarder, credentials
 from trouped.supervisor.proxy.grpc_options import NOT_BUILT, OPTIONS
 from trouped.supervisor.proxy.namespace import Namespace
@@ -125,11 +126,14 @@ def member_tls(values: dict[str, Any], protocol: str) -> ssl.SSLContext:
 
 
 def common_name_in(path: str) -> str:
-    """Return the common name in a certificate's file, "" without one."""
+    """Return the common name in a certificate's file, "" without one. Raises CertificateError."""
     from cryptography import x509
 
-    with open(path, "rb") as file:
-        subject = x509.load_pem_x509_certificate(file.read()).subject
+    try:
+        with open(path, "rb") as file:
+            subject = x509.load_pem_x509_certificate(file.read()).subject
+    except (OSError, ValueError) as error:
+        raise CertificateError(f"no certificate can be read from {path}: {error}") from None
     found = subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     return str(found[-1].value) if found else ""
 
@@ -146,7 +150,7 @@ class GrpcProxy:
         self._upstream = Upstream(
             members,
             self._log,
-            member_tls(values, "h2") if secure else None,
+            self._reloading_tls("h2") if secure else lambda: None,
             message_bytes_max=values["max-recv-bytes"],
             keepalive=(
                 values["dial-keepalive-time"] / SECOND,
@@ -160,11 +164,26 @@ class GrpcProxy:
         self._router |= self._watches.methods() | Renewals(self._upstream).methods()
         if values["advertise-client-url"]:
             self._router[b"/etcdserverpb.Cluster/MemberList"] = Method.unary(self._list_itself)
-        page_tls = member_tls(values, "http/1.1") if secure else None
+        page_tls = self._reloading_tls("http/1.1") if secure else lambda: None
         self._pages = Pages(self._upstream, self._watches, page_tls)
 
     def _log(self, level: str, msg: str, **fields: object) -> None:
         self._sink.log(level, msg, caller="grpc-proxy", **fields)
+
+    def _log_reload(self, msg: str, error: str) -> None:
+        self._log("warn" if error else "info", msg, error=error)
+
+    def _reloading_tls(self, protocol: str) -> Callable[[], ssl.SSLContext | None]:
+        """Return the source of contexts for members, which rereads files that have changed.
+
+        Raises CertificateError if the files can't be used now.
+        """
+        values = self._values
+        member_tls(values, protocol)
+        files = TlsSettings(values["cert"], values["key"], values["cacert"])
+        certificates = Certificates(files, self._log_reload, lambda _: member_tls(values, protocol))
+        certificates.look()
+        return lambda: certificates.context
 
     def _list_itself(self, call: Call, message: bytes) -> None:
         """Name the proxy as the only member, lest clients that ask for members pass it by."""
@@ -176,6 +195,9 @@ class GrpcProxy:
     async def serve(self, listening: TlsSettings | None) -> None:
         """Serve clients until the process ends."""
         loop = asyncio.get_running_loop()
+        contain_exceptions(self._log, self._pages.contained.inc)
+        if (interval := self._values["endpoints-auto-sync-interval"]) > 0:
+            self._upstream.sync_endpoints(interval / SECOND)
         metrics = self._values["metrics-addr"]
         url = pages_url(metrics) if metrics else None
         if url is not None and url.is_secure and listening is None:
@@ -215,14 +237,11 @@ class GrpcProxy:
     def _by_tls(
         self, settings: TlsSettings, server: ClientServer
     ) -> Callable[[ClientServer], ClientProtocol]:
-        def told(msg: str, error: str) -> None:
-            self._log("warn" if error else "info", msg, error=error)
-
         def rejected(peer: str, why: str) -> None:
             self._log("warn", "rejected connection", error=why, **{"remote-addr": peer})
 
         server.on_rejected = rejected
-        certificates = Certificates(settings, told)
+        certificates = Certificates(settings, self._log_reload)
         certificates.look()
         return partial(TlsProtocol, Handshakes(certificates, asyncio.get_running_loop().call_soon))
 

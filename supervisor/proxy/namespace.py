@@ -16,6 +16,7 @@ from trouped.etcdpb import lock_pb2 as lock
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import EMPTY_KEY, EtcdError
 from trouped.supervisor.proxy.forwarding import Change
+from trouped.supervisor.proxy.nested_txns import change_txn_response
 
 
 class Namespace:
@@ -50,7 +51,6 @@ class Namespace:
             ),
             kv + b"Put": (put, self._keyed, pb.PutResponse, self._was_put),
             kv + b"DeleteRange": (delete, self._ranged, pb.DeleteRangeResponse, self._deleted),
-            kv + b"Txn": (pb.TxnRequest, self._txn, pb.TxnResponse, self._txn_done),
             b"/etcdserverpb.Lease/LeaseTimeToLive": (
                 pb.LeaseTimeToLiveRequest,
                 _as_it_is,
@@ -69,10 +69,15 @@ class Namespace:
             request = getattr(election, f"{verb}Request")
             response = getattr(election, f"{verb}Response")
             table[at_election + verb.encode()] = (request, self._leads, response, _as_it_is)
-        return {
+        changes: dict[bytes, tuple[Change, Change]] = {
             path: (partial(_changed, first, before), partial(_changed, second, after))
             for path, (first, before, second, after) in table.items()
         }
+        changes[kv + b"Txn"] = (
+            partial(_changed, pb.TxnRequest, self._txn),
+            partial(change_txn_response, self._txn_done),
+        )
+        return changes
 
     # --- requests -----------------------------------------------------------------------------
 

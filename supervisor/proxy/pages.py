@@ -10,7 +10,7 @@ from collections.abc import Callable
 from http.client import HTTPException
 from typing import Final
 
-from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client import CollectorRegistry, Counter, ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
@@ -31,12 +31,19 @@ _METRICS: Final = "text/plain; version=0.0.4"
 class Pages:
     """What answers clients that speak HTTP/1.1."""
 
-    def __init__(self, upstream: Upstream, watches: Watches, tls: ssl.SSLContext | None) -> None:
+    def __init__(
+        self, upstream: Upstream, watches: Watches, tls: Callable[[], ssl.SSLContext | None]
+    ) -> None:
         self._upstream = upstream
         self._tls = tls
         self._registry = CollectorRegistry()
         self._registry.register(OwnFigures(watches))
         ProcessCollector(registry=self._registry)
+        self.contained = Counter(
+            "trouped_proxy_contained_exceptions",
+            "Unexpected exceptions that have failed one request or connection",
+            registry=self._registry,
+        )
         self._tasks: set[asyncio.Task[None]] = set()
 
     def routes(self) -> HttpRoutes:
@@ -61,14 +68,15 @@ class Pages:
         """Answer with the metrics of the member that was connected last."""
         url = f"{self._upstream.endpoints[-1].url}/metrics"
         try:
-            body = await asyncio.get_running_loop().run_in_executor(None, self._read, url)
-        except (OSError, HTTPException):
+            body = await asyncio.to_thread(self._read, url, self._tls())
+        except (OSError, ValueError, HTTPException):
             request.reply(Response(500, b"Internal server error\n"))
             return
         request.reply(Response(body=body, content_type=_METRICS))
 
-    def _read(self, url: str) -> bytes:
-        with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS, context=self._tls) as page:
+    @staticmethod
+    def _read(url: str, tls: ssl.SSLContext | None) -> bytes:
+        with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS, context=tls) as page:
             data: bytes = page.read()
             return data
 

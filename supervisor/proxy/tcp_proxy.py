@@ -20,6 +20,7 @@ from trouped.supervisor.proxy.endpoints import dial_error
 from trouped.supervisor.srv_records import SrvRecord
 
 ACCEPT_PAUSE: Final = 0.1  # after an accept that failed for want of descriptors
+DIAL_TIMEOUT: Final = 10.0  # with the lookup of the name; the kernel would try for two minutes
 CLOSE_TIMEOUT: Final = 10.0  # for the last bytes of a connection whose other side has ended
 WITHOUT_WEIGHT: Final = 0.01  # how often who has none is taken where others have (RFC 2782)
 
@@ -189,7 +190,8 @@ class TcpProxy:
     async def _connect(self, remote: Remote) -> Side:
         loop = asyncio.get_running_loop()
         record = remote.record
-        transport, side = await loop.create_connection(Side, record.target, record.port)
+        async with asyncio.timeout(DIAL_TIMEOUT):
+            transport, side = await loop.create_connection(Side, record.target, record.port)
         keep_alive(transport)
         return side
 

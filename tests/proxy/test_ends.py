@@ -124,7 +124,7 @@ def test_metrics_of_who_speaks_no_http_are_an_error():
         upstream = Upstream([Endpoint(f"{host}:{port}", secure=False)], print)
         answered = asyncio.get_running_loop().create_future()
 
-        Pages(upstream, None, None)._metrics(SimpleNamespace(reply=answered.set_result))
+        Pages(upstream, None, lambda: None)._metrics(SimpleNamespace(reply=answered.set_result))
 
         assert (await asyncio.wait_for(answered, 60)).status == 500
         server.close()

@@ -10,6 +10,7 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
+import grpc
 import pytest
 
 from tests.certificates import Authority
@@ -17,6 +18,7 @@ from tests.e2e import frames
 from tests.e2e.etcdctl import Etcdctl
 from tests.lease.leases import KeepAlives
 from tests.proxy.process import ETCDCTL, Proxy
+from tests.proxy.test_bad_responses import field
 from tests.supervisor.toys import eventually
 from tests.watch.streams import Stream, Watches, plain
 from trouped.api.grpc_call import PREFIX
@@ -409,6 +411,32 @@ def test_a_namespace_is_all_that_clients_see(member: Member, tmp_path: Path) -> 
         assert malformed.text.startswith("grpc: error unmarshalling request")
         deleted = inside.call(pb.DeleteRangeRequest(key=b"k", prev_kv=True), pb.DeleteRangeResponse)
         assert [pair.key for pair in deleted.prev_kvs] == [b"k"]
+
+
+def test_deeply_nested_txns_are_answered_below_a_namespace(member: Member, tmp_path: Path) -> None:
+    def nested(depth: int, innermost: pb.TxnRequest) -> bytes:
+        data = innermost.SerializeToString()
+        for _ in range(depth):
+            data = field(2, field(4, data))  # success, request_txn
+        return data
+
+    get = pb.TxnRequest(success=[pb.RequestOp(request_range=pb.RangeRequest(key=b"deep"))])
+    flags = (f"--endpoints={member.endpoint}", "--namespace=nested/")
+    with (
+        Proxy(tmp_path, "grpc-proxy", *flags) as proxy,
+        grpc.insecure_channel(proxy.endpoint) as to,
+    ):
+        txn = to.unary_unary("/etcdserverpb.KV/Txn")
+        put = pb.PutRequest(key=b"deep", value=b"found").SerializeToString()
+        to.unary_unary("/etcdserverpb.KV/Put")(put, timeout=60)
+
+        assert txn(nested(50, pb.TxnRequest()), timeout=60)
+        response = txn(nested(49, get), timeout=60)
+        assert field(1, b"deep") in response
+        assert b"nested/" not in response
+        for depth in (51, 5000):
+            with pytest.raises(grpc.RpcError, match="error unmarshalling request"):
+                txn(nested(depth, get), timeout=60)
 
 
 @pytest.mark.long
