@@ -10,11 +10,12 @@ from json import JSONDecodeError
 from typing import Final
 
 TOO_SOON: Final = "unexpected EOF"
+DEPTH_MAX: Final = 10_000
+_EXPECTING_NAME: Final = "Expecting property name enclosed in double quotes"
 _LITERALS: Final = ("true", "false", "null")
 _EXPECTED: Final = {  # the parser's words -> Go's
     "Expecting value": "looking for beginning of value",
-    "Expecting property name enclosed in double quotes": "looking for beginning of object key "
-    "string",
+    _EXPECTING_NAME: "looking for beginning of object key string",
     "Expecting ':' delimiter": "after object key",
     "Expecting ',' delimiter": "after object key:value pair",
 }
@@ -33,6 +34,12 @@ _ESCAPES: Final = {"'": "\\'", "\a": "\\a", "\b": "\\b", "\f": "\\f", "\v": "\\v
 def reason(error: JSONDecodeError) -> str:
     """Return Go's words for an error of Python's parser."""
     text, at = error.doc, error.pos
+    if text.count("[", 0, at) - text.count("]", 0, at) > DEPTH_MAX:  # Python 3.14 goes deeper
+        return "invalid character '[' exceeded max depth"
+    if error.msg.startswith("Illegal trailing comma"):  # since Python 3.13, at the comma
+        at = len(text) - len(text[at + 1 :].lstrip(" \t\r\n"))
+        before = "Expecting value" if "array" in error.msg else _EXPECTING_NAME
+        return _invalid(text, at, _EXPECTED[before])
     if error.msg.startswith("Unterminated"):
         return TOO_SOON
     if error.msg.startswith("Invalid control character"):
