@@ -28,6 +28,10 @@ HEADERS: Final = (
     *(b"Accept-Encoding: gzip;q=0.5, identity", b"Grpc-Timeout: 1n", b"Cookie: a; token=b"),
 )
 BODIES: Final = (b"", b"value=1", b'{"key":"YQ=="}', b"x" * 500)
+PLAIN_V2_PUT: Final = (
+    b"PUT /v2/keys/a HTTP/1.1\r\nHost: x\r\nContent-Length: 7\r\n"
+    b"Content-Type: application/x-www-form-urlencoded\r\n\r\nvalue=1"
+)
 
 
 class Responses:
@@ -57,6 +61,8 @@ def _framed(choices: Choices, head: list[bytes], body: bytes) -> bytes:
 
 
 def _odd_request(choices: Choices) -> bytes:
+    if choices.one_in(6):
+        return choices.damaged(PLAIN_V2_PUT, 4)
     version = choices.pick((b"HTTP/1.1", b"HTTP/1.1", b"HTTP/1.0"))
     head = [b" ".join((choices.pick(METHODS), choices.blob(TARGETS), version)), b"Host: x"]
     head += [choices.blob(HEADERS) for _ in choices.repeat(3)]

@@ -60,7 +60,8 @@ def message(choices: Choices, descriptor: Any, depth: int = 0) -> bytes:
         chosen = [
             field
             for field in fields
-            if field.name in ("key", "name", "user", "role", "perm") or choices.one_in(odds)
+            if field.name in ("key", "name", "user", "role", "perm")
+            or choices.one_in(2 if field.name in ("prev_kv", "range_end") else odds)
         ]
     data = b""
     for field in chosen:

@@ -15,6 +15,7 @@ import msgpack
 
 from tests.api.backend import Backend
 from tests.kv.driver import MemoryDriver, SqliteDriver, finish
+from trouped.api.kv import refused
 from trouped.kv.batch import Caller, Op, encode_batch
 from trouped.kv.cluster import (
     Member,
@@ -23,7 +24,7 @@ from trouped.kv.cluster import (
     decode_member_change,
     encode_member_change,
 )
-from trouped.kv.errors import EtcdError, by_number
+from trouped.kv.errors import UNHEALTHY, EtcdError, by_number
 from trouped.kv.identity import member_id
 from trouped.kv.store import Result
 from trouped.kv.version import CLUSTER_VERSION, RELEASE
@@ -52,7 +53,7 @@ class Replica(Backend):
         self.database, self.model = SqliteDriver(folder / "db"), MemoryDriver()
         self.batches: list[tuple[bytes, list[Result | None]]] = []
         self._callbacks: deque[Callable[[], None]] = deque()
-        self._next_id = 1
+        self._next_id = self.mark = 1
         self._change(MemberChange("add", Member(MEMBER_ID, peer_urls=("http://first:1",))))
         opening = msgpack.packb((MEMBER_ID, 0))
         attributes = msgpack.packb((MEMBER_ID, "first", ["http://first:2"], RELEASE))
@@ -69,6 +70,11 @@ class Replica(Backend):
         assert applied == expected, "the replicas gave different results"
         assert self.database.machine.hash == self.model.machine.hash, "the replicas diverged"
         return applied.results
+
+    def move_mark(self) -> None:
+        """Tell the state machine that every batch so far was answered."""
+        self.mark = self._next_id
+        self.apply(encode_batch(SESSION, self.mark, 0, b"", []))
 
     def contents(self) -> list[Any]:
         """Return what a refused request must leave unchanged."""
@@ -99,7 +105,7 @@ class Replica(Backend):
         callers: list[Caller] | None = None
         if (auth := self.database.machine.auth) & 1:
             callers = [(getattr(answer, "certificate_name", ""), auth >> 1) for answer in answers]
-        entry = encode_batch(SESSION, 1, self._next_id, bytes(ops), requests, callers)
+        entry = encode_batch(SESSION, self.mark, self._next_id, bytes(ops), requests, callers)
         self._next_id += len(ops)
         before = self.contents()
         results = self.apply(entry)
@@ -109,7 +115,9 @@ class Replica(Backend):
         for answer, result in zip(answers, results, strict=True):
             assert result is not None
             revision, body = (result, b"") if isinstance(result, int) else result
-            if revision < 0:
+            if revision < 0 and hasattr(answer, "context"):
+                refused(self, answer, by_number(-revision))  # type: ignore[arg-type]
+            elif revision < 0:
                 answer.fail(by_number(-revision))
             elif hasattr(answer, "answered"):
                 answer.answered(revision, body)
@@ -165,11 +173,10 @@ class Replica(Backend):
         change, state = MemberChange(kind, member), self.database.store.load()
         try:
             check_member_change(state.members, state.past, change, learners_max=1)
+            if kind == "remove" and member.id == MEMBER_ID:  # that would close the session
+                raise EtcdError(UNHEALTHY)
         except EtcdError as error:
             call.fail(error.status)
-            return
-        if kind == "remove" and member.id == MEMBER_ID:  # would close the session
-            call.fail(by_number(1))
             return
         self._change(change)
         done(list(self.database.machine.members.values()), member)

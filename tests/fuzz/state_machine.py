@@ -26,7 +26,7 @@ from trouped.api.maintenance import MaintenanceService
 from trouped.api.tokens import SimpleTokens
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW, USERS_AND_ROLES
-from trouped.kv.batch import Op, encode_batch
+from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.lease import SECOND_NS, Lessor
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
 from trouped.kv.recall import LOST
@@ -44,13 +44,23 @@ WEIGHTED: Final = (
     *["DeleteRange", "LeaseGrant", "RoleGrantPermission"] * 2,
     *sorted(METHODS),
 )
-ENABLE_AUTH: Final = (
+SETUP: Final = (
+    ("LeaseGrant", pb.LeaseGrantRequest(ID=1, TTL=5)),
+    ("Put", pb.PutRequest(key=b"b", lease=1)),
+    ("Put", pb.PutRequest(key=b"a", value=protobufs.VALUES[-1])),  # too large a result to be kept
     ("UserAdd", pb.AuthUserAddRequest(name="root", password="secret")),
     ("UserAdd", pb.AuthUserAddRequest(name="u", password="secret")),
     ("RoleAdd", pb.AuthRoleAddRequest(name="r")),
     ("UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root")),
     ("UserGrantRole", pb.AuthUserGrantRoleRequest(user="u", role="r")),
+    (
+        "RoleGrantPermission",
+        pb.AuthRoleGrantPermissionRequest(
+            name="r", perm={"permType": "READWRITE", "key": b"a", "range_end": b"c"}
+        ),
+    ),
     ("AuthEnable", pb.AuthEnableRequest()),
+    ("Authenticate", pb.AuthenticateRequest(name="u", password="secret")),
 )
 
 
@@ -88,7 +98,7 @@ def run(choices: Choices, folder: Path) -> None:
             calls[-1].certificate_name = user
             methods[name].message(calls[-1], request)
 
-        for name, request in ENABLE_AUTH[: choices.pick((0, 0, 5, 6))]:
+        for name, request in SETUP[: choices.pick((0, 3, 3, 9, len(SETUP)))]:
             call(name, request.SerializeToString(), "root")
             replica.settle()
         for _ in choices.repeat(40, least=4):
@@ -98,6 +108,8 @@ def run(choices: Choices, folder: Path) -> None:
                 call(name, data, choices.pick(("root", "root", "u", "")))
             replica.settle()
             _disturb(choices, replica, folder)
+        for batch in replica.batches[-8:]:
+            _retry(replica, *batch)
         assert all(len(each.outcomes) == 1 for each in calls), "a call was not answered once"
         _check_restart(replica)
 
@@ -106,17 +118,23 @@ def _disturb(choices: Choices, replica: Replica, folder: Path) -> None:
     """Do one of the things that happen between a client's requests."""
     match choices.below(12):
         case 1 | 2 if replica.batches:
-            entry, first_results = choices.pick(replica.batches)
-            before = replica.contents()
-            for result, first in zip(replica.apply(entry), first_results, strict=True):
-                assert result in (first, LOST), "a retry got another result"
-            assert replica.contents() == before, "a retry was applied twice"
+            _retry(replica, *choices.pick(replica.batches))
         case 3:
             replica.database.prune()
         case 4:
             _check_restart(replica)
         case 5:
             _run_lessor(choices, replica, folder)
+        case 6:
+            replica.move_mark()
+
+
+def _retry(replica: Replica, entry: bytes, first_results: list[Any]) -> None:
+    before = replica.contents()
+    is_answered = decode_batch(entry).first_id < replica.mark
+    for result, first in zip(replica.apply(entry), first_results, strict=True):
+        assert result in ((None,) if is_answered else (first, LOST)), "a retry got another result"
+    assert replica.contents() == before, "a retry was applied twice"
 
 
 def _check_restart(replica: Replica) -> None:
