@@ -74,9 +74,13 @@ class ClusterService:
     def member_update(self, call: Call, data: bytes) -> None:
         """Change where the others dial a member; what is no URL is taken as well, as by etcd."""
         request = parsed(pb.MemberUpdateRequest, call, data)
-        if request is not None:
-            member = Member(request.ID, peer_urls=tuple(request.peerURLs))
-            self._change(call, "update", member, pb.MemberUpdateResponse)
+        if request is None:
+            return
+        if len(request.peerURLs) > URLS_MAX:  # every member's transport reads them at each tick
+            call.fail(MEMBER_BAD_URLS)
+            return
+        member = Member(request.ID, peer_urls=tuple(request.peerURLs))
+        self._change(call, "update", member, pb.MemberUpdateResponse)
 
     def member_promote(self, call: Call, data: bytes) -> None:
         """Make a learner that has caught up a voter."""

@@ -8,7 +8,7 @@ import pytest
 
 from tests.api.backend import Backend, Caller
 from trouped.api.cluster import ClusterService
-from trouped.etcdpb.rpc_pb2 import MemberAddRequest
+from trouped.etcdpb.rpc_pb2 import MemberAddRequest, MemberUpdateRequest
 from trouped.kv.errors import MEMBER_BAD_URLS
 
 
@@ -19,6 +19,18 @@ def test_a_member_has_urls_but_no_more_than_can_be_read_at_once(count: int, take
 
     service = ClusterService(cast("Any", backend))
     service.member_add(cast("Any", call), request.SerializeToString())
+
+    refused = [] if taken else [(MEMBER_BAD_URLS.code, MEMBER_BAD_URLS.text)]
+    assert (len(backend.changes), call.outcomes) == (int(taken), refused)
+
+
+@pytest.mark.parametrize(("count", "taken"), [(1000, True), (1001, False)])
+def test_member_update_has_the_same_limit_on_urls(count: int, taken: bool) -> None:
+    backend, call = Backend(), Caller()
+    request = MemberUpdateRequest(ID=1, peerURLs=["x"] * count)
+
+    service = ClusterService(cast("Any", backend))
+    service.member_update(cast("Any", call), request.SerializeToString())
 
     refused = [] if taken else [(MEMBER_BAD_URLS.code, MEMBER_BAD_URLS.text)]
     assert (len(backend.changes), call.outcomes) == (int(taken), refused)
