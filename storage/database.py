@@ -26,6 +26,7 @@ from trouped.storage.files import (
     sync_ancestors,
     write_durably,
 )
+from trouped.storage.long_paths import LongPathError, sqlite_path
 from trouped.storage.schema import APPLICATION_ID, FORMAT, TABLES
 
 SQLITE_VERSION_MIN: Final = (3, 51, 3)
@@ -235,9 +236,11 @@ def open_snapshot(path: Path) -> apsw.Connection:
     flags = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI
     try:
         connection = apsw.Connection(
-            f"{path.absolute().as_uri()}?immutable=1", flags=flags, vfs=default_vfs(writable=False)
+            f"{sqlite_path(path).as_uri()}?immutable=1",
+            flags=flags,
+            vfs=default_vfs(writable=False),
         )
-    except apsw.CantOpenError as error:
+    except (apsw.CantOpenError, LongPathError) as error:
         raise DatabaseError(f"{path} can't be opened: {error}") from error
     try:
         _check_format(connection, path)
@@ -255,9 +258,9 @@ def _connect(path: Path, *, writable: bool, make: bool = False) -> apsw.Connecti
     try:
         vfs = default_vfs(writable=writable)
         kept = STATEMENTS_KEPT_WRITING if writable else STATEMENTS_KEPT
-        name, kind = _name(path)
+        name, kind = _name(sqlite_path(path))
         connection = apsw.Connection(name, flags=flags | kind, vfs=vfs, statementcachesize=kept)
-    except apsw.CantOpenError as error:
+    except (apsw.CantOpenError, LongPathError) as error:
         raise DatabaseError(f"{path} can't be opened: {error}") from error
     connection.set_busy_timeout(BUSY_MILLISECONDS)
     return connection
@@ -269,7 +272,7 @@ def _name(path: Path) -> tuple[str, int]:
     try:
         name.encode()
     except UnicodeEncodeError:
-        return path.absolute().as_uri(), apsw.SQLITE_OPEN_URI
+        return path.as_uri(), apsw.SQLITE_OPEN_URI
     return name, 0
 
 

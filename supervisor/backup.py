@@ -24,7 +24,9 @@ from trouped.storage.bolt.restore import Founding, restore
 from trouped.storage.bolt.status import Status, status_of
 from trouped.storage.database import DatabaseError
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
+from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.same_urls import difference
+from trouped.supervisor.data_directory import check_path_length
 from trouped.supervisor.etcdctl.command_line import Arguments, Command, run_command
 from trouped.supervisor.etcdctl.errors import CommandError, UsageError
 from trouped.supervisor.in_units import in_units
@@ -33,6 +35,7 @@ from trouped.supervisor.resolver import resolve_host
 from trouped.transport.log import timestamp
 
 FORMATS: Final = ("simple", "table", "json", "fields")
+FAILURES: Final = (BoltError, ValueError, DatabaseError, StartError, WalDiskError, WalSpaceError)
 DEFAULT_URL: Final = "http://localhost:2380"
 
 WRITE_OUT: Final = Option("write-out", "string", "simple", f"one of {', '.join(FORMATS)}")
@@ -86,7 +89,7 @@ def _command(
     def run_it(arguments: Arguments) -> None:
         try:
             function(arguments)
-        except (BoltError, ValueError, DatabaseError, WalDiskError, WalSpaceError) as error:
+        except FAILURES as error:
             raise CommandError(str(error)) from error
 
     flags = flags if connects else (*flags, TIMEOUT)
@@ -194,6 +197,9 @@ def _founding(arguments: Arguments) -> Founding:
 
 
 def _check_free(data_dir: Path, wal_dir: Path | None) -> None:
+    check_path_length(data_dir, "data dir")
+    if wal_dir is not None:
+        check_path_length(wal_dir, "wal dir")
     try:
         taken = any(data_dir.iterdir())
     except FileNotFoundError:

@@ -24,6 +24,9 @@ from trouped.supervisor.config.errors import StartError
 KNOWN = frozenset({"member", "fixtures"})
 """What belongs into a data directory: the data and, with auto-TLS, certificates."""
 
+FOLDER_BYTES_MAX: Final = 4096 - 128
+"""Linux's PATH_MAX, less room for the longest path inside a data directory."""
+
 _FREE_SECONDS: Final = 0.05
 _IN_USE: Final = (errno.EAGAIN, errno.EWOULDBLOCK, errno.EACCES)
 
@@ -46,12 +49,24 @@ def when_free(lock: Callable[[], int], waits: Callable[[float], None]) -> int:
             time.sleep(_FREE_SECONDS)
 
 
+def check_path_length(folder: Path, what: str) -> None:
+    """Raise StartError unless every file that may be made in a folder has a usable path."""
+    length = len(os.fsencode(os.path.realpath(folder)))
+    if length > FOLDER_BYTES_MAX:
+        raise StartError(
+            f'cannot use {what} "{folder}": file name too long: its path has {length} bytes, '
+            f"at most {FOLDER_BYTES_MAX} leave room for the files in it"
+        )
+
+
 def check_data_dir(data_dir: str | Path) -> None:
     """Look at a data directory before anything is made in it; it need not be there.
 
-    Raises StartError if it can't be listed, or holds etcd's data (a bbolt file) and none of ours.
+    Raises StartError if its path is too long, if it can't be listed, or if it holds etcd's data
+    (a bbolt file) and none of ours.
     """
     folder = Path(data_dir)
+    check_path_length(folder, "data dir")
     member = folder / "member"
     try:
         os.scandir(folder).close()
@@ -59,7 +74,7 @@ def check_data_dir(data_dir: str | Path) -> None:
     except FileNotFoundError:
         return
     except OSError as error:
-        what = "readdirent" if folder.is_file() else "open"
+        what = "readdirent" if os.path.isfile(folder) else "open"
         raise StartError(f"{what} {_reason(error)}", "failed to list data directory") from None
     if is_etcds:
         raise StartError(
@@ -103,6 +118,7 @@ def lock_wal_dir(wal_dir: str) -> int:
 
     Raises InUseError when another process has it, StartError when the file can't be made.
     """
+    check_path_length(Path(wal_dir), "wal dir")
     lock = Path(wal_dir).with_name(f"{Path(wal_dir).name}.lock")
     descriptor = -1
     try:
