@@ -37,7 +37,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
     ports:
-      - "2379:2379"
+      - "127.0.0.1:2379:2379"
     volumes:
       - m1:/var/lib/trouped
 
@@ -55,7 +55,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
     ports:
-      - "22379:2379"
+      - "127.0.0.1:22379:2379"
     volumes:
       - m2:/var/lib/trouped
 
@@ -73,7 +73,7 @@ services:
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
     ports:
-      - "32379:2379"
+      - "127.0.0.1:32379:2379"
     volumes:
       - m3:/var/lib/trouped
 
