@@ -26,6 +26,7 @@ from trouped.etcdpb.pool import TYPE_BYTES
 from trouped.kv.batch import Batch, BatchDecodeError, Op, decode_batch, encode_batch
 from trouped.raft.message import field_names
 from trouped.raft.state import EntryType
+from trouped.transport.redaction import redact_urls
 
 CLASSES: Final[dict[str, type[Any]]] = {cls.__name__: cls for cls in WIRE.values()}
 _HINTS: Final[dict[type[Any], dict[str, Any]]] = {}
@@ -115,7 +116,7 @@ def replayable(message: Any) -> bool:
         return _is_public(message.batch)
     if isinstance(message, messages.Apply):
         return all(
-            not data or kind != EntryType.NORMAL or _is_public(data)
+            not data or (_is_public(data) if kind == EntryType.NORMAL else _has_no_login(data))
             for kind, data in zip(message.types, message.datas, strict=True)
         )
     name = type(message).__name__
@@ -127,9 +128,19 @@ def replayable(message: Any) -> bool:
 
 def _is_public(data: bytes) -> bool:
     try:
-        return all(op in PUBLIC for op in decode_batch(data).ops)
+        batch = decode_batch(data)
     except BatchDecodeError:
         return False
+    return all(
+        op in PUBLIC and (op != Op.MEMBER_ATTRIBUTES or _has_no_login(request))
+        for op, request in zip(batch.ops, batch.requests, strict=True)
+    )
+
+
+def _has_no_login(data: bytes) -> bool:
+    """Whether the description of a member is free of URLs with a user or a password."""
+    text = data.decode("latin-1")
+    return redact_urls(text) == text
 
 
 def _is_plain(hint: Any) -> bool:

@@ -24,6 +24,7 @@ from trouped.raft.message import field_names
 TAP_MESSAGES: Final = 2000
 TAP_BYTES: Final = 8 << 20
 TAPS_MAX: Final = 4
+"""For troupectl, and as many again for HTTP clients, so that those cannot lock the operator out."""
 UNREAD_SECONDS: Final = 3.0
 READ_MAX: Final = 100
 LIST_MAX: Final = 8
@@ -45,11 +46,12 @@ class Tapped(Protocol):
 class Tap:
     """One reader's copy. Filled by the actor's thread, read on the control thread."""
 
-    def __init__(self, *, types: set[str], peers: set[str], values: bool) -> None:
+    def __init__(self, *, types: set[str], peers: set[str], values: bool, remote: bool) -> None:
         """`types` and `peers` let only these through; empty sets let all."""
         self._types = types
         self._peers = peers
         self._values = values
+        self.remote = remote
         self._seen: deque[Seen] = deque()
         self._bytes_in = 0
         self._bytes_out = 0
@@ -122,27 +124,33 @@ class Taps:
         self._offer(("out", peer, body, items, when, sequence, size, 0))
 
     def _offer(self, seen: Seen) -> None:
+        for tap in self._drop_abandoned():
+            tap.offer(seen)
+
+    def _drop_abandoned(self) -> list[Tap]:
+        """Close the taps that are no longer read; return the others."""
         now = time.monotonic()
         for number, tap in tuple(self._taps.items()):
             if now - tap.read_at > UNREAD_SECONDS:
                 self._taps.pop(number, None)
                 self._settle()
-            else:
-                tap.offer(seen)
+        return list(self._taps.values())
 
     def _settle(self) -> None:
         self.open = len(self._taps) > 0
         self._links.on_sent = self.sent if self.open else None
 
     def start(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Answer `tap`: {types, from, values} -> {tap: its number}."""
-        if len(self._taps) >= TAPS_MAX:
+        """Answer `tap`: {types, from, values, remote} -> {tap: its number}."""
+        remote = bool(request.get("remote"))
+        if sum(tap.remote == remote for tap in self._drop_abandoned()) >= TAPS_MAX:
             return {"error": f"{TAPS_MAX} taps are open already"}
         self._number += 1
         self._taps[self._number] = Tap(
             types=set(request.get("types", ())),
             peers=set(request.get("from", ())),
             values=bool(request.get("values")),
+            remote=remote,
         )
         self._settle()
         return {"tap": self._number}

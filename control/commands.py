@@ -8,7 +8,6 @@ import os
 import sys
 import time
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,10 +25,12 @@ from trouped.control import (
     top,
     tree,
 )
-from trouped.control.arguments import run_directory
 from trouped.control.observe import BOARD_FILE, MemberView, ObserveError
+from trouped.control.page import page_url
+from trouped.control.privileges import become_data_owner, enter_run_directory
 from trouped.transport.control import ControlTimeoutError
 from trouped.transport.peers.keygen import generate_keys
+from trouped.transport.redaction import map_strings, printable, redact_urls
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -39,9 +40,9 @@ def run(arguments: argparse.Namespace) -> int:
     try:
         if arguments.command == "crash":  # reports outlive their member
             return _crash(_crash_directory(arguments), arguments)
-        return _COMMANDS[arguments.command](MemberView(run_directory(arguments)), arguments)
+        return _COMMANDS[arguments.command](MemberView(enter_run_directory(arguments)), arguments)
     except (ObserveError, ControlTimeoutError) as error:
-        print(f"troupectl: {error}", file=sys.stderr)
+        print(f"troupectl: {printable(str(error))}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130
@@ -53,7 +54,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _told(arguments: argparse.Namespace, found: Any) -> bool:
     """Print what was found as JSON if that is wanted."""
     if arguments.json:
-        print(json.dumps(found))
+        print(json.dumps(map_strings(redact_urls, found)))
     return bool(arguments.json)
 
 
@@ -79,7 +80,7 @@ def _top(view: MemberView, arguments: argparse.Namespace) -> int:
         from trouped.control.draw.paper import show
         from trouped.control.draw.top import drawn
 
-        show(partial(drawn, title=view.info["name"], links=links.rows()), rows)
+        show(drawn, rows, title=view.info["name"], links=links.rows())
     return 0
 
 
@@ -90,7 +91,7 @@ def _edges(view: MemberView, arguments: argparse.Namespace) -> int:
         from trouped.control.draw.edges import drawn
         from trouped.control.draw.paper import show
 
-        show(partial(drawn, links=links.rows()), rows)
+        show(drawn, rows, links=links.rows())
     return 0
 
 
@@ -103,7 +104,7 @@ def _events(view: MemberView, arguments: argparse.Namespace) -> int:
         return 1
     if not _told(arguments, answer["events"]):
         for event in answer["events"]:
-            print(events.line(event))
+            print(printable(events.line(event)))
     return 0
 
 
@@ -112,20 +113,24 @@ def _follow_events(view: MemberView, arguments: argparse.Namespace) -> int:
     with events.EventReader(view) as reader:
         while (view.run_dir / BOARD_FILE).exists():
             for event in reader.read() or ():
-                print(json.dumps(event) if arguments.json else events.line(event), flush=True)
+                if not _told(arguments, event):
+                    print(printable(events.line(event)))
+                sys.stdout.flush()
             time.sleep(events.POLL_SECONDS)
     return 0
 
 
 def _page(view: MemberView, arguments: argparse.Namespace) -> int:
     key = fault.key(view.run_dir)
-    urls = [*view.info.get("metrics_urls", ()), *view.info.get("http_urls", ())]
-    served = [url for url in urls if url.startswith("http")]
-    if not served:
+    url = view.info.get("page_url")
+    if url is None:  # a member of 0.1 or 0.2
+        urls = {purpose: view.info.get(f"{purpose}_urls", ()) for purpose in ("http", "metrics")}
+        url = page_url(urls, tls_first=False, metrics_first=True)
+    if not url:
         raise ObserveError("the member serves no HTTP over TCP")
-    address = f"{served[0]}/debug/actors" + (f"#key={key}" if key else "")
+    address = url + (f"#key={key}" if key else "")
     if not _told(arguments, {"url": address}):
-        print(address)
+        print(printable(address))
     return 0
 
 
@@ -161,7 +166,7 @@ def _recorder(view: MemberView, arguments: argparse.Namespace) -> int:
 
 def _tap(view: MemberView, arguments: argparse.Namespace) -> int:
     def show(message: dict[str, Any]) -> None:
-        print(json.dumps(message) if arguments.json else tap.line(message), flush=True)
+        print(json.dumps(message) if arguments.json else printable(tap.line(message)), flush=True)
 
     found = tap.tap(
         view,
@@ -174,7 +179,7 @@ def _tap(view: MemberView, arguments: argparse.Namespace) -> int:
         seconds=arguments.seconds,
     )
     if found["dropped"]:
-        print(f"troupectl: {found['dropped']} messages came too fast", file=sys.stderr)
+        print(printable(f"troupectl: {found['dropped']} messages came too fast"), file=sys.stderr)
     return 0
 
 
@@ -214,12 +219,12 @@ def _fault(view: MemberView, arguments: argparse.Namespace) -> int:
         **{"for": arguments.seconds},
     )
     if not _told(arguments, found):
-        print(fault.in_words(arguments.verb, arguments.target, found))
+        print(printable(fault.in_words(arguments.verb, arguments.target, found)))
     silent = [
         name for name, answer in found.items() if isinstance(answer, dict) and "error" in answer
     ]
     if silent:
-        print(f"troupectl: not healed: {', '.join(silent)}", file=sys.stderr)
+        print(f"troupectl: not healed: {printable(', '.join(silent))}", file=sys.stderr)
     return 1 if silent else 0
 
 
@@ -227,10 +232,14 @@ def _crash_directory(arguments: argparse.Namespace) -> Path:
     """Return where the reports are; a data directory that is named needs no running member."""
     named = "" if arguments.run_dir else arguments.data_dir or os.environ.get("ETCD_DATA_DIR", "")
     if not named:
-        named = MemberView(run_directory(arguments)).info["data_dir"]
-    elif not Path(named, "member").is_dir():
+        data_dir = MemberView(enter_run_directory(arguments)).info["data_dir"]
+        return crash.crash_directory(Path(data_dir))
+    member = become_data_owner(Path(named)) / "member"
+    if os.path.exists(named) and not os.access(named, os.X_OK):
+        raise ObserveError(f"cannot use {named}: run troupectl as the member's user, or as root")
+    if not os.path.isdir(member):
         raise ObserveError(f"{named} is no member's data directory")
-    return crash.crash_directory(Path(named))
+    return crash.crash_directory(member.parent)
 
 
 def _crash(folder: Path, arguments: argparse.Namespace) -> int:
@@ -243,7 +252,10 @@ def _crash(folder: Path, arguments: argparse.Namespace) -> int:
         from trouped.control.draw.crash import listing, report
         from trouped.control.draw.paper import show
 
-        show(listing if arguments.what == "list" else report, found)
+        if arguments.what == "list":
+            show(listing, found)
+        else:
+            show(report, found, traceback=found["traceback"].rstrip().splitlines())
     return 0
 
 
@@ -251,11 +263,11 @@ def _keygen(arguments: argparse.Namespace) -> int:
     try:
         secret, public = generate_keys(arguments.folder, arguments.name)
     except (OSError, ValueError) as error:
-        print(f"troupectl: {error}", file=sys.stderr)
+        print(f"troupectl: {printable(str(error))}", file=sys.stderr)
         return 1
     found = {"secret": str(secret), "public": str(public)}
     if not _told(arguments, found):
-        print(f"secret key {secret}\npublic key {public}")
+        print(printable(f"secret key {secret}"), printable(f"public key {public}"), sep="\n")
     return 0
 
 

@@ -5,6 +5,7 @@ Containers ask every few seconds, so it loads next to nothing: no HTTP library, 
 
 from __future__ import annotations
 
+import argparse
 import json
 import socket
 from collections.abc import Sequence
@@ -13,6 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 from trouped.control.arguments import HEALTH_SECONDS
+from trouped.control.privileges import enter_run_directory
+from trouped.transport.redaction import printable
 from trouped.transport.run_directory import INFO_FILE, RunDirectoryError
 
 if TYPE_CHECKING:
@@ -21,6 +24,26 @@ if TYPE_CHECKING:
 ANSWER_BYTES_MAX: Final = 1 << 20
 # A member's wildcard takes both families, and a container may have no ::1.
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the command; return the exit code. Raises RunDirectoryError."""
+    try:  # before root's privileges are dropped: the files may be readable by root alone
+        given = _unchecked(arguments.cert, arguments.key) if arguments.cert else None
+    except OSError as error:
+        raise RunDirectoryError(f"cannot load the certificate {arguments.cert}: {error}") from None
+    name, urls, (cert, key) = member(enter_run_directory(arguments))
+    found = health(
+        urls,
+        timeout=arguments.timeout,
+        serializable=arguments.serializable,
+        cert=cert,
+        key=key,
+        context=given,
+    )
+    words = "is healthy" if found["healthy"] else f"is unhealthy: {found['reason']}"
+    print(json.dumps(found) if arguments.json else printable(f"{found['url'] or name} {words}"))
+    return 0 if found["healthy"] else 1
 
 
 def member(run_dir: Path) -> tuple[str, list[str], tuple[str | None, str | None]]:
@@ -44,16 +67,19 @@ def health(
     serializable: bool = False,
     cert: str | None = None,
     key: str | None = None,
+    context: ssl.SSLContext | None = None,
 ) -> dict[str, Any]:
     """Ask the first URL that answers; return etcd's answer, `url` and `healthy`.
 
     Server certificates are not checked: this talks to the own member on the own machine. `cert`
-    and `key` are for members that want one of the client.
+    and `key` are for members that want one of the client; `context` replaces them.
     """
     reason = "the member serves no client URL"
     for url in urls:
         try:
-            body = _get(url, timeout, serializable, cert, key)
+            is_secure = url.startswith(("https:", "unixs:"))
+            tls = (context or _unchecked(cert, key)) if is_secure else None
+            body = _get(url, timeout, serializable, tls)
         except OSError as error:
             reason = f"{url}: {error}"
             continue
@@ -70,11 +96,11 @@ def _answer(body: bytes) -> dict[str, str]:
         return {"health": "false", "reason": f"not an answer: {body[:100]!r}"}
 
 
-def _get(url: str, timeout: float, serializable: bool, cert: str | None, key: str | None) -> bytes:
+def _get(url: str, timeout: float, serializable: bool, tls: ssl.SSLContext | None) -> bytes:
     """Return the body of the answer, as far as it came. Raises OSError."""
     page = "/health?serializable=true" if serializable else "/health"
     host = "localhost" if url.startswith("unix") else urlsplit(url).netloc
-    with _connected(url, timeout, cert, key) as stream:
+    with _connected(url, timeout, tls) as stream:
         request = f"GET {page} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
         stream.sendall(request.encode())
         answer = body = b""
@@ -95,8 +121,8 @@ def _length(head: bytes) -> int:
     return ANSWER_BYTES_MAX
 
 
-def _connected(url: str, timeout: float, cert: str | None, key: str | None) -> socket.socket:
-    """Connect, and speak TLS if the URL says so. Raises OSError."""
+def _connected(url: str, timeout: float, tls: ssl.SSLContext | None) -> socket.socket:
+    """Connect, and speak TLS if there is a context. Raises OSError."""
     parts = urlsplit(url)
     if parts.scheme in ("unix", "unixs"):
         plain = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -108,8 +134,7 @@ def _connected(url: str, timeout: float, cert: str | None, key: str | None) -> s
     try:
         if plain.family == socket.AF_UNIX:
             plain.connect(parts.netloc + parts.path)
-        secure = parts.scheme in ("https", "unixs")
-        return _unchecked(cert, key).wrap_socket(plain) if secure else plain
+        return plain if tls is None else tls.wrap_socket(plain)
     except OSError:
         plain.close()
         raise

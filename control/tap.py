@@ -31,12 +31,14 @@ class TapReader:
         types: Sequence[str] = (),
         peers: Sequence[str] = (),
         values: bool = False,
+        remote: bool = False,
     ) -> None:
+        """A `remote` tap is an HTTP client's; those have a limit of their own."""
         self.dropped = 0
         """Messages the actor could not keep."""
         self._epoch = time.time() - time.monotonic()
         self._client = ControlClient(view.run_dir / f"{name}.ctl")
-        arguments = {"types": list(types), "from": list(peers), "values": values}
+        arguments = {"types": list(types), "from": list(peers), "values": values, "remote": remote}
         try:
             self._number = _asked(self._client, "tap", **arguments)["tap"]
         except (ControlTimeoutError, ObserveError):
@@ -72,6 +74,7 @@ def tap(
     values: bool = False,
     limit: int = 0,
     seconds: float = 0.0,
+    remote: bool = False,
 ) -> dict[str, int]:
     """Call `show` with every message until `limit` messages or `seconds` (0: for ever).
 
@@ -80,7 +83,7 @@ def tap(
     """
     _check(view, types, peers)
     shown = 0
-    with TapReader(view, name, types=types, peers=peers, values=values) as reader:
+    with TapReader(view, name, types=types, peers=peers, values=values, remote=remote) as reader:
         until = time.monotonic() + seconds if seconds else None
         while True:
             messages, more = reader.read()

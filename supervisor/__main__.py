@@ -11,6 +11,7 @@ import sys
 import trouped.supervisor.at_start  # noqa: F401 - before all others
 from trouped.supervisor.config.command_line import SUBCOMMANDS, read_arguments
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
+from trouped.supervisor.process_title import hide_secret_arguments
 
 
 def main() -> None:
@@ -18,6 +19,7 @@ def main() -> None:
 
     Nothing is taken apart at the end: that takes longer than the stop of a member.
     """
+    hide_secret_arguments()
     code = run(sys.argv[1:])
     for stream in filter(None, (sys.stdout, sys.stderr)):  # None was closed at the start
         try:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from trouped.api.go_syntax import SECOND, format_duration, parse_duration
+from trouped.control.privileges import become_data_owner
 from trouped.storage.database import DatabaseError, exists
 from trouped.storage.vacuum import FAILURES, sizes, vacuum_all
 from trouped.supervisor.config.errors import StartError
@@ -25,6 +26,7 @@ from trouped.supervisor.data_directory import (
 )
 from trouped.supervisor.in_units import in_units
 from trouped.supervisor.logs import LogSink
+from trouped.transport.run_directory import RunDirectoryError
 
 FORMATS: Final = ("fields", "json", "protobuf", "simple", "table")
 
@@ -116,8 +118,8 @@ def run(argv: Sequence[str]) -> int:
     if arguments.data_dir is None:
         parser.error('required flag(s) "data-dir" not set')
     try:
-        _defragment_folder(Path(arguments.data_dir), arguments.timeout)
-    except (StartError, DatabaseError, TimeoutError, *FAILURES) as error:
+        _defragment_folder(become_data_owner(Path(arguments.data_dir)), arguments.timeout)
+    except (RunDirectoryError, StartError, DatabaseError, TimeoutError, *FAILURES) as error:
         parser.error(f"Failed to defragment etcd data[{arguments.data_dir}] ({error})")
     return 0
 

@@ -26,6 +26,7 @@ from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.logs import LogSink
 from trouped.supervisor.proxy.upstream import Endpoint, Upstream
+from trouped.transport.redaction import HIDDEN
 
 if TYPE_CHECKING:
     import ssl
@@ -58,7 +59,7 @@ def join(config: Config, sink: LogSink) -> Config:
         _log,
         sink,
         {
-            "discovery-token": config.discovery_token,
+            "discovery-token": HIDDEN,
             "discovery-endpoints": ",".join(config.discovery_endpoints),
         },
     )
@@ -68,7 +69,7 @@ def join(config: Config, sink: LogSink) -> Config:
         log("error", "discovery failed to join cluster", error=str(error))
         log("warn", "do not reuse discovery token; generate a new one to bootstrap a cluster")
         reason = f"failed to join discovery cluster ({error})"
-        fields = {"discovery-token": config.discovery_token, "error": reason}
+        fields = {"discovery-token": HIDDEN, "error": reason}
         msg = "failed to bootstrap; discovery token was already used"
         raise ConfigError(reason, msg=msg, fields=fields) from None
     log("info", "discovery joined cluster successfully", cluster=text)
@@ -167,7 +168,9 @@ class Registration:
     async def _register(self) -> None:
         request = pb.PutRequest(key=self._own_key, value=self._own)
         await self._ask(b"/etcdserverpb.KV/Put", request, pb.PutResponse)
-        told = {"memberKey": self._own_key.decode(), "memberInfo": self._own.decode()}
+        member = posixpath.basename(self._own_key.decode())
+        key = f"{REGISTRY}/{HIDDEN}/members/{member}"  # the real key holds the token
+        told = {"memberKey": key, "memberInfo": self._own.decode()}
         self._log("info", "register member itself successfully", **told)
 
     async def _patiently(self, step: str, work: Callable[[], Awaitable[T]]) -> T:

@@ -2,7 +2,8 @@
 
 Root alone writes stderr. Lines that are not JSON (an interpreter's last words) are wrapped. A
 reader of stderr that does not read must not stop root: what does not fit is dropped and counted,
-and the next line that gets through says how many there were.
+and the next line that gets through says how many there were. Credentials in URLs are hidden
+here, for every line, and no control character is written unescaped in either format.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from typing import Any, Final
 
 from trouped.supervisor.config.errors import StartError
 from trouped.transport.log import LINE_BYTES_MAX, timestamp
+from trouped.transport.redaction import map_strings, printable, printable_lines, redact_urls
 
 LEVELS: Final = {
     "debug": 0,
@@ -149,9 +151,17 @@ class LogSink:
             self._told_dropped = dropped
 
     def _formatted(self, line: dict[str, Any]) -> str:
+        text = self._encoded(line)
+        if "@" in text:  # the round trip turns Url and Path objects into strings
+            text = self._encoded(
+                map_strings(redact_urls, json.loads(json.dumps(line, default=str)))
+            )
+        return text
+
+    def _encoded(self, line: dict[str, Any]) -> str:
         if not self._console:
             return json.dumps(line, default=str, separators=(",", ":")) + "\n"
-        head = [str(line.get(key, "")) for key in ("ts", "level", "caller", "msg")]
+        head = [printable(str(line.get(key, ""))) for key in ("ts", "level", "caller", "msg")]
         fields = {k: v for k, v in line.items() if k not in ("level", "ts", "caller", "msg")}
         if fields:
             head.append(json.dumps(fields, default=str))
@@ -212,4 +222,4 @@ def _parsed(text: bytes) -> dict[str, Any]:
 
 def fatal(text: str) -> None:
     """Print a last line before there is a log."""
-    print(text.rstrip("\n"), file=sys.stderr)  # noqa: T201 - there is no log yet
+    print(printable_lines(text.rstrip("\n")), file=sys.stderr)  # noqa: T201 - there is no log yet

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from trouped import __version__
 from trouped.actors.metrics import (
     PEER_NAME_WORDS,
     PEER_SLOTS,
@@ -20,6 +21,7 @@ from trouped.actors.metrics import (
 )
 from trouped.api.go_syntax import SECOND, format_duration
 from trouped.api.urls import Url
+from trouped.control.page import page_url
 from trouped.kv.version import VERSION
 from trouped.storage.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import ROOTS_OWN, Config
@@ -32,6 +34,7 @@ from trouped.supervisor.root import RootActor, Surroundings
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.tree import MESSAGE_NAMES, children
 from trouped.transport.counters import Board, Cell
+from trouped.transport.redaction import HIDDEN, redact_arguments
 from trouped.transport.run_directory import BOARD_FILE, INFO_FILE, KEY_FILE
 from trouped.transport.words import Words
 
@@ -52,18 +55,9 @@ def serve(
     log_read_fd, log_write_fd = os.pipe()
     os.set_blocking(log_write_fd, False)
     data_dir = Path(config.data_dir).absolute()
-    write_info(
-        run_dir,
-        specs,
-        name=config.name,
-        data_dir=data_dir,
-        urls={
-            purpose: [url for entry in entries for url in served_urls(entry)]
-            for purpose, entries in bound.items()
-        },
-        certificate=own_certificate(config),
-    )
+    page = _describe(config, specs, bound, run_dir)
     sink.log("info", "starting an etcd server", **summary(config, initialized), run_dir=run_dir)
+    _log_page(config, sink, page)
     around = Surroundings(
         run_dir=run_dir,
         data_dir=data_dir,
@@ -92,6 +86,42 @@ def serve(
     if root.failure is not None:
         raise root.failure
     return root.exit_code
+
+
+def _describe(
+    config: Config,
+    specs: Iterable[ChildSpec],
+    bound: Mapping[str, list[BoundSocket]],
+    run_dir: Path,
+) -> str:
+    """Write the member's info file; return the address of its page."""
+    urls = {
+        purpose: [url for entry in entries for url in served_urls(entry)]
+        for purpose, entries in bound.items()
+    }
+    page = page_url(
+        urls,
+        tls_first=config.requires_client_certificates,
+        metrics_first=config.unsafe_debug_on_metrics_urls,
+    )
+    write_info(
+        run_dir,
+        specs,
+        name=config.name,
+        data_dir=Path(config.data_dir).absolute(),
+        urls=urls,
+        certificate=own_certificate(config),
+        page=page,
+    )
+    return page
+
+
+def _log_page(config: Config, sink: LogSink, page: str) -> None:
+    if page:
+        sink.log("info", "serving the status page", url=page)
+    if config.unsafe_debug_on_metrics_urls:
+        text = "--unsafe-debug-on-metrics-urls serves /debug/* without asking for a user"
+        sink.log("warn", text, **{"listen-metrics-urls": _texts(config.listen_metrics_urls)})
 
 
 def told_config(config: Config, bound: Mapping[str, list[BoundSocket]]) -> dict[str, Any]:
@@ -153,16 +183,21 @@ def write_info(
     data_dir: Path,
     urls: Mapping[str, list[str]],
     certificate: tuple[str, str] | None = None,
+    page: str = "",
 ) -> None:
     """Write what troupectl wants to know even when root does not answer.
 
-    `certificate` names the files of one and its key, for clients of this member.
+    `certificate` names the files of one and its key, for clients of this member. `page` is the
+    address of its web page.
     """
     specs = list(specs)
     info = {
         "name": name,
         "data_dir": str(data_dir),
+        "version": __version__,
         "pid": os.getpid(),
+        "cmdline": redact_arguments(sys.orig_argv),
+        "page_url": page,
         "client_urls": urls["client"],
         "http_urls": urls.get("http", urls["client"]),
         "metrics_urls": urls.get("metrics", []),
@@ -205,6 +240,7 @@ def summary(config: Config, initialized: bool) -> dict[str, Any]:
     system, machine = operating_system()
     return {
         "etcd-version": VERSION,
+        "trouped-version": __version__,
         "python-version": sys.version.split()[0],
         "go-os": system,
         "go-arch": machine,
@@ -233,7 +269,8 @@ def summary(config: Config, initialized: bool) -> dict[str, Any]:
         "host-whitelist": list(config.host_whitelist),
         "initial-cluster": "" if initialized else config.initial_cluster_text,
         "initial-cluster-state": config.initial_cluster_state,
-        "initial-cluster-token": config.initial_cluster_token,
+        # Discovery makes its token the cluster's.
+        "initial-cluster-token": HIDDEN if config.discovery_token else config.initial_cluster_token,
         "quota-backend-bytes": config.quota_backend_bytes,
         "max-request-bytes": config.max_request_bytes,
         "max-concurrent-streams": config.max_concurrent_streams,

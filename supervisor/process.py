@@ -29,6 +29,7 @@ from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.traces import TraceFile
 from trouped.transport.context import ActorContext
 from trouped.transport.log import Logger
+from trouped.transport.redaction import redact_bytes
 
 CRASH_EXIT_CODE: Final = 70
 ORPHAN_EXIT_CODE: Final = 71
@@ -125,8 +126,8 @@ def run_child(order: Mapping[str, Any], between: int = 0) -> None:
         trace.write(error)
         Logger(context.log_fd, context.name).error(
             "actor crashed",
-            error=f"{type(error).__name__}: {error}",
-            stack="".join(traceback.format_exception(error))[-3000:],
+            error=redact_bytes(f"{type(error).__name__}: {error}"),
+            stack=redact_bytes("".join(traceback.format_exception(error)))[-3000:],
         )
     os._exit(code)
 

@@ -19,6 +19,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trouped.transport.redaction import redact_urls
+
 TRACE_SIGNAL: Final = signal.SIGUSR1
 TRACE_BYTES_MAX: Final = 32 << 10
 TEXT_MAX: Final = 300
@@ -61,7 +63,7 @@ def redacted(error: BaseException) -> str:
         links.append(cause)
     for one in reversed(links):
         found += traceback.format_tb(one.__traceback__)
-        text = re.sub(_QUOTED, "<...>", str(one))[:TEXT_MAX]
+        text = redact_urls(re.sub(_QUOTED, "<...>", str(one)))[:TEXT_MAX]
         found.append(f"{type(one).__name__}: {text}\n")
     return "".join(found)
 

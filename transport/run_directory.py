@@ -16,6 +16,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from trouped.transport.redaction import printable, printable_lines
+
 ROOT_FILE: Final = "root.json"
 INFO_FILE: Final = "info.json"
 """What root writes for troupectl: names, URLs, what the board's words mean."""
@@ -24,10 +26,16 @@ KEY_FILE: Final = "faults.key"
 """Of a member with --enable-faults: who can read it may break it over HTTP."""
 POINTER: Final = Path("member", "run")
 SYSTEM_BASE: Final = Path("/run/trouped")
+ROOT_FILE_BYTES_MAX: Final = 64 << 10
+_READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
+"""Root opens the ROOT_FILE of other users, who may have replaced it with a symlink or a FIFO."""
 
 
 class RunDirectoryError(Exception):
     """No run directory can be used; the text says which were looked at and why not."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(printable_lines(text))  # it quotes paths from the member's files
 
 
 def bases(environ: Mapping[str, str], run_dir: str = "") -> tuple[Path, ...]:
@@ -52,17 +60,18 @@ def _temporary(environ: Mapping[str, str]) -> str:
     return next(usable, "/tmp")
 
 
-def check_private(folder: Path) -> None:
+def check_private(folder: Path, *, any_owner: bool = False) -> None:
     """Raise RunDirectoryError unless nobody else can put or swap files in this folder.
 
     It must be ours without access for group or others, or root's such that others can't write
-    or can't touch what isn't theirs (sticky, as /tmp and a container's tmpfs are).
+    or can't touch what isn't theirs (sticky, as /tmp and a container's tmpfs are). With `any_owner`
+    it may be another user's.
     """
     found = folder.stat(follow_symlinks=False)
     mode = stat.S_IMODE(found.st_mode)
     if not stat.S_ISDIR(found.st_mode):
         raise RunDirectoryError(f"{folder} is not a directory")
-    if found.st_uid not in (0, os.geteuid()):
+    if found.st_uid not in (0, os.geteuid()) and not any_owner:
         raise RunDirectoryError(f"{folder} belongs to user {found.st_uid}, not to us")
     guarded = found.st_uid == 0 and (bool(mode & stat.S_ISVTX) or not mode & 0o022)
     if mode & 0o077 and not guarded:
@@ -72,7 +81,7 @@ def check_private(folder: Path) -> None:
 def is_living(folder: Path) -> bool:
     """Whether the root process that made this folder still runs."""
     try:
-        descriptor = os.open(folder / ROOT_FILE, os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(folder / ROOT_FILE, _READ_FLAGS)
     except OSError:
         return False
     try:
@@ -86,12 +95,13 @@ def is_living(folder: Path) -> bool:
 
 def members(base: Path) -> list[Path]:
     """Return the folders below a base that are ours to look at, sorted, living or not."""
+    ours = os.geteuid()
     try:
-        check_private(base)
+        # Only root can give SYSTEM_BASE to a user, as systemd does; any user can make one in /tmp.
+        check_private(base, any_owner=ours == 0 and base == SYSTEM_BASE)
         entries = sorted(os.scandir(base), key=lambda entry: entry.name)
     except (OSError, RunDirectoryError):
         return []
-    ours = os.geteuid()
     return [
         Path(entry.path)
         for entry in entries
@@ -171,8 +181,9 @@ def _named_by(data_dir: Path) -> Path:
 def _root(folder: Path) -> dict[str, Any]:
     """Return what a root has written of itself; nothing when it can't be read."""
     try:
-        found = json.loads((folder / ROOT_FILE).read_text())
-    except (OSError, ValueError):
+        with open(os.open(folder / ROOT_FILE, _READ_FLAGS), "rb") as file:
+            found = json.loads(file.read(ROOT_FILE_BYTES_MAX) or b"")
+    except (OSError, ValueError, RecursionError):
         return {}
     return found if isinstance(found, dict) else {}
 
@@ -182,5 +193,5 @@ def _describe(folder: Path) -> str:
 
     found = _root(folder)
     if "name" in found and "data_dir" in found:
-        return f"{found['name']}  --data-dir {shlex.quote(found['data_dir'])}"
-    return f"?  --run-dir {shlex.quote(str(folder))}"
+        return printable(f"{found['name']}  --data-dir {shlex.quote(str(found['data_dir']))}")
+    return printable(f"?  --run-dir {shlex.quote(str(folder))}")

@@ -1,5 +1,7 @@
 """`/debug/actors`: what troupectl shows, as a page and as JSON, on the client and metrics URLs.
 
+debug_access.py decides which requests get here.
+
 Read-only (but for faults, see debug_faults.py) and without values: everything comes from the board,
 the recorders and the actors' own summaries. It answers while any other actor is stuck or dead. What
 may take milliseconds (memory maps, questions to other processes) runs on threads of its own: the
@@ -31,6 +33,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
+from trouped import __version__
 from trouped.actors.pages import debug_faults
 from trouped.actors.pages.debug_streams import EventStreams, page_failed
 from trouped.actors.pages.debug_vars import expvars
@@ -41,6 +44,7 @@ from trouped.control.orders import milliseconds
 from trouped.control.peers import PeerSample
 from trouped.transport.control import ControlTimeoutError
 from trouped.transport.log import Logger
+from trouped.transport.redaction import map_strings, redact_urls
 
 ROOT: Final = "/debug/actors"
 PPROF: Final = "/debug/pprof"
@@ -253,7 +257,7 @@ class ActorPages:
     def _top_rows(self) -> dict[str, Any]:
         before, now, seconds = self._top.pair()
         rows = [top.row(sample, before[name], seconds) for name, sample in now.items()]
-        return {"member": self._view().info["name"], "actors": rows}
+        return {"member": self._view().info["name"], "version": __version__, "actors": rows}
 
     def _edge_rows(self) -> list[dict[str, Any]]:
         before, now, seconds = self._edges.pair()
@@ -277,14 +281,17 @@ class ActorPages:
     def _tap(self, name: str) -> list[dict[str, Any]]:
         """Return what passes within a second; never values."""
         seen: list[dict[str, Any]] = []
-        tap.tap(self._view(), name, seen.append, limit=TAP_MESSAGES, seconds=TAP_SECONDS)
+        tap.tap(
+            self._view(), name, seen.append, limit=TAP_MESSAGES, seconds=TAP_SECONDS, remote=True
+        )
         return seen
 
 
 def _json(found: Any) -> Response:
-    body = json.dumps(found, separators=(",", ":")).encode()
+    body = json.dumps(map_strings(redact_urls, found), separators=(",", ":")).encode()
     return Response(200, body, JSON, _HEADERS, closes=True)
 
 
 def _failed(text: str, status: int = 503) -> Response:
-    return Response(status, json.dumps({"error": text}).encode(), JSON, _HEADERS, closes=True)
+    body = json.dumps({"error": redact_urls(text)}).encode()
+    return Response(status, body, JSON, _HEADERS, closes=True)

@@ -3,7 +3,8 @@
 The body is JSON: {"verb": "suspend", "target": "applier", "for": 5} and what `troupectl fault` has
 as options: ms, p99_ms, type, ratio, count, bytes. Who asks must own the run directory, and proves
 it by the key that lies there (`Authorization: Bearer KEY`; `troupectl page` prints an address with
-it): no cookie, nothing a browser would add by itself, so no other site's page can ask.
+it): no cookie, nothing a browser would add by itself, so no other site's page can ask. Where
+`Authorization` carries a user's credentials (debug_access.py), the key goes in `Fault-Key: KEY`.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ NUMBERS: Final = ("for", "ms", "p99_ms", "ratio", "count", "bytes")
 BUTTONS: Final = ("suspend", "resume", "freeze", "kill", "crash", "hang", "slow")
 """What the page offers for an actor."""
 NOT_OWNER: Final = (
-    f"only the owner of the run directory may inject faults: send Authorization: Bearer and the "
-    f"key in its file {fault.KEY_FILE} (troupectl page prints it)"
+    f"only the owner of the run directory may inject faults: send Authorization: Bearer, or "
+    f"Fault-Key, with the key in its file {fault.KEY_FILE} (troupectl page prints it)"
 )
 
 
@@ -40,8 +41,9 @@ def check_owner(run_dir: Path, request: Request) -> None:
     key = fault.key(run_dir)
     if not key:
         raise FaultRefusedError(REFUSED)
-    scheme, _, given = request.headers.get("authorization", "").partition(" ")
-    if scheme.lower() != "bearer" or not hmac.compare_digest(given.strip().encode(), key.encode()):
+    scheme, _, bearer = request.headers.get("authorization", "").partition(" ")
+    given = request.headers.get("fault-key", bearer if scheme.lower() == "bearer" else "")
+    if not hmac.compare_digest(given.strip().encode(), key.encode()):
         raise FaultRefusedError(NOT_OWNER)
 
 

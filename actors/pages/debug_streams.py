@@ -27,6 +27,7 @@ from trouped.control import events, tap
 from trouped.control.observe import MemberView, ObserveError
 from trouped.transport.control import ControlTimeoutError
 from trouped.transport.log import Logger
+from trouped.transport.redaction import map_strings, redact_bytes, redact_urls
 
 STREAMS_MAX: Final = 8
 """Of one gateway; each is a thread and a connection."""
@@ -39,13 +40,14 @@ _TYPE: Final = "text/event-stream"
 def told(data: Any, *, event: str = "", number: str = "") -> str:
     """Return one event of a stream."""
     head = (f"id: {number}\n" if number else "") + (f"event: {event}\n" if event else "")
-    return f"{head}data: {json.dumps(data, separators=(',', ':'))}\n\n"
+    shown = map_strings(redact_urls, data)
+    return f"{head}data: {json.dumps(shown, separators=(',', ':'))}\n\n"
 
 
 def page_failed(log: Logger, page: str, error: Exception) -> str:
     """Log a defect of a page, which ends nothing but its answer; return what the asker is told."""
-    text = f"{type(error).__name__}: {error}"
-    stack = "".join(traceback.format_exception(error))
+    text = redact_bytes(f"{type(error).__name__}: {error}")
+    stack = redact_bytes("".join(traceback.format_exception(error)))
     log.error("a debug page failed", page=page, error=text, stack=stack)
     return text
 
@@ -201,7 +203,7 @@ def _tell_tap(
     """Tell of messages until nobody listens. Raises what TapReader raises."""
     silence = _Silence()
     missed = told_missed = 0
-    with tap.TapReader(view, name, types=types, peers=peers) as reader:
+    with tap.TapReader(view, name, types=types, peers=peers, remote=True) as reader:
         while not stream.over:
             messages, more = reader.read()
             if not stream.ready:  # read all the same: else the actor takes the tap for forgotten

@@ -18,6 +18,7 @@ from prometheus_client.core import (
     Metric,
 )
 
+from trouped import __version__
 from trouped.actors import metrics_text
 from trouped.actors.apply_metrics import apply_family
 from trouped.actors.histograms import (
@@ -246,6 +247,7 @@ class MemberCollector:
             "etcd_server_is_learner", "Whether this member is a learner.", int(status.is_learner)
         )
         yield _labelled("etcd_server_version", "Version.", server_version=VERSION)
+        yield _labelled("trouped_build_info", "The version of trouped itself.", version=__version__)
         if status.cluster_version:
             running, _, _ = status.cluster_version.rpartition(".")  # major and minor, as in etcd
             yield _labelled("etcd_cluster_version", "Cluster version.", cluster_version=running)

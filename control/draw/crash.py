@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, Final
 
@@ -40,8 +41,8 @@ def _local(time: str) -> str:
     return day_and_clock(datetime.fromisoformat(time).timestamp())
 
 
-def report(found: dict[str, Any], width: int) -> RenderableType:
-    """Draw one report, with the last messages of the actor."""
+def report(found: dict[str, Any], width: int, traceback: Sequence[str] = ()) -> RenderableType:
+    """Draw one report, with the lines of its traceback and the last messages of the actor."""
     doing = found["doing"] or "nothing"
     if found["doing_seconds"]:
         doing += f" for {seconds(found['doing_seconds'])}"
@@ -62,7 +63,7 @@ def report(found: dict[str, Any], width: int) -> RenderableType:
     }
     parts: list[RenderableType] = [head]
     parts += [Text(f"{name + ':':<10}{fact}") for name, fact in facts.items()]
-    if found["traceback"]:
-        parts += [Text(), Text(found["traceback"].rstrip())]
+    if traceback:
+        parts += [Text(), *map(Text, traceback)]
     last = found["recorder"][-LAST_SHOWN:]
     return Group(*parts, Text(), recorder.drawn(last, width, "last messages"))

@@ -5,15 +5,16 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Any, Final
 
 from rich.console import Console, RenderableType
+
+from trouped.transport.redaction import map_strings, printable
 
 PIPE_WIDTH: Final = 120
 """Of a table in a pipe, if COLUMNS does not tell."""
 WIDTH_MIN: Final = 40
 ENDLESS: Final = 1 << 20
-T = TypeVar("T")
 
 
 def console() -> Console:
@@ -24,18 +25,20 @@ def console() -> Console:
     return Console(highlight=False, emoji=False, width=WIDTH_MIN)
 
 
-def show(draw: Callable[[T, int], RenderableType], found: T) -> None:
-    """Draw what was found. `draw` is told how wide the paper is.
+def show(draw: Callable[..., RenderableType], found: Any, **more: Any) -> None:
+    """Draw what was found. `draw` is called with it, the width of the paper, and `more`.
 
-    In a pipe nothing is cut or wrapped, unless COLUMNS wants it.
+    Control characters are escaped first, because rich passes them on to the terminal. In a pipe
+    nothing is cut or wrapped, unless COLUMNS wants it.
     """
+    found, more = map_strings(printable, (found, more))
     paper = console()
     if paper.is_terminal:
-        paper.print(draw(found, paper.width))
+        paper.print(draw(found, paper.width, **more))
         return
     width = paper.width
     if not os.environ.get("COLUMNS", "").isdigit():
         width, paper = PIPE_WIDTH, Console(highlight=False, emoji=False, width=ENDLESS)
     with paper.capture() as drawn:
-        paper.print(draw(found, width))
+        paper.print(draw(found, width, **more))
     sys.stdout.write("".join(f"{line.rstrip()}\n" for line in drawn.get().splitlines()))

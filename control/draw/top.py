@@ -19,6 +19,7 @@ from trouped.control.draw.table import Column, table
 from trouped.control.observe import BOARD_FILE, MemberView
 from trouped.control.peers import PeerRates
 from trouped.control.units import duration, seconds
+from trouped.transport.redaction import map_strings, printable
 
 SECOND: Final = 1.0
 
@@ -70,14 +71,13 @@ def follow(view: MemberView) -> None:
         while (view.run_dir / BOARD_FILE).exists() and not ended(pause):
             now, at = top.samples(view, memory=True), time.monotonic()
             rows = [top.row(now[name], before[name], at - began) for name in now]
-            live.update(
-                Group(_head(view), drawn(rows, paper.width, links=links.rows())), refresh=True
-            )
+            rows, peers = map_strings(printable, (rows, links.rows()))
+            live.update(Group(_head(view), drawn(rows, paper.width, links=peers)), refresh=True)
             before, began, pause = now, at, SECOND
 
 
 def _head(view: MemberView) -> Text:
-    head = Text.assemble((view.info["name"], "bold"), time.strftime("  %H:%M:%S  "))
+    head = Text.assemble((printable(view.info["name"]), "bold"), time.strftime("  %H:%M:%S  "))
     head.append("q: quit", "dim")
     return head
 

@@ -17,6 +17,7 @@ from trouped.raft.message import slotted
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.flags import FLAGS, Flag, Kind, Value
 from trouped.supervisor.config.usage import help_text, version_text
+from trouped.transport.redaction import HIDDEN, redact_flag
 
 SUBCOMMANDS: Final = ("gateway", "grpc-proxy")
 """Their own arguments follow: they are no member (supervisor/proxy/)."""
@@ -172,6 +173,8 @@ def _check_environment(
 def _shown(variable: str, text: str) -> str:
     """Return the value as it may appear in a log; etcd logs passwords too, we don't."""
     if ("PASSWORD" in variable or "SECRET" in variable) and not variable.endswith("_FILE"):
-        return "***"
-    name, colon, _ = text.partition(":")
-    return f"{name}:***" if colon and variable == "ETCD_DISCOVERY_USER" else text
+        return HIDDEN
+    name = variable.removeprefix("ETCD_").lower().replace("_", "-")
+    if "token" in name and name not in FLAGS:  # perhaps a misspelled ETCD_DISCOVERY_TOKEN
+        return HIDDEN
+    return redact_flag(name, text)

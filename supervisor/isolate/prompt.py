@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from trouped.control.isolate import add_arguments
+from trouped.control.privileges import become_data_owner
 from trouped.supervisor.config.errors import ConfigError, StartError
 from trouped.supervisor.isolate.isolated_actor import (
     ExpectationError,
@@ -26,6 +27,8 @@ from trouped.supervisor.isolate.isolated_actor import (
     IsolatedActorError,
 )
 from trouped.supervisor.isolate.script import Script, ScriptError
+from trouped.transport.redaction import printable_lines
+from trouped.transport.run_directory import RunDirectoryError
 
 SETTLE_SECONDS: Final = 0.3
 FAILED_EXIT_CODE: Final = 1
@@ -43,12 +46,16 @@ def main() -> None:
 def run(argv: Sequence[str], parser: argparse.ArgumentParser) -> int:
     """Isolate the actor that is named; return the exit code."""
     arguments = parser.parse_args(argv)
+    try:
+        source = become_data_owner(Path(arguments.data_dir)) if arguments.data_dir else None
+    except RunDirectoryError as error:
+        return _refused(str(error), FAILED_EXIT_CODE)
     with tempfile.TemporaryDirectory(prefix="trouped-isolated-") as folder:
         try:
             actor = IsolatedActor(
                 arguments.actor,
                 Path(arguments.keep or folder),
-                source=Path(arguments.data_dir) if arguments.data_dir else None,
+                source=source,
                 flags=[flag for flag in arguments.flags if flag != "--"],
             )
         except (StartError, ConfigError, IsolatedActorError) as error:
@@ -156,7 +163,7 @@ def _show(found: dict[str, Any]) -> None:
 
 
 def _refused(text: str, code: int) -> int:
-    sys.stderr.write(f"troupectl: {text}\n")
+    sys.stderr.write(f"troupectl: {printable_lines(text)}\n")
     return code
 
 

@@ -53,7 +53,10 @@ DRAWINGS: dict[str, tuple[Callable[[Any, int], RenderableType], Any]] = {
     "empty-explain": (explain.drawn, {"slowest": []}),
     "crashes": (crash.listing, samples.CRASHES),
     "no-crashes": (crash.listing, []),
-    "crash": (crash.report, samples.CRASH),
+    "crash": (
+        partial(crash.report, traceback=samples.CRASH["traceback"].splitlines()),
+        samples.CRASH,
+    ),
 }
 
 

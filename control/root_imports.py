@@ -1,0 +1,48 @@
+"""Keeps imports working after root's troupectl has switched to a member's user (privileges.py).
+
+Modules are loaded on demand, and root's Python may be installed where that user cannot read it, as
+pyenv and pipx do under /root. So finding and reading a module use root's file system user id. That
+id is per thread, and the module's own code runs without it.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from importlib.machinery import ExtensionFileLoader, ModuleSpec, SourceFileLoader
+from types import ModuleType
+
+
+class RootImports:
+    """A finder that runs the other finders as root. The saved user id must be 0."""
+
+    def __init__(self) -> None:
+        self._finders = tuple(sys.meta_path)
+        self._setfsuid = ctypes.CDLL(None).setfsuid
+
+    def install(self) -> None:
+        """Handle all further imports of this process."""
+        sys.dont_write_bytecode = True  # such files would get the user's group
+        sys.meta_path.insert(0, self)
+
+    @contextmanager
+    def _as_root(self) -> Iterator[None]:
+        before = self._setfsuid(0)
+        try:
+            yield
+        finally:
+            self._setfsuid(before)
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Find a module, and make its loader read it as root."""
+        with self._as_root():
+            specs = (finder.find_spec(name, path, target) for finder in self._finders)
+            spec = next(filter(None, specs), None)
+        if spec is not None and isinstance(spec.loader, SourceFileLoader | ExtensionFileLoader):
+            for method in ("get_code", "create_module"):
+                setattr(spec.loader, method, self._as_root()(getattr(spec.loader, method)))
+        return spec

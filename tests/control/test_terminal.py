@@ -1,0 +1,45 @@
+"""No string that troupectl draws can control the terminal, and the page's address opens."""
+
+from __future__ import annotations
+
+import pytest
+
+from trouped.control.draw import edges, state
+from trouped.control.draw.paper import show
+from trouped.control.page import page_url
+
+HOSTILE = "\x1b[2J\x9b\u202e\n[/red]"
+ESCAPED = r"\x1b[2J\x9b\u202e\n[/red]"
+
+
+def test_keys_and_values_of_a_state_are_escaped(capsys: pytest.CaptureFixture[str]) -> None:
+    show(state.drawn, {"answers": True, "state": {HOSTILE: [HOSTILE]}})
+
+    assert capsys.readouterr().out.split() == [f"{ESCAPED}.0", ESCAPED]
+
+
+def test_name_of_a_peer_is_escaped(capsys: pytest.CaptureFixture[str]) -> None:
+    counts = ("sent_bytes_per_second", "received_bytes_per_second", "dropped", "failures")
+    link = dict.fromkeys((*counts, "disconnected", "round_trip_ns"), 0)
+
+    show(edges.drawn, [], links=[link | {"name": HOSTILE, "id": "1", "state": "active"}])
+
+    assert capsys.readouterr().out.splitlines()[-1].startswith(ESCAPED)
+
+
+@pytest.mark.parametrize(
+    ("urls", "origin"),
+    [
+        ({"client": ["http://0.0.0.0:1"]}, "http://localhost:1"),
+        ({"client": ["https://[::]:1"]}, "https://localhost:1"),
+        ({"client": ["https://[::1]:1", "http://[::1]:2"]}, "http://[::1]:2"),
+        ({"client": ["http://10.0.0.1:1"], "http": ["http://10.0.0.1:2"]}, "http://10.0.0.1:2"),
+        ({"client": ["http://10.0.0.1:1"], "metrics": ["http://10.0.0.1:3"]}, "http://10.0.0.1:1"),
+        ({"client": ["unix:///s"], "metrics": ["http://10.0.0.1:3"]}, "http://10.0.0.1:3"),
+        ({"client": ["unix:///s"]}, ""),
+    ],
+)
+def test_page_address_is_one_a_browser_can_open(urls: dict[str, list[str]], origin: str) -> None:
+    url = page_url(urls, tls_first=False, metrics_first=False)
+
+    assert url == (origin and f"{origin}/debug/actors")

@@ -1,0 +1,80 @@
+"""Makes text safe to show: removes secrets, and escapes what a terminal would interpret.
+
+The log, the debug routes and troupectl apply these functions where their output leaves the process,
+so that code which produces a message need not know where its parts came from.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+HIDDEN: Final = "***"
+SECRET_FLAGS: Final = frozenset({"discovery-password", "discovery-token", "password"})
+USER_FLAGS: Final = frozenset({"discovery-user", "user"})
+"""Flags whose value is `name` or `name:password`."""
+# Patterns are compiled at first use: most processes never need them.
+_URL_CREDENTIALS: Final = r"(?<=://)[^/\s]+@"
+_BYTES_LITERAL: Final = r"""\bb('(?:[^'\\\n]|\\.)*'?|"(?:[^"\\\n]|\\.)*"?)"""
+
+
+def redact_urls(text: str) -> str:
+    """Hide the `user:password@` part of every URL in a text."""
+    return re.sub(_URL_CREDENTIALS, f"{HIDDEN}@", text) if "@" in text else text
+
+
+def redact_bytes(text: str) -> str:
+    """Hide the bytes literals in an exception's text: they may be requests, hashes or tokens."""
+    return re.sub(_BYTES_LITERAL, "<bytes>", text)
+
+
+def redact_flag(name: str, value: str) -> str:
+    """Return the value of a flag, named without its dashes, as it may be shown."""
+    if name in SECRET_FLAGS and value:
+        return HIDDEN
+    if name in USER_FLAGS and ":" in value:
+        return f"{value.partition(':')[0]}:{HIDDEN}"
+    return redact_urls(value)
+
+
+def redact_arguments(arguments: Sequence[str]) -> list[str]:
+    """Return a command line without secrets; flags are `-x v`, `--x v`, `-x=v` or `--x=v`."""
+    shown = []
+    for previous, argument in zip(("", *arguments), arguments, strict=False):
+        flag, equals, value = argument.partition("=")
+        if previous.startswith("-") and previous.lstrip("-") in SECRET_FLAGS | USER_FLAGS:
+            shown.append(redact_flag(previous.lstrip("-"), argument))
+        elif flag.startswith("-") and equals:
+            shown.append(f"{flag}={redact_flag(flag.lstrip('-'), value)}")
+        else:
+            shown.append(redact_urls(argument))
+    return shown
+
+
+def printable(text: str) -> str:
+    """Return one line for a terminal, without URL credentials.
+
+    Control characters (C0 and C1), line breaks and format characters such as bidirectional
+    overrides are written as Python escapes them.
+    """
+    text = redact_urls(text)
+    if text.isprintable():
+        return text
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+
+
+def printable_lines(text: str) -> str:
+    """Return `printable` of each line of a text whose line breaks are its own."""
+    return "\n".join(map(printable, text.split("\n")))
+
+
+def map_strings(change: Callable[[str], str], value: Any) -> Any:
+    """Return JSON-like data with every string in it changed, keys included."""
+    if isinstance(value, str):
+        return change(value)
+    if isinstance(value, dict):
+        return {map_strings(change, key): map_strings(change, one) for key, one in value.items()}
+    if isinstance(value, list | tuple):
+        return [map_strings(change, one) for one in value]
+    return value
