@@ -46,6 +46,7 @@ def tree(view: MemberView) -> dict[str, Any]:
                 "restarts": sample.restarts,
                 "used": root_says.get("used"),
                 "allowed": spec.get("allowed"),
+                "unlimited": root_says.get("unlimited"),
                 "period": spec.get("period"),
                 "next_backoff": root_says.get("next_backoff"),
                 "last_exit": root_says.get("last_exit", last_exit),

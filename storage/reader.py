@@ -242,7 +242,7 @@ class View:
         """Return up to `limit` rows of tokens whose names follow `after`, in order."""
         statement = "SELECT name, value FROM meta WHERE name > ? AND name < ? ORDER BY name LIMIT ?"
         bounds = max(after, TOKEN_ROW), TOKEN_ROW + chr(0x10FFFF)
-        return self._queries.execute(statement, (*bounds, limit)).fetchall()
+        return list(self._queries.execute(statement, (*bounds, limit)))
 
     @property
     def conf_state(self) -> ConfState:

@@ -563,6 +563,7 @@ class RootActor(pykka.ThreadingActor):
                     "restart": child.spec.restart,
                     "used": _used(child.history, now),
                     "allowed": child.spec.restarts,
+                    "unlimited": child.spec.serves_clients,
                     "next_backoff": round(next_pause(child.history, now), 3),
                     "period": child.spec.period,
                     "last_exit": child.last_reason,
