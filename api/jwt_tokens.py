@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509 import load_pem_x509_certificate
 from jwt.algorithms import HMACAlgorithm
 
+from trouped.api import pem
 from trouped.api.go_syntax import parse_duration
 from trouped.api.tokens import Source
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
@@ -134,8 +135,8 @@ def _keys(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
         raise ValueError(MISSING_KEY)
     wanted_private, wanted_public = _KINDS[method[:2]]
     try:
-        signs = load_pem_private_key(private, None) if private else None
-        reads = _public_key(public) if public else signs and signs.public_key()
+        signs = load_pem_private_key(pem.normalize(private), None) if private else None
+        reads = _public_key(pem.normalize(public)) if public else signs and signs.public_key()
     except (TypeError, UnsupportedAlgorithm) as error:  # encrypted, or of an unknown kind
         raise ValueError(f"auth: {error}") from error
     if (signs and not isinstance(signs, wanted_private)) or not isinstance(reads, wanted_public):

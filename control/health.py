@@ -143,9 +143,14 @@ def _connected(url: str, timeout: float, tls: ssl.SSLContext | None) -> socket.s
 def _unchecked(cert: str | None, key: str | None) -> ssl.SSLContext:
     import ssl
 
+    from trouped.api.certificates import CertificateError, load_pair
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     if cert:
-        context.load_cert_chain(cert, key)
+        try:
+            load_pair(context, cert, key or cert)
+        except CertificateError as error:
+            raise OSError(str(error)) from None
     return context

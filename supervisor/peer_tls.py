@@ -15,7 +15,7 @@ from trouped.api.certificates import (
 )
 from trouped.api.go_syntax import quote
 from trouped.raft.message import replaced
-from trouped.supervisor.client_tls import own_certificate
+from trouped.supervisor.client_tls import own_certificate, warn_about_certificates
 from trouped.supervisor.config.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -50,6 +50,7 @@ def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) 
         _check(config)
     except CertificateError as error:
         raise ConfigError.at_start(str(error)) from None
+    warn_about_certificates(settings_of(config.to_dict())[0], sink)
     _remember(config, sink, initialized=initialized)
     return config
 

@@ -49,13 +49,12 @@ def discover(
 
 
 def _check_authority(path: str) -> None:
-    import ssl
+    from trouped.api.certificates import CertificateError, make_client_context
 
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)
-    except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise StartError(f"open {path}: {reason}") from None
+        make_client_context("h2", authority=path)
+    except CertificateError as error:
+        raise StartError(str(error)) from None
 
 
 def _fault_of(url: str) -> str:

@@ -25,6 +25,7 @@ from trouped.api.certificates import (
     TlsSettings,
     make_client_context,
     make_context,
+    read_certificates,
 )
 from trouped.api.go_syntax import SECOND, quote
 from trouped.api.grpc import Call, Method
@@ -130,9 +131,8 @@ def common_name_in(path: str) -> str:
     from cryptography import x509
 
     try:
-        with open(path, "rb") as file:
-            subject = x509.load_pem_x509_certificate(file.read()).subject
-    except (OSError, ValueError) as error:
+        subject = x509.load_der_x509_certificate(read_certificates(path)[0]).subject
+    except (ValueError, x509.InvalidVersion) as error:
         raise CertificateError(f"no certificate can be read from {path}: {error}") from None
     found = subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     return str(found[-1].value) if found else ""
