@@ -40,6 +40,9 @@ def drawn(found: dict[str, Any], _width: int) -> Tree:
 
 
 def _restarts(child: dict[str, Any]) -> str:
+    if child.get("unlimited"):
+        recent = f"{child['used']} in the last {child['period']:g} s, " if child["used"] else ""
+        return f"{counted(child['restarts'], 'restart')} ({recent}no limit)"
     most = f"at most {child['allowed']} in {child['period']:g} s"
     used = f"{child['used']} of " if child["used"] else ""
     return f"{counted(child['restarts'], 'restart')} ({used}{most})"
