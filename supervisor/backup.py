@@ -30,6 +30,7 @@ from trouped.supervisor.data_directory import check_path_length
 from trouped.supervisor.etcdctl.command_line import Arguments, Command, run_command
 from trouped.supervisor.etcdctl.errors import CommandError, UsageError
 from trouped.supervisor.in_units import in_units
+from trouped.supervisor.process_title import hide_secret_arguments
 from trouped.supervisor.proxy.options import Option
 from trouped.supervisor.resolver import resolve_host
 from trouped.transport.log import timestamp
@@ -62,6 +63,7 @@ RESTORE_FLAGS: Final = (
 
 def main() -> None:
     """Run the command line."""
+    hide_secret_arguments()
     sys.exit(run(sys.argv[1:]))
 
 

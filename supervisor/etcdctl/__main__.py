@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from trouped.supervisor.etcdctl.command_line import run_command
 from trouped.supervisor.etcdctl.keys import DELETE, GET, PUT
 from trouped.supervisor.etcdctl.watch import WATCH
+from trouped.supervisor.process_title import hide_secret_arguments
 
 
 def run(argv: Sequence[str]) -> int:
@@ -16,4 +17,5 @@ def run(argv: Sequence[str]) -> int:
 
 
 if __name__ == "__main__":
+    hide_secret_arguments()
     sys.exit(run(sys.argv[1:]))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 
 from trouped.api.go_syntax import quote
+from trouped.transport.redaction import redact_urls
 
 
 def escaped(text: str, keep: str = "") -> str:
@@ -18,6 +19,6 @@ def escaped(text: str, keep: str = "") -> str:
 
 
 def warn(text: str) -> None:
-    """Write one line to standard error."""
-    sys.stderr.write(escaped(text) + "\n")
+    """Write one line to standard error, without the credentials of any URL in it."""
+    sys.stderr.write(escaped(redact_urls(text)) + "\n")
     sys.stderr.flush()
