@@ -8,11 +8,16 @@ bytes and in time. A connection that ends takes what libzmq held with it; raft i
 The monitor tells when a connection is up (its handshake is done), when it ended and when a try
 failed. Every try goes to one target; after a few failures the next one is tried. To a target by TLS
 it goes through the door (door.py), which takes every connection and ends it if nobody is there.
+
+On an overloaded machine the liveness check times out although the peer lives, and over TLS every
+new connection adds a handshake to the load. So a TLS connection that ends soon after it came up is
+dialled again with twice the time for the check, until one has lasted.
 """
 
 from __future__ import annotations
 
 import struct
+import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from urllib.parse import urlsplit
@@ -30,6 +35,9 @@ if TYPE_CHECKING:
 
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 TRIES_PER_TARGET: Final = 2
+LASTING_SECONDS: Final = 10.0
+SLACK_MAX: Final = 16
+"""The greatest factor on the time for the liveness check: 4.8 s by default, about etcd's 5 s."""
 _NO_TLS: Final = "it is to speak TLS, and this member has no flags for that (--peer-cert-file)"
 _MONITORED: Final = struct.Struct("=Hi")  # event and value; the endpoint is a part of its own
 _HANDSHAKE_FAILED: Final = (
@@ -171,6 +179,8 @@ class Connection:
         self._refusal = ""
         self._route = route
         self._counter = 0
+        self._slack = 1
+        self._up_since = 0.0
         self._full = False
         self._socket: zmq.Socket[bytes] | None = None
         self._monitor: zmq.Socket[bytes] | None = None
@@ -217,7 +227,7 @@ class Connection:
             (zmq.SNDHWM, self.channel.messages_max),
             (zmq.IPV6, int("[" in target.endpoint)),
             (zmq.HEARTBEAT_IVL, unit * patience),
-            (zmq.HEARTBEAT_TIMEOUT, 3 * unit * patience),
+            (zmq.HEARTBEAT_TIMEOUT, 3 * unit * max(patience, self._slack)),
             (zmq.CONNECT_TIMEOUT, 3 * unit),  # as long as an answer to a check may take
             (zmq.RECONNECT_IVL, unit // 20),  # soon: a refusal tells that the peer has gone
             (zmq.RECONNECT_IVL_MAX, unit // 2),
@@ -291,6 +301,16 @@ class Connection:
             return "tls"
         return "curve" if self._keys is not None else ""
 
+    def _adapt_slack(self) -> None:
+        """Set the time for the liveness check by how long the TLS connection has lasted."""
+        if self._way is None or self.target is None:
+            return
+        has_lasted = time.monotonic() - self._up_since >= LASTING_SECONDS
+        slack = 1 if has_lasted else min(2 * self._slack, SLACK_MAX)
+        if slack != self._slack:
+            self._slack = slack
+            self.dial(self.target)  # libzmq reads its options only when it is told to connect
+
     def _on_room(self) -> None:
         self._room_again()
         self._owner.connection_up(self)
@@ -306,11 +326,13 @@ class Connection:
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.up = True
                 self.tries = 0
+                self._up_since = time.monotonic()
                 self._owner.connection_up(self)
             elif event == zmq.EVENT_DISCONNECTED:
                 was_up, self.up = self.up, False
                 self._room_again()
                 if was_up:
+                    self._adapt_slack()
                     self._owner.connection_down(self)
                 elif self._way is not None and self._way.unreached > self._unreached:
                     self._unreached = self._way.unreached

@@ -327,7 +327,10 @@ class Peers:
             connection.flush(now)
 
     def connection_down(self, member_id: int, connection: Connection) -> None:
-        """What libzmq held is gone. With heartbeats gone, all else is dialled afresh."""
+        """What libzmq held is gone. With heartbeats gone, all else is dialled afresh.
+
+        A TLS handshake in progress is left to finish: it is fresh, and costly to repeat.
+        """
         link = self.links[member_id]
         link.failures += 1
         link.unreachable = True
@@ -339,7 +342,7 @@ class Peers:
             link.closed_at = now
         link.forget()
         for other in link.connections[1:]:
-            if other.target is not None:
+            if other.target is not None and (other.up or not other.target.is_secure):
                 other.dial(other.target)
 
     def connection_failed(self, member_id: int, connection: Connection) -> None:

@@ -6,6 +6,7 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ import zmq
 from tests.certificates import Authority, Pair
 from tests.descriptors import few_descriptors
 from tests.stopwatch import Stopwatch
-from tests.transport.peers.world import World
+from tests.transport.peers.world import Proxy, World
 from trouped.actors.peer_tls import PeerTls
 from trouped.supervisor.config.config import parse
 from trouped.transport.log import Logger
@@ -376,3 +377,25 @@ def test_a_peer_that_takes_seconds_for_each_handshake_is_reached(
         world.connect()
 
         assert "" in checked
+
+
+@pytest.mark.long
+def test_a_link_to_a_peer_that_keeps_stalling_stops_flapping(
+    good: list[str], tmp_path: Path
+) -> None:
+    with SecureWorld(tmp_path, {1: good, 2: good}, start=(2,)) as world:
+        port = world.listeners[2].getsockname()[1]
+        with closing(Proxy(port)) as relay:
+            urls = (f"https://127.0.0.1:{relay.port}",)
+            world.members[1] = replace(world.members[1], urls=urls)
+            link = world.start(1).links[2]
+
+            def survives_stall() -> bool:
+                world.connect()
+                before, relay.frozen = link.failures, True
+                world.run_for(0.8)  # the liveness check allows 0.3 s at first
+                relay.frozen = False
+                return link.failures == before
+
+            assert not survives_stall()
+            assert any(survives_stall() for _ in range(5))
