@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from trouped.actors.log_restarts import ListingGate
+from trouped.api.containment import contain
 from trouped.api.http1 import Request, Response
 from trouped.api.v2_keys import JSON
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, RESPONSE_TOO_LARGE, Status
@@ -21,7 +22,8 @@ from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.storage.reader import Reader
 from trouped.storage.v2_scan import TreeScan, Write
 
-WAITING_MAX: Final = 1000
+RUNNING_MAX: Final = 1000
+WAITING_MAX: Final = 100_000
 BYTES_MAX: Final = 512 << 20
 PIECE_BYTES: Final = 256 << 10
 GATE_POLL_SECONDS: Final = 0.02
@@ -44,17 +46,19 @@ class V2Listings:
         self._reader = reader
         self._soon = soon
         self._jobs: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
+        self._waiting: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
         self._bytes = 0  # of all answers, as far as they are there and nobody has read them
 
     def start(
         self, request: Request, floor: int, write: Write, found: Found, refused: Refused
     ) -> None:
         """Read a state that has applied the index `floor`; `found(index)` heads the answer."""
-        if len(self._jobs) >= WAITING_MAX:
+        if len(self._waiting) >= WAITING_MAX:
             refused(_failure(REQUEST_TOO_MANY_REQUESTS), 0)
             return
-        self._jobs.append((request, self._reader.scan_tree(floor, write), found, refused))
-        if len(self._jobs) == 1:
+        queue = self._jobs if len(self._jobs) < RUNNING_MAX else self._waiting
+        queue.append((request, self._reader.scan_tree(floor, write), found, refused))
+        if queue is self._jobs and len(queue) == 1:
             self._soon(self._turn)
 
     def _turn(self) -> None:
@@ -84,6 +88,12 @@ class V2Listings:
         except V2Error as error:  # what was there when it was asked for is gone
             scan.close()
             refused(error, scan.index)
+        except Exception as error:  # noqa: BLE001
+            scan.close()
+            contain(error)
+            request.abort()
+        if self._waiting and len(self._jobs) < RUNNING_MAX:
+            self._jobs.append(self._waiting.popleft())
         if self._jobs:
             self._soon(self._turn)
 

@@ -166,3 +166,17 @@ def test_listings_wait_only_part_of_the_time_if_the_wal_cannot_be_reset(stage: S
 
     assert closed == [True, True, False, True]
     assert not stage.gate.is_closed()
+
+
+def test_listings_past_the_limit_wait_for_their_turn(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(v2_listings, "RUNNING_MAX", 1)
+    monkeypatch.setattr(v2_listings, "WAITING_MAX", 2)
+    gets = [Get() for _ in range(4)]
+
+    refusals = [len(stage.ask(get, run=False)) for get in gets]
+    stage.run()
+
+    assert refusals == [0, 0, 0, 1]
+    assert [bool(get.received) for get in gets] == [True, True, True, False]
