@@ -78,6 +78,7 @@ def test_commands_and_options_that_are_named_exist() -> None:
         for path in (ROOT / folder).rglob("*.py")
     )
     options = set(re.findall(r'"--([a-z0-9-]+)"', source)) | set(FLAGS) | FOREIGN
+    options |= set(re.findall(r'Option\(\s*"([a-z0-9-]+)"', source))
     options |= {option.name for option in (*GATEWAY, *GRPC_PROXY)}
 
     for name in re.findall(r"(?:`|^    )make ([a-z0-9-]+)", text, re.M):
