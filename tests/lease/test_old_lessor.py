@@ -15,6 +15,7 @@ from tests.lease.keeper import Keeper, kept
 from tests.lease.leases import grant, left, transfer
 from tests.retry import retry_if_starved
 from tests.timing import (
+    check_ok,
     timing_checks,
 )
 from trouped.etcdpb import rpc_pb2 as pb
@@ -56,7 +57,9 @@ def granted(client: Client, prefix: bytes) -> list[int]:
             client.begin(pb.PutRequest(key=prefix + b"%02d" % number, lease=lease))
             for number, lease in enumerate(leases)
         ]
-        if all(each().ok for each in puts) and time.monotonic() - begun < TTL / 2:
+        answers = [each() for each in puts]
+        if time.monotonic() - begun < TTL / 2:
+            check_ok(*answers)
             return leases
 
 

@@ -78,7 +78,7 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         load.wait_for(WRITES)
         member.binary = binary
         member.spawn()
-        member.wait_ready(60)
+        member.wait_ready()
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -120,8 +119,11 @@ class Reading:
 def patiently(read_all: Callable[[], int]) -> int:
     """Read once the last gateway that was killed is replaced."""
     for _ in range(10):
-        with suppress(CallError):
+        try:
             return read_all()
+        except CallError as error:
+            if error.answer.code not in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
+                raise
     return read_all()
 
 
