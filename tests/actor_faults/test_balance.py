@@ -15,9 +15,7 @@ import pytest
 
 from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.actors.metrics import GatewayMetric
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client

@@ -19,11 +19,7 @@ import pytest
 from tests.durability.load import Writers, verify
 from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    LONG_REQUEST_TIMEOUT,
-    check_ok,
-    timing_checks,
-)
+from tests.timing import LONG_REQUEST_TIMEOUT, check_ok, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member, freeze_all, signal_all

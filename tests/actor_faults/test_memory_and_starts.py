@@ -15,10 +15,7 @@ import pytest
 from tests.actor_faults.declared import STORM, exit_code_declared
 from tests.retry import detect_starvation, retry_if_starved
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    TimingError,
-    wait_in_time,
-)
+from tests.timing import TimingError, wait_in_time
 from trouped.actors.faults import HOG_BYTES_MAX, ActorFaults, hold_memory
 from trouped.control.fault import inject
 from trouped.control.observe import ObserveError

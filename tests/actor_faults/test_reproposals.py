@@ -9,9 +9,7 @@ from typing import Any
 import pytest
 
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    LONG_REQUEST_TIMEOUT,
-)
+from tests.timing import LONG_REQUEST_TIMEOUT
 from trouped.control.peek import ask_actor
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client

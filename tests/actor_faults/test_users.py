@@ -13,9 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.timing import (
-    LONG_REQUEST_TIMEOUT,
-)
+from tests.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.client import OPTIONS

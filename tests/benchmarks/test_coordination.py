@@ -13,9 +13,7 @@ from benchmarks.leases import Size
 from benchmarks.members import Server
 from tests.benchmarks.test_report import FACTS
 from tests.retry import retry_if_starved
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.etcdpb import rpc_pb2
 from trouped.pytest_trouped.member import Member
 

@@ -25,9 +25,7 @@ from benchmarks.unary import CallError, linearizable_range, put
 from tests.benchmarks.tiny_server import TinyServer
 from tests.certificates import Authority
 from tests.retry import retry_if_starved
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.etcdpb import rpc_pb2
 
 pytestmark = pytest.mark.thorough

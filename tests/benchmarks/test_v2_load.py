@@ -14,9 +14,7 @@ from benchmarks import v2_load
 from benchmarks.latency import LoadResult
 from benchmarks.load import parser
 from tests.retry import retry_if_starved
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 
 pytestmark = pytest.mark.thorough
 

@@ -24,9 +24,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Final
 
-from tests.timing import (
-    is_timing_error,
-)
+from tests.timing import is_timing_error
 from tests.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, CallError, Client

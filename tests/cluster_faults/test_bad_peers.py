@@ -19,10 +19,7 @@ from tests.cluster_faults.test_direct_links import are_joined, wait_joined
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    check_no_errors,
-    timing_checks,
-)
+from tests.timing import check_no_errors, timing_checks
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.transport.peers import direct
 from trouped.transport.peers.wire import encode_frame

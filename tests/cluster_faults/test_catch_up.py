@@ -16,9 +16,7 @@ from tests.cluster_faults.snapshots import VALUE_BYTES, fill, installed
 from tests.cluster_faults.timing import FAST
 from tests.differential.auth.calls import Player, Step
 from tests.retry import detect_starvation, retry_if_starved
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember

@@ -17,12 +17,7 @@ from tests.cluster_faults.load import PATIENT_SECONDS, Load
 from tests.cluster_faults.snapshots import fill, installed
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.retry import detect_starvation, retry_if_starved
-from tests.timing import (
-    check_no_errors,
-    checked_afterwards,
-    timing_checks,
-    wait_in_time,
-)
+from tests.timing import check_no_errors, checked_afterwards, timing_checks, wait_in_time
 from trouped.actors.peer_codec import encode_peer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member, MemberChange, encode_member_change

@@ -25,10 +25,7 @@ from tests.cluster_faults.timing import (
 )
 from tests.retry import detect_starvation, retry_if_starved, run_with_retries
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    checked_afterwards,
-    timing_checks,
-)
+from tests.timing import checked_afterwards, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import distro_binary

@@ -18,9 +18,7 @@ from tests.cluster_faults.load import Load, Probe
 from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
 from tests.retry import detect_starvation, retry_if_starved
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.control.fault import inject
 from trouped.control.observe import MemberView, ObserveError
 from trouped.control.run_directory import find_run_directory

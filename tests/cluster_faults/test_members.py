@@ -21,10 +21,7 @@ from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, milliseconds
 from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    check_no_errors,
-    timing_checks,
-)
+from tests.timing import check_no_errors, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 

@@ -27,9 +27,7 @@ from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PR
 from tests.netns import Network, unavailable
 from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e

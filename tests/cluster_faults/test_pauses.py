@@ -19,9 +19,7 @@ from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
 from tests.retry import detect_starvation, retry_if_starved
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e

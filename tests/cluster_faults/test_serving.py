@@ -18,11 +18,7 @@ from tests.e2e.etcdctl import Etcdctl
 from tests.lease.leases import keep_alives
 from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    check_no_errors,
-    timing_checks,
-    wait_in_time,
-)
+from tests.timing import check_no_errors, timing_checks, wait_in_time
 from tests.watch.streams import StreamEndedError, Watches
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client

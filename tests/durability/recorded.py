@@ -23,9 +23,7 @@ from random import Random
 from typing import Final, TypeAlias
 
 from tests.storage.power import Disk
-from tests.timing import (
-    check_no_errors,
-)
+from tests.timing import check_no_errors
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member

@@ -13,9 +13,7 @@ from random import Random
 import pytest
 
 from tests.durability.load import LostWriteError, Record, Writers, rounds, verify, write
-from tests.timing import (
-    LONG_REQUEST_TIMEOUT,
-)
+from tests.timing import LONG_REQUEST_TIMEOUT
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member

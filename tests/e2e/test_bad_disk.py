@@ -16,10 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.retry import detect_starvation, retry_if_starved
-from tests.timing import (
-    check_ok,
-    timing_checks,
-)
+from tests.timing import check_ok, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, CallError, Client
 from trouped.pytest_trouped.member import Member

@@ -17,10 +17,7 @@ import pytest
 
 from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
-from tests.timing import (
-    check_no_errors,
-    timing_checks,
-)
+from tests.timing import check_no_errors, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import BAD_LEADER_TRANSFEREE, COMPACTED, NO_LEADER, NO_SPACE, NOT_LEADER
 from trouped.kv.version import CLUSTER_VERSION

@@ -15,11 +15,7 @@ import pytest
 from tests.retry import detect_starvation, retry_if_starved
 from tests.stopwatch import Stopwatch, quick_folder
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    check_ok,
-    checked_afterwards,
-    timing_checks,
-)
+from tests.timing import check_ok, checked_afterwards, timing_checks
 from tests.watch.streams import Watches
 from trouped.actors.gateway.listeners import DRAIN_SECONDS
 from trouped.etcdpb import rpc_pb2 as pb

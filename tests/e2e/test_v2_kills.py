@@ -15,9 +15,7 @@ from tests.cluster_faults.timing import FAST
 from tests.e2e.v2_client import V2Client
 from tests.e2e.v2_load import CLIENTS, Queuers, Witness
 from tests.retry import detect_starvation, retry_if_starved
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 

@@ -14,11 +14,7 @@ import pytest
 
 from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    TimingError,
-    check_ok,
-    wait_in_time,
-)
+from tests.timing import TimingError, check_ok, wait_in_time
 from trouped.actors.space import Ballast
 from trouped.control.fault import inject
 from trouped.control.observe import ObserveError

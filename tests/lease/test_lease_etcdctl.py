@@ -12,9 +12,7 @@ import pytest
 from tests.e2e.etcdctl import Both, Etcdctl, binaries
 from tests.lease.leases import attach, grant, keep_alives
 from tests.retry import run_with_retries
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary

@@ -14,10 +14,7 @@ from google.protobuf.message import Message
 from tests.lease.keeper import Keeper, kept
 from tests.lease.leases import grant, left, transfer
 from tests.retry import retry_if_starved
-from tests.timing import (
-    check_ok,
-    timing_checks,
-)
+from tests.timing import check_ok, timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.cluster import Cluster

@@ -11,11 +11,7 @@ import pytest
 
 from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    LONG_REQUEST_TIMEOUT,
-    timing_checks,
-    wait_in_time,
-)
+from tests.timing import LONG_REQUEST_TIMEOUT, timing_checks, wait_in_time
 from trouped.control import explain, fault
 from trouped.control.observe import MemberView
 from trouped.control.recorder import recorder

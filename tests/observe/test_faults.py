@@ -17,11 +17,7 @@ import pytest
 
 from tests.retry import run_with_retries
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    check_ok,
-    timing_checks,
-    wait_in_time,
-)
+from tests.timing import check_ok, timing_checks, wait_in_time
 from trouped.actors.faults import ActorFaults, Fault, InjectedFaultError
 from trouped.actors.messages import Apply
 from trouped.actors.observing import FLUSH_TAG

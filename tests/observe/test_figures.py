@@ -14,11 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.retry import retry_if_starved, run_with_retries
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    check_ok,
-    timing_checks,
-    wait_in_time,
-)
+from tests.timing import check_ok, timing_checks, wait_in_time
 from trouped.control import crash, edges, fault, top
 from trouped.control.__main__ import run
 from trouped.control.observe import MemberView

@@ -14,10 +14,7 @@ import pytest
 
 from tests.retry import run_with_retries
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    timing_checks,
-    wait_in_time,
-)
+from tests.timing import timing_checks, wait_in_time
 from trouped.control import explain, peek, tap
 from trouped.control.__main__ import run
 from trouped.control.observe import MemberView

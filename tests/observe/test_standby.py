@@ -21,11 +21,7 @@ from tests.observe.chromium import Browser, chromium
 from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    check_ok,
-    timing_checks,
-    wait_in_time,
-)
+from tests.timing import check_ok, timing_checks, wait_in_time
 from trouped.actors.gateway.balance import TOGETHER_CONNECTIONS
 from trouped.actors.metrics import GatewayMetric
 from trouped.control import fault

@@ -14,9 +14,7 @@ import pytest
 from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.control.__main__ import run
 from trouped.control.observe import MemberView
 from trouped.pytest_trouped.member import Member, alive, freeze_all

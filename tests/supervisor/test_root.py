@@ -17,9 +17,7 @@ import pytest
 from tests.retry import run_with_retries
 from tests.supervisor.toy_actor import ANSWER_NS, LINES, LONG_TAG
 from tests.supervisor.toys import ToyMember, eventually, is_running
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.actors.wire import WIRE
 from trouped.pytest_trouped.member import freeze_all
 from trouped.supervisor.at_start import IGNORED

@@ -16,9 +16,7 @@ import zmq
 from pykka._envelope import Envelope
 
 from tests.retry import retry_if_starved
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from trouped.transport.counters import Board, Cell
 from trouped.transport.links import has_more
 from trouped.transport.mailbox import BATCH_MAX, QUEUE_MAX, Flush, Mailbox, Tick

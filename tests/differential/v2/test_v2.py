@@ -13,9 +13,7 @@ from tests.differential.v2.pair import DifferenceError, Pair
 from tests.differential.v2.steps import Answer, Server, Step
 from tests.differential.v2.workload import Workload
 from tests.retry import detect_starvation, retry_if_starved
-from tests.timing import (
-    TimingError,
-)
+from tests.timing import TimingError
 from trouped.pytest_trouped.member import Member, distro_binary
 
 FLAGS: Final = ("--enable-v2=true",)

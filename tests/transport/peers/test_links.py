@@ -10,9 +10,7 @@ import pytest
 
 from tests.descriptors import few_descriptors
 from tests.retry import retry_if_starved
-from tests.timing import (
-    timing_checks,
-)
+from tests.timing import timing_checks
 from tests.transport.peers.world import Proxy, World, free_ports, url
 from trouped.kv.version import VERSION
 from trouped.transport.peers import address as peer_address
