@@ -226,11 +226,13 @@ class ClientPort:
 
 
 @contextmanager
-def connect(choices: Choices, folder: Path) -> Iterator[ClientPort]:
-    """Connect to a server with small or default limits, and fake or real services."""
+def connect(choices: Choices, folder: Path, real_odds: int = 12) -> Iterator[ClientPort]:
+    """Connect to a server; one time in `real_odds` it has the real services."""
     limits = SMALL_LIMITS if choices.one_in(4) else Limits()
     with ExitStack() as stack:
-        replica = stack.enter_context(closing(Replica(folder))) if choices.one_in(12) else None
+        replica = (
+            stack.enter_context(closing(Replica(folder))) if choices.one_in(real_odds) else None
+        )
         port = ClientPort(limits, replica)
         yield port
         port.hang_up()

@@ -36,6 +36,10 @@ ODD_VALUES: Final = (
     *('"YQ"', '"Y Q=="', '"-_-_"', '"é"', '"\\u0000"', "9" * 5000, "[" * 5000, '{"a":' * 5000),
     *map(str, BOUNDARIES),
 )
+INNERMOST_TXNS: Final = (
+    b"{}",
+    b'{"success":[{"request_put":{"key":"YQ=="}},{"request_range":{"key":"YQ=="}}]}',
+)
 DEPTHS: Final = (1, 24, 48, 49, 50, 51, 100, 330, 1000)
 
 
@@ -93,16 +97,23 @@ def _round_trip(choices: Choices, path: str) -> None:
             assert json_format.ParseDict(fields, target.answer_type()) == response
 
 
+def _nested_txn(choices: Choices, folder: Path) -> None:
+    """The real service answers, because its response is nested deeper than the request."""
+    with connect(choices, folder, real_odds=1) as port:
+        depth, innermost = choices.pick(DEPTHS), choices.blob(INNERMOST_TXNS)
+        _post(port, "kv/txn", b'{"success":[{"request_txn":' * depth + innermost + b"}]}" * depth)
+
+
 def run(choices: Choices, folder: Path) -> None:
     path = choices.pick(PATHS)
     if choices.one_in(3):
         _round_trip(choices, path)
         return
+    if choices.one_in(32):
+        _nested_txn(choices, folder)
+        return
     with connect(choices, folder) as port:
         request = _generated(choices, TARGETS[path].message_type)
         text = _odd_text(choices, json_format.MessageToDict(request))
-        if path == "kv/txn" and choices.one_in(4):
-            depth = choices.pick(DEPTHS)
-            text = '{"success":[{"request_txn":' * depth + text + "}]}" * depth
         body = text.encode(errors="surrogateescape") * choices.pick((1, 1, 2))
         _post(port, path, choices.damaged(body, 3))

@@ -23,6 +23,11 @@ HANDSHAKE: Final = (
     *(b"Host: x", b"Connection: Upgrade", b"Upgrade: websocket", b"Sec-WebSocket-Version: 13"),
     b"Sec-WebSocket-Key: MDEyMzQ1Njc4OWFiY2RlZg==",
 )
+ALMOST_HANDSHAKE: Final = (
+    *((1, b"Connection: no-upgrade"), (1, b"Connection: close, upgrade"), (1, b"A: b")),
+    *((2, b"Upgrade: h2c, websockets"), (3, b"Sec-WebSocket-Version: 8"), (4, b"A: b")),
+)
+"""Headers that replace the one at an index of HANDSHAKE."""
 HEADERS: Final = (
     *(b"Sec-WebSocket-Protocol: Bearer, a.1", b'Cookie: a; token="b"', b"Content-Length: 2"),
     *(b"Connection: no-upgrade", b"Transfer-Encoding: chunked", b"Grpc-Timeout: 1S"),
@@ -89,17 +94,18 @@ def run(choices: Choices, folder: Path) -> None:
         return
     with connect(choices, folder) as port:
         headers = [choices.damaged(header, 32) for header in HANDSHAKE]
-        if choices.one_in(6):
-            headers[choices.below(len(headers))] = choices.pick(HEADERS)
+        if choices.one_in(4):
+            place, header = choices.pick(ALMOST_HANDSHAKE)
+            headers[place] = header
         headers += [choices.blob(HEADERS) for _ in choices.repeat(2)]
         stream = _head(choices.blob(PATHS, 32), headers)
-        for _ in choices.repeat(6, least=1):
+        if choices.one_in(6):  # a pipelined request
+            stream += _head(b"watch", headers)
+        for _ in choices.repeat(6):
             payload = choices.blob(PAYLOADS)
             if choices.one_in(4):
                 opcode = choices.pick((_CLOSE, _PING, _PONG, _CONTINUATION, _TEXT, 3, 0x41))
                 stream += _frame(opcode | choices.pick((_FINAL, _FINAL, 0)), payload)
-            elif choices.one_in(16):
-                stream += _head(b"watch", headers)
             else:
                 stream += choices.damaged(_message(choices, payload), 8)
         port.send_roughly(choices, stream)
