@@ -25,8 +25,8 @@ def test_nested_txns_are_answered_or_refused(member: Member, client: Client) -> 
         for depth in (100, 1000, 10_000):
             with pytest.raises(grpc.RpcError) as refusal:
                 txn(nested_txn(with_put, depth), timeout=30)
-            assert refusal.value.code() == grpc.StatusCode.INTERNAL
-            assert "unmarshal" in refusal.value.details()
+            assert refusal.value.code() == grpc.StatusCode.INVALID_ARGUMENT
+            assert "too many operations" in refusal.value.details()
 
     assert client.range(pb.RangeRequest(key=b"deep")).kvs[0].version == 2
     assert actors.items() <= member.actors().items()

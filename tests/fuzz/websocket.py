@@ -100,7 +100,7 @@ def run(choices: Choices, folder: Path) -> None:
         headers += [choices.blob(HEADERS) for _ in choices.repeat(2)]
         stream = _head(choices.blob(PATHS, 32), headers)
         if choices.one_in(6):  # a pipelined request
-            stream += _head(b"watch", headers)
+            stream += _head(choices.pick(PATHS), choices.pick((headers, headers[:1])))
         for _ in choices.repeat(6):
             payload = choices.blob(PAYLOADS)
             if choices.one_in(4):
