@@ -26,9 +26,9 @@ from trouped.control import (
     tree,
 )
 from trouped.control.observe import BOARD_FILE, MemberView, ObserveError
-from trouped.control.page import page_url
 from trouped.control.privileges import become_data_owner, enter_run_directory
 from trouped.transport.control import ControlTimeoutError
+from trouped.transport.page_address import page_url
 from trouped.transport.peers.keygen import generate_keys
 from trouped.transport.redaction import map_strings, printable, redact_urls
 

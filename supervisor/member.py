@@ -21,7 +21,6 @@ from trouped.actors.metrics import (
 )
 from trouped.api.go_syntax import SECOND, format_duration
 from trouped.api.urls import Url
-from trouped.control.page import page_url
 from trouped.kv.version import VERSION
 from trouped.storage.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import ROOTS_OWN, Config
@@ -34,6 +33,7 @@ from trouped.supervisor.root import RootActor, Surroundings
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.tree import MESSAGE_NAMES, children
 from trouped.transport.counters import Board, Cell
+from trouped.transport.page_address import page_url
 from trouped.transport.redaction import HIDDEN, redact_arguments
 from trouped.transport.run_directory import BOARD_FILE, INFO_FILE, KEY_FILE
 from trouped.transport.words import Words

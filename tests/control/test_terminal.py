@@ -6,7 +6,7 @@ import pytest
 
 from trouped.control.draw import edges, state
 from trouped.control.draw.paper import show
-from trouped.control.page import page_url
+from trouped.transport.page_address import page_url
 
 HOSTILE = "\x1b[2J\x9b\u202e\n[/red]"
 ESCAPED = r"\x1b[2J\x9b\u202e\n[/red]"
