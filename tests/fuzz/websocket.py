@@ -99,8 +99,10 @@ def run(choices: Choices, folder: Path) -> None:
             headers[place] = header
         headers += [choices.blob(HEADERS) for _ in choices.repeat(2)]
         stream = _head(choices.blob(PATHS, 32), headers)
-        if choices.one_in(6):  # a pipelined request
+        if choices.one_in(4):  # a pipelined request
             stream += _head(choices.pick(PATHS), choices.pick((headers, headers[:1])))
+            port.send(stream)  # frames in the same packet would be a parse error
+            stream = b""
         for _ in choices.repeat(6):
             payload = choices.blob(PAYLOADS)
             if choices.one_in(4):
