@@ -11,16 +11,15 @@ Crashes   on entries that do not follow what it has, on a database it can't trus
 
 One SQLite transaction per batch: applied index, term, configuration, hash, data and results commit
 together or not at all. Entries may come ahead of their commit; they are carried out in a
-transaction that is *held* open until the log has committed its last entry. Nothing leaves before
-COMMIT but the results of few requests, marked as `ahead`. A new stream from the raft node rolls a
-held transaction back, in memory too, and so does another leader.
+transaction that is *held* open until the log has committed its last entry. No result leaves before
+COMMIT. A new stream from the raft node rolls a held transaction back, in memory too, and so does
+another leader.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from dataclasses import field
 from functools import partial
 from typing import Any, Final
 
@@ -46,7 +45,10 @@ from trouped.actors.messages import (
     Vacuumed,
     Vacuuming,
 )
-from trouped.actors.metrics import ApplierMetric, GatewayMetric, Histogram, RaftMetric
+from trouped.actors.metrics import ApplierMetric, Histogram
+from trouped.actors.shared.applier_state import ApplierStateWriter
+from trouped.actors.shared.gateway_state import GatewayState
+from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.space import Ballast
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.kv.cluster import decode_member_change
@@ -78,8 +80,6 @@ from trouped.transport.mailbox import Flush, Tick
 REPORT_SECONDS: Final = 0.05
 RETRY_SECONDS_MAX: Final = 1.0
 WATCH_NS: Final = 400_000
-AHEAD_PROCESSORS_MIN: Final = 3
-"""For results before their COMMIT: with fewer, who looks for it keeps off who makes it."""
 TOLD_BYTES: Final = 1 << 20
 APPLY_SECONDS_MAX: Final = 1.0
 LARGE_BYTES_MAX: Final = 64 << 20
@@ -98,8 +98,6 @@ class _Held:
     compact_revision: int
     took: int
     lease_facts: list[LeaseFact]
-    told: list[str] = field(default_factory=list)
-    """Gateways that have the results and wait for nothing but the board's word."""
 
 
 class Applier(Actor):
@@ -112,22 +110,21 @@ class Applier(Actor):
         self._waiting: list[Entry] = []
         self._held: _Held | None = None
         self._committed = 0
-        self._tells_ahead = int(context.config.get("cores", 1)) >= AHEAD_PROCESSORS_MIN
         self._contested = False  # what is not committed: then the board's word may be of others
-        raft_node = self.board.block("raft-node") + Cell.METRICS
-        self._committed_word = raft_node + RaftMetric.COMMITTED_INDEX
+        self._shared = ApplierStateWriter(self.board)
+        self._raft = RaftState(self.board)
         self._applied_index = 0
         self._told_index = 0
         self._uncounted = 0
         self._untold_bytes = 0
         self._sessions: dict[int, str] = {}
-        self._gateways: dict[str, int] = {}  # name -> its GatewayMetric.FOLLOWS
+        self._gateways: dict[str, GatewayState] = {}
         self._prune: Prune | None = None
         self._vacuum: Vacuum | None = None
         self._copied = 0  # bytes of the database's log that the last checkpoint had done with
         self._tell_compactor = False
         self._next_report = 0.0
-        self._log_restarts = LogRestarts(self.board, self._ask_for_checkpoint)
+        self._log_restarts = LogRestarts(self._shared, self._ask_for_checkpoint)
         self._retry_at = 0.0
         self._retry_pause = 0.05
         self._slow_ns = int(float(context.config.get("warning_apply_duration_seconds", 0.1)) * 1e9)
@@ -147,15 +144,14 @@ class Applier(Actor):
         self._leases = LeaseCounts(self.board, self.name)
         self._ballast.keep()
         self._keep_room()
-        self.metric(ApplierMetric.NO_SPACE, not self._ballast.present)
+        self._shared.no_space = not self._ballast.present
         self._applied_index = self._machine.applied_index
-        self._let_go()  # what a predecessor held
         self._note_progress()
-        self.metric(ApplierMetric.PRUNED_TO, max(0, self._store.pruned_to()))
+        self._shared.pruned_to = max(0, self._store.pruned_to())
 
     def _make_space(self, error: Exception) -> None:
         """Free the ballast for what can't be put off; without one wait for somebody's space."""
-        self.metric(ApplierMetric.NO_SPACE, 1)
+        self._shared.no_space = 1
         freed = self._ballast.release()
         self.log.error("no space left for the database", freed_bytes=freed, error=str(error))
         self.note_progress()
@@ -171,8 +167,7 @@ class Applier(Actor):
         if receiver.startswith("gateway-"):
             self._sessions = {s: name for s, name in self._sessions.items() if name != receiver}
             self._sessions[have] = receiver
-            words = self.board.block(receiver) + Cell.METRICS
-            self._gateways[receiver] = words + GatewayMetric.FOLLOWS
+            self._gateways[receiver] = GatewayState(self.board, receiver)
         elif receiver == "compactor":
             self._tell_compactor = True
         return [self._applied_index]
@@ -232,7 +227,7 @@ class Applier(Actor):
             incoming_leader_snapshot_index=message.index,
             incoming_leader_snapshot_term=message.term,
         )
-        self._let_go()
+        self._held = None
         self._waiting.clear()  # what it holds, and what raft has thrown away; the rest comes again
         failpoints.hit("applyBeforeOpenSnapshot")
         self.metric(ApplierMetric.INSTALLING, 1)
@@ -247,9 +242,9 @@ class Applier(Actor):
         self.metric(ApplierMetric.INSTALLING, 0)
         self.count(ApplierMetric.INSTALLS)
         self._note_progress()
-        self.metric(ApplierMetric.PRUNED_TO, max(0, self._store.pruned_to()))
+        self._shared.pruned_to = max(0, self._store.pruned_to())
         self._note_generation()
-        self.metric(ApplierMetric.LEASE_INDEX, self._applied_index)
+        self._shared.lease_index = self._applied_index
         for gateway in self._gateways:
             self._send_applied(gateway, [])
         self._tell_raft_node()
@@ -306,19 +301,15 @@ class Applier(Actor):
             self._tell_raft_node()
         if not self._ballast.present:
             kept = self._ballast.keep()
-            self.metric(ApplierMetric.NO_SPACE, not kept or bool(self._waiting))
+            self._shared.no_space = not kept or bool(self._waiting)
             self._keep_room()
 
     def _settle(self) -> None:
         """Carry out what waits, commit what the log has committed."""
-        before = self._held
         self._hold()
         held = self._held
         few = held is not None and held.requests <= WATCHED_REQUESTS_MAX
         if held is not None and few and not self._contested:
-            is_open = held is not before and held.entries[-1].index > self._committed
-            if is_open and self._tells_ahead:
-                self._tell_ahead(held)
             self._watch_log(held)
         while self._held is not None and self._held.entries[-1].index <= self._committed:
             self._commit(self._held)
@@ -350,17 +341,6 @@ class Applier(Actor):
         machine.counts.refused = b""
         self._held = _Held(entries, batches, requests, conf_changed, compact_revision, took, facts)
 
-    def _tell_ahead(self, held: _Held) -> None:
-        """Send results on their way before the COMMIT: they and it take about equally long.
-
-        Only for few requests, whose gateways look at the board for the COMMIT meanwhile
-        (gateway/early_results.py).
-        """
-        ahead = self._words[self._metrics + ApplierMetric.ROLLBACKS]
-        for gateway, own in held.batches.items():
-            held.told.append(gateway)
-            self._send_applied(gateway, own, ahead)
-
     def _watch_log(self, held: _Held) -> None:
         """Look at the raft node's word for a moment: a lone client waits for nothing else.
 
@@ -368,13 +348,12 @@ class Applier(Actor):
         It only ever grows, and holds what is durable and committed. Whoever else has work on this
         processor, as the raft node's and the gateway's threads, goes first.
         """
-        words, index = self._words, held.entries[-1].index
+        index = held.entries[-1].index
         until = time.monotonic_ns() + WATCH_NS
         while self._committed < index:
-            self._committed = max(self._committed, words[self._committed_word])
+            self._committed = max(self._committed, self._raft.committed_index)
             if self._committed < index:
                 if time.monotonic_ns() >= until:
-                    held.told.clear()  # nobody looks at the board for that long
                     return
                 os.sched_yield()
 
@@ -400,17 +379,15 @@ class Applier(Actor):
     def _tell(self, held: _Held) -> None:
         machine, batches = self._machine, held.batches
         self._note_place()
-        if held.told:
-            os.sched_yield()  # to who looks for that
-        for gateway, follows in self._gateways.items():
+        for gateway, state in self._gateways.items():
             own = batches.get(gateway, [])
-            if (own or self._words[follows]) and gateway not in held.told:
+            if own or state.follows:
                 self._send_applied(gateway, own)
         if held.lease_facts:
             self._tell_lessor(held.lease_facts)
         self._note_counts()
-        self.metric(ApplierMetric.NO_SPACE, not self._ballast.present)
-        self.count(ApplierMetric.REQUESTS, self._uncounted)
+        self._shared.no_space = not self._ballast.present
+        self._shared.requests += self._uncounted
         self._uncounted = 0
         self._commit_took.observe(held.took)
         if held.took > self._slow_ns:
@@ -422,11 +399,11 @@ class Applier(Actor):
             self._schedule_pruning()
         self._report(time.monotonic())
 
-    def _send_applied(self, gateway: str, own: list[Any], ahead: int = 0) -> None:
+    def _send_applied(self, gateway: str, own: list[Any]) -> None:
         machine = self._machine
         self.send(
             gateway,
-            Applied(machine.applied_index, machine.revision, own, ahead),
+            Applied(machine.applied_index, machine.revision, own),
             sum([len(batch[2]) for batch in own]),
         )
 
@@ -443,7 +420,7 @@ class Applier(Actor):
 
     def _tell_lessor(self, facts: list[LeaseFact]) -> None:
         """Tell what happened to leases; the board says so too, for a message may be lost."""
-        self.metric(ApplierMetric.LEASE_INDEX, self._applied_index)
+        self._shared.lease_index = self._applied_index
         self._leases.note(facts)
         if self.links.is_open("lessor"):
             events, leases, seconds, granted = zip(*facts, strict=True)
@@ -516,7 +493,7 @@ class Applier(Actor):
         if not self._store.lacks_space(error):
             raise error
         self._roll_back()
-        self.metric(ApplierMetric.NO_SPACE, 1)
+        self._shared.no_space = 1
         freed = self._ballast.release()
         self._keep_room()
         self.log.error("no space left for the database", freed_bytes=freed, error=str(error))
@@ -530,14 +507,9 @@ class Applier(Actor):
         if not self._ballast.present:
             self._store.keep_room(self._ballast.room_bytes)
 
-    def _let_go(self) -> None:
-        """What is held will not be committed; what was told of it is void from now on."""
-        self._held = None
-        self.count(ApplierMetric.ROLLBACKS)
-
     def _roll_back(self) -> None:
         """Throw away everything since the last commit."""
-        self._let_go()
+        self._held = None
         self._times.forget()
         self._store.rollback()
         self._machine.reload()
@@ -557,7 +529,7 @@ class Applier(Actor):
         if progress.finished:
             failpoints.hit("compactAfterSetFinishedCompact")
         self.count(ApplierMetric.PRUNED_KEYS, progress.keys)
-        self.metric(ApplierMetric.PRUNED_TO, max(0, self._store.pruned_to()))
+        self._shared.pruned_to = max(0, self._store.pruned_to())
         self.send(
             "compactor",
             Pruned(self._machine.compact_revision, progress.rows, progress.keys, progress.finished),
@@ -625,7 +597,7 @@ class Applier(Actor):
     def _note_generation(self) -> None:
         """Tell which file is in use: whoever reads the database goes over to it."""
         _, index = place(generation(self._directory))
-        self.metric(ApplierMetric.GENERATION, index)
+        self._shared.generation = index
 
     def _note_progress(self) -> None:
         self._note_counts()
@@ -643,15 +615,15 @@ class Applier(Actor):
         self.metric(ApplierMetric.COMPACT_REVISION, max(0, machine.compact_revision))
 
     def _note_place(self) -> None:
-        """The index comes last: once it is seen, clients are answered, and may ask for the rest."""
+        """Publish the state of the database: after COMMIT, and before any client is answered."""
         machine = self._machine
-        self.metric(ApplierMetric.AUTH, machine.auth)
-        self.metric(ApplierMetric.REVISION, machine.revision)
+        self._shared.auth = machine.auth
+        self._shared.revision = machine.revision
         v2_index, v2_expiry = machine.v2
         if v2_index:
-            self.metric(ApplierMetric.V2_EXPIRY, v2_expiry)
-            self.metric(ApplierMetric.V2_INDEX, v2_index)
-        self.metric(ApplierMetric.APPLIED_INDEX, machine.applied_index)
+            self._shared.v2_expiry = v2_expiry
+            self._shared.v2_index = v2_index
+        self._shared.applied_index = machine.applied_index
 
     def stats(self) -> dict[str, Any]:
         """Return how far the database is."""

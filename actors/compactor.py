@@ -30,7 +30,10 @@ from trouped.actors.messages import (
     Vacuumed,
     Vacuuming,
 )
-from trouped.actors.metrics import ApplierMetric, CompactorMetric, GatewayMetric, RaftMetric
+from trouped.actors.metrics import CompactorMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.gateway_state import gateway_states
+from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.auto_compaction import AutoCompaction, policy
 from trouped.kv.batch import Op, encode_batch
@@ -62,11 +65,10 @@ class Compactor(Actor):
         self._rows = int(config["compaction_batch_limit"])
         self._sleep = float(config["compaction_sleep_interval_seconds"])
         self._grant = Grant(term=0, first_index=0, deadline_ns=0)
-        self._unread = [
-            self.board.block(name) + Cell.METRICS + GatewayMetric.UNREAD_REVISION
-            for name in self.board.names
-            if name.startswith("gateway-")
-        ]
+        self._raft = RaftState(self.board)
+        self._applier = ApplierState(self.board)
+        self._gateways = gateway_states(self.board)
+        self._compact_revision = 0  # from the applier, which repeats it whenever its stream opens
         # It rests half as long as pruning: its slices are short, and it has one for each megabyte.
         self._defragmentation = Defragmentation(
             self.board, lambda order: self.send("applier", order), self.log, self._sleep / 2
@@ -92,6 +94,7 @@ class Compactor(Actor):
     @handles(CompactionScheduled)
     def scheduled(self, message: CompactionScheduled) -> None:
         """There is history to prune."""
+        self._compact_revision = max(0, message.revision)
         if message.pruned_to < message.revision and not self._work:
             self._work = self._prunes = True
             self._started = time.monotonic()
@@ -105,6 +108,7 @@ class Compactor(Actor):
         if self._in_flight:
             self._pauses.observe(now - self._asked)
         self._in_flight = False
+        self._compact_revision = max(0, message.revision)
         self._pruned += message.keys
         self._prunes = message.rows > 0
         self._next_slice = now + self._sleep
@@ -140,7 +144,7 @@ class Compactor(Actor):
         return CorruptionChecks(
             self.context.config,
             self.context.data_dir / "member" / "db",
-            lambda: self.board.get("raft-node", Cell.METRICS + RaftMetric.MEMBER_ID),
+            lambda: self._raft.member_id,
             self._say,
             self._accuse,
             self.log,
@@ -178,7 +182,7 @@ class Compactor(Actor):
     def tick(self, message: Tick) -> None:
         """Ask for the next slice, and ask the policy."""
         if self._work and not self._in_flight and message.now >= self._next_slice:
-            compact = self._compact_revision()
+            compact = self._compact_revision
             if self._is_awaited(compact):
                 self._next_slice = message.now + self._sleep
                 self.actor_inbox.wake_at(self._next_slice)
@@ -194,8 +198,8 @@ class Compactor(Actor):
 
     def _ask(self, policy: AutoCompaction, now: float) -> None:
         """Have the policy note the revision, and propose what it wants compacted."""
-        revision = self.board.get("applier", Cell.METRICS + ApplierMetric.REVISION)
-        target = policy.poll(now, revision, self._compact_revision(), leads=self._leads())
+        revision = self._applier.revision
+        target = policy.poll(now, revision, self._compact_revision, leads=self._leads())
         self._keep(policy.notes())
         if target is not None:
             self._propose(Op.COMPACT, CompactionRequest(revision=target).SerializeToString())
@@ -208,18 +212,13 @@ class Compactor(Actor):
             words[place] = note
         words[self._notes] = len(kept)
 
-    def _compact_revision(self) -> int:
-        block = self.board.block("applier") + Cell.METRICS
-        return self.board.words[block + ApplierMetric.COMPACT_REVISION]
-
     def _is_awaited(self, compact: int) -> bool:
         """Whether a gateway has yet to read, for its watchers, what is about to be pruned.
 
         They were there when it happened, so a compaction that came right after takes nothing from
         them. A gateway reads within moments, or ends and with it its watchers.
         """
-        words = self.board.words
-        return any(0 < words[place] < compact for place in self._unread)
+        return any(0 < gateway.unread_revision < compact for gateway in self._gateways)
 
     def _leads(self) -> bool:
         now = time.clock_gettime_ns(time.CLOCK_BOOTTIME)

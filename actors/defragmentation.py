@@ -16,8 +16,9 @@ from typing import Final
 
 from trouped.actors.histograms import defragmentations
 from trouped.actors.messages import Vacuum, Vacuuming
-from trouped.actors.metrics import CompactorMetric, GatewayMetric
-from trouped.transport.counters import Board, Cell
+from trouped.actors.shared.compactor_state import CompactorStateWriter
+from trouped.actors.shared.gateway_state import gateway_states
+from trouped.transport.counters import Board
 from trouped.transport.log import Logger
 
 CHECKPOINT_PAUSE_SECONDS: Final = 0.05
@@ -36,13 +37,8 @@ class Defragmentation:
         self, board: Board, order: Callable[[Vacuum], bool], log: Logger, pause: float
     ) -> None:
         """`order` sends to the applier; `pause` in seconds after each slice."""
-        self._words = board.words
-        self._own = board.block("compactor") + Cell.METRICS
-        self._asked = [
-            board.block(name) + Cell.METRICS + GatewayMetric.DEFRAG_AWAITED
-            for name in board.names
-            if name.startswith("gateway-")
-        ]
+        self._shared = CompactorStateWriter(board)
+        self._gateways = gateway_states(board)
         self._order = order
         self._log = log
         self._pause = pause
@@ -56,7 +52,7 @@ class Defragmentation:
         self._began = 0.0
         self._moved = 0.0
         self._next = 0.0
-        self._set(CompactorMetric.DEFRAG_INFLIGHT, 0)
+        self._shared.defrag_inflight = 0
 
     @property
     def running(self) -> bool:
@@ -112,43 +108,24 @@ class Defragmentation:
         self._shorten, self._slices = False, 0
 
     def _is_asked_for(self) -> bool:
-        ended = self._words[self._own + CompactorMetric.DEFRAGS]
-        return any(self._words[word] > ended for word in self._asked)
+        ended = self._shared.defrags_ended
+        return any(gateway.defrag_awaited > ended for gateway in self._gateways)
 
     def _begin(self, now: float) -> None:
         self._running = True
         self._is_moved = False
         self._move_on()
         self._began = self._moved = now
-        self._set(CompactorMetric.DEFRAG_INFLIGHT, 1)
+        self._shared.defrag_inflight = 1
         self._log.info("starting defragment")
 
     def _end(self, outcome: Vacuuming, now: float) -> None:
         self._running = False
         took = now - self._began
         self._took.observe(took)
-        self._set(CompactorMetric.DEFRAG_INFLIGHT, 0)
-        self._set(CompactorMetric.DEFRAG_OUTCOME, outcome)
-        self._words[self._own + CompactorMetric.DEFRAGS] += 1  # last: callers look at this
+        self._shared.defrag_inflight = 0
+        self._shared.end_defrag(outcome)
         if outcome == Vacuuming.DONE:
             self._log.info("finished defragment", took=f"{took:.6f}s")
         else:
             self._log.warning("failed to defragment", error=outcome.name, took=f"{took:.6f}s")
-
-    def _set(self, word: CompactorMetric, value: int) -> None:
-        self._words[self._own + word] = value
-
-
-def is_running(board: Board) -> bool:
-    """Whether a run is under way."""
-    return bool(board.get("compactor", Cell.METRICS + CompactorMetric.DEFRAG_INFLIGHT))
-
-
-def runs_ended(board: Board) -> int:
-    """Return how many runs of the member have ended."""
-    return board.get("compactor", Cell.METRICS + CompactorMetric.DEFRAGS)
-
-
-def last_outcome(board: Board) -> Vacuuming:
-    """Return how the last run ended."""
-    return Vacuuming(board.get("compactor", Cell.METRICS + CompactorMetric.DEFRAG_OUTCOME))

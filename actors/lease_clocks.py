@@ -7,6 +7,10 @@ other things meanwhile, so a promotion in another term begins anew.
 Layout, in 8-byte words: MAGIC, term, when a lessor was last at work, reserved; then for each slot
 lease id, granted index, expiry (0: the slot is free). Times are CLOCK_BOOTTIME in ns. The expiry is
 written last when a slot is taken and first when it is freed, so no half of a slot is believed.
+
+That order protects against a kill between two stores; it needs no memory fence, because a successor
+reads the file only after the writer has exited. Gateways read it while it changes, but only to sort
+the list of leases, where a torn slot is harmless.
 """
 
 from __future__ import annotations

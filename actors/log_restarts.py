@@ -16,9 +16,9 @@ from math import inf
 from time import monotonic, monotonic_ns
 from typing import TYPE_CHECKING, Final
 
-from trouped.actors.metrics import ApplierMetric
+from trouped.actors.shared.applier_state import ApplierState, ApplierStateWriter
 from trouped.storage.files import scaled
-from trouped.transport.counters import Board, Cell
+from trouped.transport.counters import Board
 
 if TYPE_CHECKING:
     from trouped.storage.store import SqliteStore
@@ -38,10 +38,9 @@ HOLD_EVERY_SECONDS: Final = 60.0
 class LogRestarts:
     """The applier's side."""
 
-    def __init__(self, board: Board, ask_for_checkpoint: Callable[[], None]) -> None:
+    def __init__(self, shared: ApplierStateWriter, ask_for_checkpoint: Callable[[], None]) -> None:
         self._ask_for_checkpoint = ask_for_checkpoint
-        self._words = board.words
-        self._rest = _word(board)
+        self._shared = shared
         self._next = self._next_rest = 0.0
         self.bytes_left: int | None = None
         """What the last checkpoint has left to copy, until `go_on` has seen it."""
@@ -51,15 +50,15 @@ class LogRestarts:
         bytes_left, self.bytes_left = self.bytes_left, None
         if bytes_left is None or store.wal_bytes() < LOG_BYTES_MAX:
             return
-        now, rests = monotonic(), self._words[self._rest] > monotonic_ns()
+        now, rests = monotonic(), self._shared.long_reads_rest_until_ns > monotonic_ns()
         if bytes_left <= BYTES_LEFT_MAX and (rests or now >= self._next):
             if store.restart_wal():
-                self._words[self._rest] = 0
+                self._shared.long_reads_rest_until_ns = 0
                 return
             self._next = now + PAUSE_SECONDS
         if store.wal_bytes() >= REST_BYTES and now >= self._next_rest:
             self._next_rest = now + REST_EVERY_SECONDS
-            self._words[self._rest] = monotonic_ns() + REST_NS
+            self._shared.long_reads_rest_until_ns = monotonic_ns() + REST_NS
             rests = True
         if rests:
             self._ask_for_checkpoint()
@@ -67,8 +66,8 @@ class LogRestarts:
 
 def long_reads_rest(board: Board) -> Callable[[], bool]:
     """Return what tells whether long reads are to let go of the database."""
-    words, rest = board.words, _word(board)
-    return lambda: words[rest] > monotonic_ns()
+    applier = ApplierState(board)
+    return lambda: applier.long_reads_rest_until_ns > monotonic_ns()
 
 
 class ListingGate:
@@ -77,7 +76,7 @@ class ListingGate:
     def __init__(
         self, rest_until_ns: Callable[[], int], clock: Callable[[], float] = monotonic
     ) -> None:
-        """`rest_until_ns()` is ApplierMetric.LONG_READS_REST_UNTIL_NS, which a reset clears."""
+        """`rest_until_ns()` is ApplierState.long_reads_rest_until_ns, which a reset clears."""
         self._rest_until_ns = rest_until_ns
         self._clock = clock
         self._closed_at = -inf
@@ -90,7 +89,3 @@ class ListingGate:
         elif now >= self._closed_at + HOLD_EVERY_SECONDS:
             self._closed_at = now
         return now < self._closed_at + HOLD_SECONDS
-
-
-def _word(board: Board) -> int:
-    return board.block("applier") + Cell.METRICS + ApplierMetric.LONG_READS_REST_UNTIL_NS

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.actors.metrics import ApplierMetric, RaftMetric, TransportMetric
 from trouped.actors.peer_words import PeerWords
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.process_state import ProcessState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.auth.state import FRESH
 from trouped.storage.reader import Reader
-from trouped.transport.counters import Board, Cell
+from trouped.transport.counters import Board
 
 STANDS_NS: Final = 1_000_000_000
 """A log that has been written or synced for so long stands still, as far as clients can tell."""
@@ -18,19 +21,11 @@ class MemberWords:
     """Implements api.backend.MemberStatus over the board; readable while any actor is dead."""
 
     def __init__(self, board: Board, quota_bytes: int) -> None:
-        self._words = board.words
-        self._raft_node = board.block("raft-node")
-        self._raft = self._raft_node + Cell.METRICS
-        self._sole_voter = int(self._raft + RaftMetric.SOLE_VOTER)
-        self._applier = board.block("applier") + Cell.METRICS
-        self._transport = board.block("transport") + Cell.METRICS
-        # Plain numbers for what is read with each request.
-        self._term = int(self._raft + RaftMetric.TERM)
-        self._committed_index = int(self._raft + RaftMetric.COMMITTED_INDEX)
-        self._log_has_no_space = int(self._raft + RaftMetric.NO_SPACE)
-        self._has_no_space = int(self._applier + ApplierMetric.NO_SPACE)
-        self._auth = int(self._applier + ApplierMetric.AUTH)
-        self._lowest_release = int(self._transport + TransportMetric.LOWEST_RELEASE)
+        self.raft = RaftState(board)
+        self.applier = ApplierState(board)
+        self.transport = TransportState(board)
+        self._raft_process = ProcessState(board, "raft-node")
+        self._verified_index = 0  # the gateway's own database connection has reached this index
         self.peers = PeerWords(board)
         self.quota_bytes = quota_bytes
         self.is_learner = False  # these seven as of the last `refresh`
@@ -41,13 +36,11 @@ class MemberWords:
         self.db_bytes = 0
         self.db_in_use_bytes = 0
 
-    def raft(self, word: RaftMetric) -> int:
-        """Read a word of the raft node."""
-        return self._words[self._raft + word]
-
-    def applier(self, word: ApplierMetric) -> int:
-        """Read a word of the applier."""
-        return self._words[self._applier + word]
+    def verify_sole_voter(self, reader: Reader) -> None:
+        """Check the raft node's sole-voter claim against the database; call it every turn."""
+        if self.raft.sole_voter > self._verified_index:
+            with reader.view() as view:
+                self._verified_index = view.applied_index
 
     def refresh(self, reader: Reader) -> None:
         """Look up what only the database knows: its size, its version, what this member is."""
@@ -64,57 +57,57 @@ class MemberWords:
     @property
     def member_id(self) -> int:
         """The member's own id; 0 until the raft node has read it."""
-        return self._words[self._raft + RaftMetric.MEMBER_ID]
+        return self.raft.member_id
 
     @property
     def cluster_id(self) -> int:
         """The cluster's id; 0 until the raft node has read it."""
-        return self._words[self._raft + RaftMetric.CLUSTER_ID]
+        return self.raft.cluster_id
 
     @property
     def leader(self) -> int:
         """The leader's id; 0 when there is none."""
-        return self._words[self._raft + RaftMetric.LEADER]
+        return self.raft.leader
 
     @property
     def term(self) -> int:
         """The raft term."""
-        return self._words[self._term]
+        return self.raft.term
 
     @property
     def committed_index(self) -> int:
         """The committed index."""
-        return self._words[self._committed_index]
+        return self.raft.committed_index
 
     @property
     def applied_index(self) -> int:
         """The applied index; a hint, the truth is in a view."""
-        return self._words[self._applier + ApplierMetric.APPLIED_INDEX]
+        return self.applier.applied_index
 
     @property
     def revision(self) -> int:
         """The store's revision; a hint, the truth is in a view."""
-        return self._words[self._applier + ApplierMetric.REVISION]
+        return self.applier.revision
 
     @property
     def asks_for_users(self) -> bool:
         """Whether authentication is on, as of what is applied."""
-        return bool(self._words[self._auth] & 1)
+        return bool(self.applier.auth & 1)
 
     @property
     def lowest_version(self) -> int:
         """The lowest server version of all members, packed; 0 while one is unknown."""
-        return self._words[self._transport + TransportMetric.LOWEST_VERSION]
+        return self.transport.lowest_version
 
     @property
     def lowest_release(self) -> int:
         """One more than the lowest release of all members; 0 while one is unknown."""
-        return self._words[self._lowest_release]
+        return self.transport.lowest_release
 
     @property
     def is_leader(self) -> bool:
         """Whether this member leads."""
-        return bool(self._words[self._raft + RaftMetric.IS_LEADER])
+        return bool(self.raft.is_leader)
 
     @property
     def is_sole_voter(self) -> bool:
@@ -123,10 +116,11 @@ class MemberWords:
         The raft node says so while it leads as the only voter, without learners, and the database
         has caught up with its term. Nobody else can acknowledge anything then, and what this
         member acknowledges it has committed before, so a view opened now is linearizable without
-        asking for an index.
+        asking for an index. The claim counts once `verify_sole_voter` has found that the gateway's
+        own connection has caught up too.
         True outlives the raft node: without it no voter can be added either.
         """
-        return bool(self._words[self._sole_voter])
+        return 0 < self.raft.sole_voter <= self._verified_index
 
     def log_stands(self, now_ns: int) -> bool:
         """Tell whether the disk has held up the log for so long that puts are likely to time out.
@@ -134,13 +128,12 @@ class MemberWords:
         The raft node is in one message then, or its thread in one sync. While it waits for space
         it says that it gets on: puts are refused, and reads need no log.
         """
-        words, own = self._words, self._raft_node
-        message = words[own + Cell.SINCE_NS] if words[own + Cell.TAG] else 0
-        sync = words[self._raft + RaftMetric.SYNC_SINCE_NS]
+        process = self._raft_process
+        message = process.since_ns if process.tag else 0
+        sync = self.raft.sync_since_ns
         return any(since and since + STANDS_NS < now_ns for since in (message, sync))
 
     @property
     def no_space(self) -> bool:
         """Whether the disk is full: somebody waits for space, or the reserve is used up."""
-        words = self._words
-        return bool(words[self._has_no_space] or words[self._log_has_no_space])
+        return bool(self.applier.no_space or self.raft.no_space)

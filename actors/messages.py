@@ -104,19 +104,13 @@ class Applied:
     `batches` holds [session, first_id, results] for the gateway's own sessions; a result is a
     revision, [revision, body] or a negative error number (kv.errors). Others wake on `index`.
 
-    With `ahead` it is so only once the applier's words on the board say that it has applied `index`
-    and rolled back no more than `ahead` times; until then nobody may be answered.
+    `ahead` is always 0. The field remains so that existing scripts and tests can still name it.
     """
 
     index: int
     revision: int
     batches: list[list[Any]]
     ahead: int = 0
-
-    @property
-    def operations(self) -> int:
-        """What the recorder is told of it (kv.operations)."""
-        return _AHEAD if self.ahead else 0
 
 
 @message

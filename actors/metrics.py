@@ -1,4 +1,7 @@
-"""Metric words: what each kind of actor counts in its block of the board.
+"""Counters: what each kind of actor counts in its block of the board.
+
+Other processes read them only for display. A value that another process decides by is coordination
+state, and belongs in actors/shared/.
 
 One writer per word, so whichever gateway is asked can answer `/metrics` for the whole member, and
 the figures of a dead actor stay readable. Words restart at zero with the board, not with an actor.
@@ -19,29 +22,16 @@ from trouped.transport.words import Words
 class RaftMetric(Words):
     """Words of the raft node. Gauges first, then counters, then the histograms of the disk."""
 
-    TERM = 0
-    LEADER = 1
-    COMMITTED_INDEX = 2
     LAST_INDEX = 3
-    IS_LEADER = 4
     LEADER_CHANGES = 5
     PROPOSALS_FAILED = 6
     WAL_ENTRIES = 7
-    WAL_BYTES = 8
     REQUESTS = 9
     SNAPSHOT_INDEX = 10
     READ_INDEXES = 11
     VOTERS = 12
     PROPOSALS_PENDING = 13
-    MEMBER_ID = 14
-    CLUSTER_ID = 15
-    SOLE_VOTER = 16
-    NO_SPACE = 17
-    LED_TERM = 18  # the term this member leads; 0 when it does not
-    LED_AT = 19  # CLOCK_BOOTTIME in ns of the last tick as leader
     PEER_MESSAGES_REFUSED = 20
-    SYNC_SINCE_NS = 21  # CLOCK_MONOTONIC; 0 while the thread that syncs the log has nothing to do
-    WAL_RESUME_AT = 22  # see Wal.resume_at; for the next incarnation
     HEARTBEATS_LATE = 23
     FSYNC = 32
     WAL_WRITE = 48
@@ -51,33 +41,21 @@ class RaftMetric(Words):
 class ApplierMetric(Words):
     """Words of the applier."""
 
-    APPLIED_INDEX = 0
-    REVISION = 1
     COMPACT_REVISION = 2
     PUTS = 3
     DELETES = 4
     TXNS = 5
-    REQUESTS = 6
     DB_BYTES = 7
     DB_IN_USE_BYTES = 8
     WAL_FRAMES = 9
     PRUNED_KEYS = 10
-    NO_SPACE = 11
     APPLIED_TERM = 12
-    PRUNED_TO = 13
-    GENERATION = 14  # raft index in the name of the database file in use
     INSTALLS = 15
-    LEASE_INDEX = 16  # of the newest batch that changed leases
     LEASES_GRANTED = 17
     LEASES_REVOKED = 18
     INSTALLING = 19
     SLOW_APPLIES = 20
-    ROLLBACKS = 21  # ever, with every start: what was told ahead of them is void
     PUT_BYTES = 22
-    AUTH = 23  # kv.auth.state.AuthState.packed
-    V2_INDEX = 24  # of the v2 API's store; 0 while nobody has used it
-    V2_EXPIRY = 25  # when its first node expires, ns of Unix time; 0: never
-    LONG_READS_REST_UNTIL_NS = 26  # CLOCK_MONOTONIC, see log_restarts.py
     COMMIT = 32
     V2_COUNTS = 48  # 13 words: requests of the v2 API, in the order of kv.v2.tree.COUNTED
     LEASE_TTL = 64  # lease_metrics.py
@@ -94,21 +72,15 @@ class GatewayMetric(Words):
     HEALTH_FAILURES = 5
     SLOW_READ_INDEXES = 6
     REPROPOSED = 7
-    READY = 8
     EXPIRED = 9  # requests given up because their time was over
-    TURNS = 10  # moves while it accepts connections (balance.py)
-    FOLLOWS = 11  # 1 while the applier is to tell it of each commit
     SCANS = 12  # reads in slices under way
     SCRAPES = 13  # of /metrics
-    ANSWERS_UNTIL = 14  # CLOCK_MONOTONIC, ns: how long a stop waits for answers under way; 0: not
     CONTAINED_EXCEPTIONS = 15  # see api/containment.py
     WATCHERS = 16
     WATCH_STREAMS = 17
     SLOW_WATCHERS = 18
     WATCH_EVENTS = 19
     READ_INDEXES_FAILED = 21
-    DEFRAG_AWAITED = 22  # callers wait until CompactorMetric.DEFRAGS is so high
-    UNREAD_REVISION = 20  # watchers have still to read from here on: not pruned yet; 0 is none
     V2_GETS = 24  # of keys by the v2 API
     V2_GETS_FAILED = 25
     V2_WATCHERS = 26
@@ -127,17 +99,12 @@ class GatewayMetric(Words):
 class TransportMetric(Words):
     """Words of the transport. PEERS are gauges of living links; what is before counts on."""
 
-    ACTIVE_PEERS = 0
-    LOWEST_VERSION = 1  # of all members: major << 16 | minor << 8 | patch; 0 while one is unknown
     SENT_BYTES = 2
     RECEIVED_BYTES = 3
     DROPPED = 4  # payloads that found no room or waited too long
     LOST_FRAMES = 5  # gaps seen in what came from peers
     INBOUND_CLOSED = 6  # connections of others that ended, as those that sent too big a frame
     UNDELIVERED = 7  # payloads that came and whose actor had no open stream
-    STANDING = 8  # transport.peers.wire.Standing of this member with the first peer that answered
-    LOWEST_RELEASE = 9  # of all members, and one more; 0 while one is unknown
-    FAULTS = 10  # 1 while links are broken on purpose: then all goes by the transport
     REJECTED = 16  # one word for each transport.peers.wire.Reason
     PEERS = 32  # PEER_SLOTS times PeerMetric
     ROUND_TRIPS = 256  # Timings by peer, see peer_metrics.py
@@ -165,15 +132,14 @@ class DirectMetric(Words):
     ID = 0
     OUTBOUND = 1  # connections that stand
     INBOUND = 2
-    HEARD_NS = 3  # CLOCK_MONOTONIC
-    SENT_BYTES = 4
-    RECEIVED_BYTES = 5
-    DROPPED = 6
-    FAILURES = 7
-    SENT = 8  # times that something was sent, on whichever lane
-    SENT_ITEMS = 9
-    HANDLED = 10
-    HANDLED_ITEMS = 11
+    SENT_BYTES = 3
+    RECEIVED_BYTES = 4
+    DROPPED = 5
+    FAILURES = 6
+    SENT = 7  # times that something was sent, on whichever lane
+    SENT_ITEMS = 8
+    HANDLED = 9
+    HANDLED_ITEMS = 10
 
 
 PEER_SLOTS: Final = 16
@@ -196,9 +162,6 @@ class CompactorMetric(Words):
     """Words of the compactor."""
 
     LAST_SECONDS = 0  # Unix time at which history was pruned last
-    DEFRAGS = 1  # defragmentations that have ended, well or not
-    DEFRAG_OUTCOME = 2  # messages.Vacuuming of the last one
-    DEFRAG_INFLIGHT = 3  # 1 while one is under way
     PAUSE = 16
     TOTAL = 32
     DEFRAG = 48

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from trouped.actors.metrics import (
     PEER_SLOTS,
     DirectMetric,
-    PeerMetric,
     RaftMetric,
-    TransportMetric,
 )
+from trouped.actors.shared.transport_state import TransportState
 from trouped.transport.counters import Board, Cell
 
 
@@ -19,18 +18,11 @@ class PeerWords:
     """See the module docstring. Readable by every process, and while the transport is dead."""
 
     def __init__(self, board: Board) -> None:
-        self._words = board.words
-        self._first = board.block("transport") + Cell.METRICS + TransportMetric.PEERS
-
-    def _slots(self) -> Iterator[Sequence[int]]:
-        size = len(PeerMetric)
-        for slot in range(self._first, self._first + PEER_SLOTS * size, size):
-            if self._words[slot + PeerMetric.ID]:
-                yield self._words[slot : slot + size]
+        self._transport = TransportState(board)
 
     def active_since(self) -> dict[int, int]:
         """Return since when (CLOCK_MONOTONIC, ns) each other member answers; 0: it does not."""
-        return {slot[PeerMetric.ID]: slot[PeerMetric.ACTIVE_SINCE_NS] for slot in self._slots()}
+        return {peer.id: peer.active_since_ns for peer in self._transport.peers()}
 
     def longest_active(self, members: Collection[int]) -> int:
         """Return which of these members has answered for longest; 0 if none of them answers."""
@@ -39,17 +31,18 @@ class PeerWords:
 
     def index_of(self, member: int) -> int:
         """Return the applied index of another member as it told last; 0 while it is silent."""
-        indexes = {slot[PeerMetric.ID]: slot[PeerMetric.APPLIED_INDEX] for slot in self._slots()}
+        indexes = {peer.id: peer.applied_index for peer in self._transport.peers()}
         return indexes.get(member, 0)
 
     def longest_round_trip(self) -> float:
         """Return the seconds to the farthest peer and back, as the transport has measured it."""
-        return max((slot[PeerMetric.ROUND_TRIP_NS] for slot in self._slots()), default=0) / 1e9
+        return max((peer.round_trip_ns for peer in self._transport.peers()), default=0) / 1e9
 
 
 class DirectWords:
     """What the raft node tells of its own connections (raft_node/direct.py), for the transport.
 
+    These are counters: the transport adds them to its own, for display only.
     Bytes and drops count from when this was made: so do the transport's own.
     """
 
@@ -65,10 +58,6 @@ class DirectWords:
         for slot in range(self._first, self._first + PEER_SLOTS * size, size):
             if self._words[slot + DirectMetric.ID]:
                 yield self._words[slot : slot + size].tolist()
-
-    def heard(self, member: int) -> float:
-        """Return when something came last from a member (CLOCK_MONOTONIC in seconds); 0: never."""
-        return self.of(member)[DirectMetric.HEARD_NS] / 1e9
 
     def of(self, member: int) -> list[int]:
         """Return the words of a member's connections, by DirectMetric; zeros if there were none."""

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.metrics import RaftMetric
+from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.storage.files import default_files
 from trouped.transport.log import Logger
 
@@ -84,14 +84,14 @@ class LogSpace:
     """What is told while the log waits for space on a full disk."""
 
     def __init__(
-        self, metric: Callable[[int, int], None], note_progress: Callable[[], None], log: Logger
+        self, shared: RaftStateWriter, note_progress: Callable[[], None], log: Logger
     ) -> None:
         """`note_progress()` says that whoever waits is not stuck."""
-        self._metric = metric
+        self._shared = shared
         self._note_progress = note_progress
         self._log = log
         self._full = False
-        metric(RaftMetric.NO_SPACE, 0)
+        shared.no_space = 0
 
     def __call__(self, error: str) -> None:
         """Note one try in vain, for this reason; empty: the last one succeeded."""
@@ -100,6 +100,6 @@ class LogSpace:
             self._note_progress()
         if full != self._full:
             self._full = full
-            self._metric(RaftMetric.NO_SPACE, full)
+            self._shared.no_space = full
             if full:
                 self._log.error("no space left for the log", error=error)

@@ -37,21 +37,22 @@ from trouped.actors.messages import (
 from trouped.actors.metrics import (
     PEER_NAME_WORDS,
     PEER_SLOTS,
-    ApplierMetric,
     DirectMetric,
     PeerMetric,
-    RaftMetric,
     TransportMetric,
 )
 from trouped.actors.peer_plaintext import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.peer_words import DirectWords
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
 from trouped.raft.message import replaced
 from trouped.storage.database import exists
 from trouped.storage.failures import LostDataError
 from trouped.storage.reader import Reader
 from trouped.transport.context import ActorContext
 from trouped.transport.control import Handler
-from trouped.transport.counters import Cell, words_of
+from trouped.transport.counters import words_of
 from trouped.transport.mailbox import Flush, Tick
 from trouped.transport.peers.auth import Keys
 from trouped.transport.peers.connection import Timing
@@ -107,7 +108,9 @@ class Transport(Actor):
         self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
         self._shown: tuple[int, str, list[PeerMember]] = (0, "", [])
         self._wanted_index = 0
-        self._applied = self.board.block("applier") + Cell.METRICS + ApplierMetric.APPLIED_INDEX
+        self._shared = TransportStateWriter(self.board)
+        self._raft = RaftState(self.board)
+        self._applier = ApplierState(self.board)
         self._next_members = 0.0
         self._places: list[Place] = []
         self._next_warning = time.monotonic() + UNHEALTHY_SECONDS
@@ -116,12 +119,7 @@ class Transport(Actor):
         self._faults_lock = threading.Lock()
         self._told = [0] * (len(_COUNTED) + len(Reason))
         self._shown_names: dict[int, str] = {}
-        for word in (
-            TransportMetric.ACTIVE_PEERS,
-            TransportMetric.STANDING,
-            TransportMetric.FAULTS,
-        ):
-            self.metric(word, 0)
+        self._shared.active_peers = self._shared.standing = self._shared.faults = 0
 
     def control_verbs(self) -> dict[str, Handler]:
         """Return `peers` and the faults of links, see `_fault`."""
@@ -234,7 +232,7 @@ class Transport(Actor):
         with self._faults_lock:
             faults = self._peers.faults.table.values()
             broken = self.links.faults is not None or any(now < fault.until for fault in faults)
-            self.metric(TransportMetric.FAULTS, int(broken))
+            self._shared.faults = int(broken)
 
     # ---- time ----
 
@@ -246,7 +244,7 @@ class Transport(Actor):
             self._read_members(now)
         if self._peers is None:
             return
-        self._peers.applied_index = self._words[self._applied]
+        self._peers.applied_index = self._applier.applied_index
         self._peers.tick(now)
         unreachable = self._peers.take_unreachable()
         if unreachable:
@@ -314,7 +312,7 @@ class Transport(Actor):
         """
         assert self._peers is not None
         found = self._peers.strangers({member.id for member in members} | set(removed))
-        if found and self.board.get("raft-node", Cell.METRICS + RaftMetric.SOLE_VOTER):
+        if found and self._raft.sole_voter:
             raise LostDataError(
                 "the cluster has members that are unknown here: this data directory is not the one "
                 "that this member had. Remove it from the cluster and add it again"
@@ -347,15 +345,15 @@ class Transport(Actor):
 
     def _start(self) -> None:
         """Listen, if the raft node has said who this member is."""
-        member_id = self.board.get("raft-node", Cell.METRICS + RaftMetric.MEMBER_ID)
-        cluster_id = self.board.get("raft-node", Cell.METRICS + RaftMetric.CLUSTER_ID)
+        member_id = self._raft.member_id
+        cluster_id = self._raft.cluster_id
         if member_id and cluster_id:
             sockets = self.context.sockets.get("peer", ())
             settings = self._settings(member_id, cluster_id, sockets)
             if self.context.config.get("speaks_peer_tls"):
                 settings = self._with_tls(settings)
             self._peers = Peers(settings, self.actor_inbox, self.log)
-            self._peers.heard_directly = self._direct.heard
+            self._peers.heard_directly = self._raft.heard_seconds
             if is_invited(self.context.data_dir):
                 self._peers.expect(read_invitation(self.context.data_dir).members)
 
@@ -402,10 +400,10 @@ class Transport(Actor):
         """Bring this actor's words up to date."""
         peers = self._peers
         assert peers is not None
-        self.metric(TransportMetric.ACTIVE_PEERS, len(peers.active()))
-        self.metric(TransportMetric.LOWEST_VERSION, peers.lowest_version())
-        self.metric(TransportMetric.LOWEST_RELEASE, peers.lowest_release())
-        self.metric(TransportMetric.STANDING, peers.standing)
+        self._shared.active_peers = len(peers.active())
+        self._shared.lowest_version = peers.lowest_version()
+        self._shared.lowest_release = peers.lowest_release()
+        self._shared.standing = peers.standing
         words: list[int] = [word for word, _ in _COUNTED]
         words += [TransportMetric.REJECTED + reason for reason in Reason]
         totals = [getattr(peers, name) for _, name in _COUNTED] + peers.rejected
@@ -417,6 +415,16 @@ class Transport(Actor):
                 self.count(word, total - told)
         self._told = totals
         links = list(peers.links.values())[:PEER_SLOTS]
+        statuses = [
+            PeerStatus(
+                link.member.id,
+                int((link.active_since or 0) * 1e9),
+                int(link.round_trip_seconds * 1e9),
+                link.applied_index,
+            )
+            for link in links
+        ]
+        self._shared.set_peers(statuses)
         for slot in range(PEER_SLOTS):
             first = TransportMetric.PEERS + slot * len(PeerMetric)
             if slot >= len(links):
@@ -424,8 +432,8 @@ class Transport(Actor):
                 continue
             link = links[slot]
             direct = self._direct.of(link.member.id)
-            self.metric(first + PeerMetric.ACTIVE_SINCE_NS, int((link.active_since or 0) * 1e9))
-            self.metric(first + PeerMetric.ROUND_TRIP_NS, int(link.round_trip_seconds * 1e9))
+            self.metric(first + PeerMetric.ACTIVE_SINCE_NS, statuses[slot].active_since_ns)
+            self.metric(first + PeerMetric.ROUND_TRIP_NS, statuses[slot].round_trip_ns)
             self.metric(first + PeerMetric.DISCONNECTED, link.disconnected)
             for seconds in link.round_trips:
                 self._round_trips.observe(link.member.id, seconds)

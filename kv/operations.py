@@ -34,7 +34,7 @@ class Operation(IntFlag):
     V2 = 1 << 13
     """Changes by the v2 API, and what expired there."""
     AHEAD = 1 << 14
-    """None of a client's: results that were sent before their COMMIT."""
+    """Not a client's operation: entries sent to the applier before a quorum has them."""
     OTHER = 1 << 15
 
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import gateway_states
 from trouped.supervisor.logs import LogSink
-from trouped.transport.counters import Board, Cell
+from trouped.transport.counters import Board
 
 READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"
@@ -22,14 +22,13 @@ class InitDaemon:
     def __init__(self, address: str, board: Board, sink: LogSink) -> None:
         """`address` is NOTIFY_SOCKET's: a path, or a name after an "@"; empty if nobody asks."""
         self._address = address
-        self._board = board
         self._sink = sink
-        self._gateways = [name for name in board.names if name.startswith("gateway-")]
+        self._gateways = gateway_states(board)
         self._waits_for_ready = bool(address)
 
     def look(self) -> None:
         """Tell that the member serves as soon as one of its gateways does."""
-        if self._waits_for_ready and any(map(self._serves, self._gateways)):
+        if self._waits_for_ready and any(gateway.ready for gateway in self._gateways):
             self._waits_for_ready = not tell(self._address, READY, self._sink)
 
     def stopping(self) -> None:
@@ -37,9 +36,6 @@ class InitDaemon:
         self._waits_for_ready = False
         if self._address:
             tell(self._address, STOPPING, self._sink)
-
-    def _serves(self, gateway: str) -> bool:
-        return bool(self._board.get(gateway, Cell.METRICS + GatewayMetric.READY))
 
 
 def tell(address: str, state: str, sink: LogSink) -> bool:

@@ -19,6 +19,7 @@ from trouped.actors.metrics import (
     RaftMetric,
     TransportMetric,
 )
+from trouped.actors.shared.raft_state import RaftState
 from trouped.api.go_syntax import SECOND, format_duration
 from trouped.api.urls import Url
 from trouped.kv.version import VERSION
@@ -166,11 +167,10 @@ def served_urls(entry: BoundSocket) -> list[str]:
 GOFAIL: Final = {"GOFAIL_HTTP", "GOFAIL_FAILPOINTS"}
 """With one of these in the environment somebody wants failpoints."""
 RAFT_WORDS: Final = {
-    "member": RaftMetric.MEMBER_ID,
-    "leader": RaftMetric.LEADER,
-    "alone": RaftMetric.SOLE_VOTER,
-    "sync_since_ns": RaftMetric.SYNC_SINCE_NS,
-    "committed": RaftMetric.COMMITTED_INDEX,
+    "member": RaftState.member_id,
+    "leader": RaftState.leader,
+    "alone": RaftState.sole_voter,
+    "sync_since_ns": RaftState.sync_since_ns,
 }
 """What `troupectl explain` wants to know of the raft node."""
 
@@ -203,7 +203,7 @@ def write_info(
         "metrics_urls": urls.get("metrics", []),
         "certificate": certificate,
         "tags": MESSAGE_NAMES,
-        "raft": {name: Cell.METRICS + word for name, word in RAFT_WORDS.items()},
+        "raft": {name: slot.cell for name, slot in RAFT_WORDS.items()},
         "direct": _peer_words("raft-node", RaftMetric.DIRECT, DirectMetric),
         "peers": _peer_words("transport", TransportMetric.PEERS, PeerMetric),
         "peer_names": {

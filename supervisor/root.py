@@ -28,7 +28,7 @@ from typing import Any, Final
 import pykka
 
 from trouped.actors.admission import REMOVED_EXIT_CODE
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.raft.message import slotted
 from trouped.supervisor import quick_imports
 from trouped.supervisor.crash_report import CrashReporter, Ended, in_words
@@ -334,7 +334,7 @@ class RootActor(pykka.ThreadingActor):
 
         A SIGKILL from outside is not its fault, unless no gateway has ever got that far.
         """
-        accepted = {name: self._board.get(name, Cell.ACCEPTED) for name in self._children}
+        accepted = {name: GatewayState(self._board, name).accepted for name in self._children}
         if not child.spec.serves_clients or accepted[child.spec.name] == child.incarnation:
             return False
         sigkill = os.WIFSIGNALED(status) and os.WTERMSIG(status) == signal.SIGKILL
@@ -495,7 +495,7 @@ class RootActor(pykka.ThreadingActor):
         self.actor_inbox.wake_at(now + 0.02)
 
     def _is_answering(self, child: Child) -> bool:
-        until = self._board.get(child.spec.name, Cell.METRICS + GatewayMetric.ANSWERS_UNTIL)
+        until = GatewayState(self._board, child.spec.name).answers_until
         return time.monotonic_ns() < until
 
     @staticmethod

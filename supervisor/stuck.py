@@ -18,10 +18,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from trouped.actors.shared.process_state import ProcessState
 from trouped.raft.message import frozen, slotted
 from trouped.supervisor.own_time import OwnTime, Thread, threads
 from trouped.supervisor.spec import ChildSpec
-from trouped.transport.counters import Board, Cell, State
+from trouped.transport.counters import Board, State
 
 ROOT_PAUSE_SECONDS: Final = 1.0
 NANOSECONDS: Final = 1_000_000_000
@@ -48,6 +49,9 @@ class _Watched:
     credit: float = 0.0
     """What had passed of that when the counting began."""
     own: OwnTime | None = None
+    tag: int = 0
+    tag_after: float = 0.0  # the last poll that saw another tag
+    polled: float = 0.0
 
 
 class StuckDetector:
@@ -73,16 +77,20 @@ class StuckDetector:
 
     def judge(self, spec: ChildSpec, now: float) -> Stuck | None:
         """Return what is wrong with a living child; None as long as it gets on."""
-        board, watched = self._board, self._watched[spec.name]
-        cells = (Cell.LOOPS, Cell.HANDLED, Cell.BATCHES)
-        progress = sum(board.get(spec.name, cell) for cell in cells)
+        process, watched = ProcessState(self._board, spec.name), self._watched[spec.name]
+        progress = process.loops + process.handled + process.batches
         if progress != watched.progress:
             watched.progress, watched.since = progress, now
-        tag = board.get(spec.name, Cell.TAG)
-        if board.get(spec.name, Cell.STATE) != State.RUNNING:
+        tag = process.tag
+        # A new tag may become visible before its start time, and would then inherit the age of the
+        # previous message. That message cannot have ended before the poll that last saw it.
+        if tag != watched.tag:
+            watched.tag, watched.tag_after = tag, watched.polled
+        watched.polled = now
+        if process.state != State.RUNNING:
             since, allowed = watched.since, spec.start_within
         elif tag:
-            since = board.get(spec.name, Cell.SINCE_NS) / NANOSECONDS
+            since = max(process.since_ns / NANOSECONDS, watched.tag_after)
             allowed = spec.allowances.get(tag, spec.stuck_after)
         else:
             since, allowed = watched.since, spec.stuck_after
@@ -101,7 +109,7 @@ class StuckDetector:
         """Return the clock of the time it could have used since it was first doubted."""
         own = watched.own
         if own is None or since != watched.doubted:
-            pid = self._board.get(spec.name, Cell.PID)
+            pid = ProcessState(self._board, spec.name).pid
             own = watched.own = OwnTime(pid, now, self._look)
             own.ran_at = since
             watched.doubted, watched.credit = since, now - since

@@ -26,7 +26,7 @@ from trouped.transport.words import Words
 HEADER_WORDS: Final = 256
 BLOCK_WORDS: Final = 2048
 EDGE_WORDS: Final = 16
-METRIC_WORDS: Final = 1984
+METRIC_WORDS: Final = 1920
 LATENCY_WORDS: Final = 256
 RECORDS: Final = 256
 RECORD_BYTES: Final = 64
@@ -62,7 +62,8 @@ class Cell(Words):
     CONNECTIONS = 14  # gateway: open client connections
     OPERATIONS = 15  # applier: kv.operations that this Flush carries out
     ACCEPTED = 16  # gateway: the newest incarnation that began to accept clients
-    METRICS = 64  # actor: METRIC_WORDS words named by its own table
+    SHARED = 32  # actor: coordination state that others decide by, see actors/shared/
+    METRICS = 128  # actor: METRIC_WORDS counters, read only for display
 
 
 class Edge(Words):

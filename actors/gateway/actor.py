@@ -31,7 +31,6 @@ from trouped.actors.gateway.backups import Backups
 from trouped.actors.gateway.cluster_version import ClusterVersion
 from trouped.actors.gateway.commit_news import Following
 from trouped.actors.gateway.defragments import Defragments, RestsOnDefrag
-from trouped.actors.gateway.early_results import Early
 from trouped.actors.gateway.leader_transfer import Transfers
 from trouped.actors.gateway.lease_calls import LeaseCalls
 from trouped.actors.gateway.listeners import Front
@@ -57,13 +56,15 @@ from trouped.actors.messages import (
     LeaseTold,
     ReadStates,
 )
-from trouped.actors.metrics import ApplierMetric, GatewayMetric, RaftMetric, TransportMetric
+from trouped.actors.metrics import GatewayMetric
 from trouped.actors.pages.call_counts import CallCounts
 from trouped.actors.pages.check_counts import CheckCounts
 from trouped.actors.pages.debug_access import DebugAccess
 from trouped.actors.pages.http import MemberPages
 from trouped.actors.pages.memory import ActorMemory
 from trouped.actors.pages.request_metrics import EXTENSIVE, RequestTimes
+from trouped.actors.shared.gateway_state import GatewayStateWriter
+from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.api.admission import guard_methods
 from trouped.api.auth import AuthService
@@ -109,6 +110,8 @@ class Gateway(BackendActor):
         election = int(config["election_timeout_ms"]) / 1000
         super().__init__(context)
         self._timeout = 5.0 + 2 * election
+        self._shared = GatewayStateWriter(self.board, self.name)
+        self._applier_process = ProcessState(self.board, "applier")
         self._status = MemberWords(self.board, int(config["quota_backend_bytes"]))
         self._directory = context.data_dir / "member" / "db"
         self._timeouts = Timeouts(self._status, election)
@@ -128,16 +131,15 @@ class Gateway(BackendActor):
             again=self._propose_again,
             is_removed=self._is_removed,
         )
-        self._early = Early(self.board, self._take_applied, self.later)
         self._next_opening = 0.0
         self._serving = False
         self._started = time.monotonic()
         self._front = Front(context, self.board, self.metric, self.log)
         words = self._metrics
         self._events_before = self._words[words + GatewayMetric.WATCH_EVENTS]
-        self.metric(GatewayMetric.UNREAD_REVISION, 0)
+        self._shared.unread_revision = 0
         self._readiness = Readiness(self.board, self.later, self._timeout)
-        self.metric(GatewayMetric.READY, 0)
+        self._shared.ready = 0
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []
         self._next_sizes = 0.0
         self._slow = SlowRequests(
@@ -150,7 +152,7 @@ class Gateway(BackendActor):
         self._cpu = CpuWait()
         self._hash_took = hash_times(self.board, self.name)
         self._state_hash_took = hash_times(self.board, self.name, GatewayMetric.HASH)
-        self._defragments = Defragments(self.board, self.metric)
+        self._defragments = Defragments(self.board, self._shared)
         self._rests: RestsOnDefrag | None = None
 
     def have(self, sender: str) -> int:
@@ -187,11 +189,12 @@ class Gateway(BackendActor):
         if self._timeouts.look(now) or len(self._transfers):
             self._transfers.look(now)
         self._member_changes.look(now)
+        status.verify_sole_voter(self._reader)
         self._no_space = status.no_space
         self._overloaded = status.committed_index - status.applied_index > UNAPPLIED_MAX
 
     def _look_at_file(self) -> None:
-        generation = self._status.applier(ApplierMetric.GENERATION)
+        generation = self._status.applier.generation
         if generation != self._generation:
             self._generation = generation
             self._go_over()
@@ -245,7 +248,7 @@ class Gateway(BackendActor):
     def begin(self) -> None:
         """Wait until this is a member of its cluster, then listen."""
         status, config = self._status, self.context.config
-        self._generation = status.applier(ApplierMetric.GENERATION)  # before CURRENT is read
+        self._generation = status.applier.generation  # before CURRENT is read
         reader = self._open()
         if reader is None:
             self.loop.call_later(self._start_pause(time.monotonic()), self.begin)
@@ -268,7 +271,7 @@ class Gateway(BackendActor):
             self._rests = RestsOnDefrag(self.board, self.log, self._health.changed)
         self._passwords = Passwords(int(config["bcrypt_cost"]), self.loop, self.log)
         self._start_watch(config)
-        self._following = Following(self.metric, self._reads, self._hub)
+        self._following = Following(self._shared, self._reads, self._hub)
         self._start_leases(config)
         self._start_member(config)
         self._start_tokens()
@@ -299,7 +302,7 @@ class Gateway(BackendActor):
         pages = self._make_pages(config)
         busy = self._proposals.is_congested
         self._front.begin(self.loop, router, interceptor, pages, self.guard, busy, holds=holds)
-        self.board.set(self.name, Cell.ACCEPTED, self.context.incarnation)
+        self._shared.accepted = self.context.incarnation
         self._serving = True
         self._open_session(time.monotonic())
 
@@ -426,6 +429,7 @@ class Gateway(BackendActor):
         self._watching = Watching(
             self,
             self._status,
+            self._shared,
             self.metric,
             directory=self._directory,
             call_soon=self.loop.call_soon,
@@ -456,7 +460,7 @@ class Gateway(BackendActor):
 
     def _is_removed(self) -> bool:
         """Tell whether the database, or a peer, says that this member was removed."""
-        if self.board.get("transport", Cell.METRICS + TransportMetric.STANDING) == Standing.REMOVED:
+        if self._status.transport.standing == Standing.REMOVED:
             return True
         with self._reader.view() as view:
             return self._status.member_id in view.past().removed
@@ -465,7 +469,7 @@ class Gateway(BackendActor):
         return self._readiness.is_ready() and not (self._rests is not None and self._rests.active)
 
     def _ready(self) -> None:
-        self.metric(GatewayMetric.READY, 1)
+        self._shared.ready = 1
         self._health.changed()
         self._front.release()
         if self._slot == 0:
@@ -501,11 +505,9 @@ class Gateway(BackendActor):
 
     @handles(Applied)
     def applied(self, message: Applied) -> None:
-        """Answer what was applied, once that is sure; wake the reads that waited for it."""
-        if self._serving:
-            self._early.add(message)
-
-    def _take_applied(self, message: Applied) -> None:
+        """Answer what was applied; wake the reads that waited for it."""
+        if not self._serving:
+            return
         self.header.term = self._status.term
         for session, first_id, results in message.batches:
             if session != self._session:
@@ -585,7 +587,7 @@ class Gateway(BackendActor):
         self._reads.wake()
 
     def _look_at_work(self, now: float) -> None:
-        at_work = applier_is_at_work(self.board, now)
+        at_work = applier_is_at_work(self._applier_process, now)
         found = self.observer.found
         again = retry_late(self._reader, self._proposals, now, found, at_work=at_work)
         self.count(GatewayMetric.REPROPOSED, again)
@@ -626,7 +628,7 @@ class Gateway(BackendActor):
         self._cluster_version.look(now, leads=self._slot == 0 and self._status.is_leader)
 
     def _wake_physical(self) -> None:
-        pruned_to = self._status.applier(ApplierMetric.PRUNED_TO)
+        pruned_to = self._status.applier.pruned_to
         waiting, self._physical = self._physical, []
         for revision, call, done in waiting:
             if pruned_to >= revision:
@@ -639,7 +641,7 @@ class Gateway(BackendActor):
         return {
             "pending": len(self._proposals),
             "session": f"{self._session:x}",
-            "leader": f"{self._status.raft(RaftMetric.LEADER):x}",
+            "leader": f"{self._status.raft.leader:x}",
             "connections": self._front.connections,
             "calls": self._calls.open(),
             "watch_streams": self.board.get(self.name, Cell.METRICS + GatewayMetric.WATCH_STREAMS),

@@ -15,14 +15,27 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from trouped.actors.metrics import GatewayMetric
-from trouped.transport.counters import Board, Cell, State
+from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
+from trouped.actors.shared.process_state import ProcessState
+from trouped.raft.message import slotted
+from trouped.transport.counters import Board, State
 
 SLACK_CONNECTIONS: Final = 4
 SLACK_SHARE: Final = 8
 TOGETHER_CONNECTIONS: Final = 16  # as many stay at one gateway: smaller batches cost puts more
 LIVING_SECONDS: Final = 0.25  # two turns of a gateway's loop and a half
 PATIENCE_SECONDS: Final = 2.0  # a standby that starts with the member lets the others come up
+
+
+@slotted
+class _Other:
+    """Another gateway, with the last `turns` that was seen and when it changed."""
+
+    state: GatewayState
+    process: ProcessState
+    is_standby: bool
+    turns: int = -1
+    moved: float = 0.0
 
 
 class Balance:
@@ -32,57 +45,51 @@ class Balance:
         self, board: Board, name: str, standbys: Collection[str] = (), *, shares: bool = False
     ) -> None:
         """`standbys` are the names of all gateways that stand by; `shares` says they may share."""
-        self._words = board.words
-        self._own = board.block(name) + Cell.CONNECTIONS
-        self._turns = board.block(name) + Cell.METRICS + GatewayMetric.TURNS
-        self._others = {
-            board.block(other): (-1, 0.0)  # block -> (turns seen, when they last moved)
+        self._shared = GatewayStateWriter(board, name)
+        self._others = [
+            _Other(GatewayState(board, other), ProcessState(board, other), other in standbys)
             for other in board.names
             if other.startswith("gateway-") and other != name
-        }
-        self._standbys = {board.block(other) for other in standbys if other != name}
+        ]
         self._stands_by = name in standbys
         self._shares = shares
-        self._patient = self._stands_by and board.get(name, Cell.INCARNATION) <= 1
+        self._patient = self._stands_by and ProcessState(board, name).incarnation <= 1
         self._patient_until: float | None = None
-        self._living: list[int] = []
-        self._helping: list[int] = []
+        self._living: list[GatewayState] = []
+        self._helping: list[GatewayState] = []
         self._standby_lives = False
-        self._words[self._own] = 0
+        self._shared.connections = 0
 
     def look(self, now: float) -> None:
         """See who else lives, and show that this one does; called ten times a second.
 
         Loops of an actor won't do: they move too while it waits for something in good order.
         """
-        words = self._words
-        words[self._turns] += 1
+        self._shared.turns += 1
         if self._patient_until is None:
             self._patient_until = now + PATIENCE_SECONDS
         self._patient = self._patient and now < self._patient_until
         living = []
-        for block, (turns, moved) in self._others.items():
-            turned = words[block + Cell.METRICS + GatewayMetric.TURNS]
-            if turned != turns:  # at first sight too: it is believed to live until it stands still
-                if turns >= 0 and block not in self._standbys:
+        for other in self._others:
+            turns = other.state.turns
+            if turns != other.turns:  # at first sight too: it lives until it stands still
+                if other.turns >= 0 and not other.is_standby:
                     self._patient = False  # it has come up
-                moved = now
-                self._others[block] = turned, moved
-            up = words[block + Cell.PID] and words[block + Cell.STATE] == State.RUNNING
-            if up and now - moved < LIVING_SECONDS:
-                living.append(block)
-        self._standby_lives = any(block in self._standbys for block in living)
-        ready = {block for block in living if words[block + Cell.METRICS + GatewayMetric.READY]}
+                other.turns, other.moved = turns, now
+            up = other.process.pid and other.process.state == State.RUNNING
+            if up and now - other.moved < LIVING_SECONDS:
+                living.append(other)
+        self._standby_lives = any(other.is_standby for other in living)
         self._living = [
-            block + Cell.CONNECTIONS
-            for block in living
-            if block not in self._standbys and (self._stands_by or block in ready)
+            other.state
+            for other in living
+            if not other.is_standby and (self._stands_by or other.state.ready)
         ]
-        self._helping = [block + Cell.CONNECTIONS for block in ready if block in self._standbys]
+        self._helping = [other.state for other in living if other.is_standby and other.state.ready]
 
     def tell(self, connections: int) -> None:
         """Tell the others how many clients there are here."""
-        self._words[self._own] = connections
+        self._shared.connections = connections
 
     def may_accept(self, connections: int) -> bool:
         """Tell the others how many clients there are here, and whether one more is welcome."""
@@ -92,7 +99,7 @@ class Balance:
             others = others + self._helping
         if not others:
             return not self._patient
-        least = min([self._words[place] for place in others])
+        least = min([other.connections for other in others])
         if self._stands_by:
             return self._shares and connections <= least >= TOGETHER_CONNECTIONS
         return connections <= least + max(SLACK_CONNECTIONS, least // SLACK_SHARE)

@@ -39,7 +39,7 @@ class ClusterVersion:
         lowest_release: Callable[[], int],
         attributes: Callable[[int], bytes],
     ) -> None:
-        """`lowest()` is TransportMetric.LOWEST_VERSION, `lowest_release()` LOWEST_RELEASE.
+        """`lowest()` is TransportState.lowest_version, `lowest_release()` its lowest_release.
 
         `attributes(release)` is what this member publishes of itself with a release of all.
         """

@@ -7,12 +7,11 @@ reads whose index the database has not reached.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Protocol
 
 from trouped.actors.gateway.reads import Reads
 from trouped.actors.gateway.watch_hub import WatchHub
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 
 
 class Waiting(Protocol):
@@ -25,16 +24,15 @@ class Waiting(Protocol):
 
 
 class Following:
-    """Keeps GatewayMetric.FOLLOWS, by which the applier goes."""
+    """Keeps GatewayState.follows, by which the applier goes."""
 
-    def __init__(self, metric: Callable[[int, int], None], reads: Reads, hub: WatchHub) -> None:
-        """`metric(word, value)` writes a word of the gateway."""
-        self._metric = metric
+    def __init__(self, shared: GatewayStateWriter, reads: Reads, hub: WatchHub) -> None:
+        self._shared = shared
         self._reads = reads
         self._hub = hub
         self._follows = False
         self.v2: Waiting | None = None
-        metric(GatewayMetric.FOLLOWS, 0)
+        shared.follows = 0
 
     @property
     def _is_needed(self) -> bool:
@@ -44,12 +42,13 @@ class Following:
     def begin(self) -> None:
         """Follow if somebody waits; to be asked at the end of each turn.
 
-        The applier looks after its COMMIT, and we at the database after we have told it: one of the
-        two sees the other.
+        The applier loads the flag after COMMIT, and the gateway reads the database after storing
+        it. Without a memory fence both may miss the other's store. That only costs time: the
+        gateway's tick checks for new commits regardless.
         """
         if not self._follows and self._is_needed:
             self._follows = True
-            self._metric(GatewayMetric.FOLLOWS, 1)
+            self._shared.follows = 1
             self._reads.wake()
             self._hub.notice()
             if self.v2 is not None:
@@ -59,5 +58,5 @@ class Following:
         """Follow no more once nobody has waited for a moment; to be asked by timers."""
         if self._follows and not self._is_needed:
             self._follows = False
-            self._metric(GatewayMetric.FOLLOWS, 0)
+            self._shared.follows = 0
         self.begin()

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from trouped.actors.defragmentation import is_running, last_outcome, runs_ended
 from trouped.actors.messages import Vacuuming
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.compactor_state import CompactorState
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.grpc import Call
 from trouped.etcdpb.rpc_pb2 import DefragmentResponse
 from trouped.kv.errors import Code
@@ -29,29 +29,29 @@ REASONS: Final = {
 class Defragments:
     """The callers of one gateway."""
 
-    def __init__(self, board: Board, metric: Callable[[int, int], None]) -> None:
-        self._board = board
-        self._metric = metric
+    def __init__(self, board: Board, shared: GatewayStateWriter) -> None:
+        self._compactor = CompactorState(board)
+        self._shared = shared
         self._waiting: list[tuple[int, Call]] = []
-        self._seen = runs_ended(board)
+        self._seen = self._compactor.defrags_ended
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     def have_ended(self) -> bool:
         """Tell whether a run has ended since this was asked last, whoever asked for it."""
-        before, self._seen = self._seen, runs_ended(self._board)
+        before, self._seen = self._seen, self._compactor.defrags_ended
         return self._seen != before
 
     def begin(self, call: Call) -> None:
         """Answer the call at the end of the run under way, or of one that begins for it."""
-        run = runs_ended(self._board) + 1
-        self._metric(GatewayMetric.DEFRAG_AWAITED, run)
+        run = self._compactor.defrags_ended + 1
+        self._shared.defrag_awaited = run
         self._waiting.append((run, call))
 
     def look(self) -> None:
         """Answer whose run is over, forget who has gone."""
-        ended = runs_ended(self._board)
+        ended, outcome = self._compactor.last_defrag()
         still = []
         for run, call in self._waiting:
             if call.closed:
@@ -59,7 +59,7 @@ class Defragments:
             if run > ended:
                 still.append((run, call))
                 continue
-            reason = REASONS.get(last_outcome(self._board))
+            reason = REASONS.get(Vacuuming(outcome))
             if reason is None:
                 call.reply(DefragmentResponse().SerializeToString())
             else:  # etcd's code for it
@@ -74,14 +74,14 @@ class RestsOnDefrag:
     """
 
     def __init__(self, board: Board, log: Logger, changed: Callable[[], None]) -> None:
-        self._board = board
+        self._compactor = CompactorState(board)
         self._log = log
         self._changed = changed
         self.active = False
 
     def look(self) -> None:
         """Tell who watches when a run has begun or ended; to be called often."""
-        active = is_running(self._board)
+        active = bool(self._compactor.defrag_inflight)
         if active == self.active:
             return
         self.active = active

@@ -19,6 +19,7 @@ from trouped.actors.gateway.request_errors import is_fatal
 from trouped.actors.metrics import GatewayMetric
 from trouped.actors.pages.client_requests import ClientRequests
 from trouped.actors.pages.http import MemberPages
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api import containment
 from trouped.api.grpc import Kind, Limits, Method
 from trouped.api.guard import Guard
@@ -45,6 +46,7 @@ class Front:
         """`metric(word, value)` sets a word of this gateway on the board."""
         self._context = context
         self._board = board
+        self._shared = GatewayStateWriter(board, context.name)
         self._metric = metric
         self._log = log
         first = int(context.config["gateways"])
@@ -152,5 +154,5 @@ class Front:
         servers = (self._clients, *self._pages.values())
         if any(server.owes for server in servers):
             until = time.monotonic() + answer_seconds
-            self._metric(GatewayMetric.ANSWERS_UNTIL, int(until * 1e9))
+            self._shared.answers_until = int(until * 1e9)
         await asyncio.gather(*(each.shutdown(DRAIN_SECONDS, answer_seconds) for each in servers))

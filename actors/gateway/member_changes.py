@@ -144,8 +144,8 @@ class MemberChanges:
             return
         index = self._status.applied_index
         if index != self._seen_index or any(one.ask_at == inf for one in self._waiting):
-            self._seen_index = index
             with self._reader.view() as view:
+                self._seen_index = min(index, view.applied_index)  # the slot may be seen first
                 self._waiting = [one for one in self._waiting if not self._is_over(one, view, now)]
         for one in self._waiting[:]:
             if one.call.closed or now >= one.began + self._timeout:

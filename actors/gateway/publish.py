@@ -46,7 +46,7 @@ class Publisher:
         lowest_release: Callable[[], int],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`lowest_release()` is TransportMetric.LOWEST_RELEASE."""
+        """`lowest_release()` is TransportState.lowest_release."""
         self._lowest_release = lowest_release
         self._clock = clock
         self._agreement_deadline: float | None = None

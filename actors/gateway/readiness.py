@@ -12,25 +12,24 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import gateway_states
 from trouped.api.backend import Serve
 from trouped.kv.errors import TIMEOUT
-from trouped.transport.counters import Board, Cell
+from trouped.transport.counters import Board
 
 POLL_SECONDS: Final = 0.02
 
 
 class Readiness:
-    """Reads the gateways' READY words. Create it before this gateway clears its own."""
+    """Reads the gateways' `ready` slots. Create it before this gateway clears its own."""
 
     def __init__(
         self, board: Board, later: Callable[[float, Callable[[], None]], None], timeout: float
     ) -> None:
         """`timeout`: the seconds that a probe waits for the member to become ready."""
-        self._board = board
         self._later = later
         self._timeout = timeout
-        self._gateways = [name for name in board.names if name.startswith("gateway-")]
+        self._gateways = gateway_states(board)
         self._ready = self._any_gateway_is_ready()
 
     def is_ready(self) -> bool:
@@ -39,8 +38,7 @@ class Readiness:
         return self._ready
 
     def _any_gateway_is_ready(self) -> bool:
-        word = Cell.METRICS + GatewayMetric.READY
-        return any(self._board.get(name, word) for name in self._gateways)
+        return any(gateway.ready for gateway in self._gateways)
 
     def gated(self, read: Callable[..., None]) -> Callable[..., None]:
         """Wrap the read behind /readyz and /health so that it passes only on a ready member."""

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import Final
 
 from trouped.actors.gateway.proposals import Proposals
+from trouped.actors.shared.process_state import ProcessState
 from trouped.storage.reader import Reader
-from trouped.transport.counters import Board, Cell
 
 WORK_SECONDS: Final = 0.25
 """Half of the time after which a batch is proposed again."""
@@ -19,14 +19,14 @@ Found = Callable[[int, int], None]
 """Is told (first id, count) of a batch that the database answered, in place of a message."""
 
 
-def applier_is_at_work(board: Board, now: float) -> bool:
+def applier_is_at_work(applier: ProcessState, now: float) -> bool:
     """Whether the applier has been in one message for a while; `now` by CLOCK_MONOTONIC.
 
     That nothing is applied would not do: the last entries may be lost on their way to it, and
     only a later one shows it the gap.
     """
-    since = board.get("applier", Cell.SINCE_NS) / 1e9
-    return bool(board.get("applier", Cell.TAG)) and now - since >= WORK_SECONDS
+    since = applier.since_ns / 1e9
+    return bool(applier.tag) and now - since >= WORK_SECONDS
 
 
 def look_up(

@@ -14,7 +14,7 @@ from trouped.actors.gateway.v2_stats import V2Stats
 from trouped.actors.gateway.v2_watches import V2Watches
 from trouped.actors.log_restarts import ListingGate
 from trouped.actors.member_status import MemberWords
-from trouped.actors.metrics import ApplierMetric, GatewayMetric
+from trouped.actors.metrics import GatewayMetric
 from trouped.api.backend import Backend
 from trouped.api.http1 import NO_SNIFFING, NOT_FOUND, HttpRoutes, Request, Response, clean_path
 from trouped.api.v2_keys import KeysService
@@ -51,10 +51,9 @@ class V2Door:
         self._stats = stats
         self._status = status
         self._unguarded = unguarded
-        index = partial(status.applier, ApplierMetric.V2_INDEX)
         asked = partial(count, GatewayMetric.V2_WATCHES)
-        self._watches = V2Watches(reader, index, self._is_refused, asked)
-        gate = ListingGate(partial(status.applier, ApplierMetric.LONG_READS_REST_UNTIL_NS))
+        self._watches = V2Watches(reader, lambda: status.applier.v2_index, self._is_refused, asked)
+        gate = ListingGate(lambda: status.applier.long_reads_rest_until_ns)
         listings = V2Listings(reader, turns(backend, reader), backend.later, gate)
 
         def told(found: bool, recursive: bool) -> None:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from trouped.actors.gateway.watch_hub import WatchHub
 from trouped.actors.member_status import MemberWords
-from trouped.actors.metrics import ApplierMetric, GatewayMetric
+from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.api.backend import Backend
 from trouped.api.election import ElectionService
 from trouped.api.grpc import Method
@@ -25,6 +25,7 @@ class Watching:
         self,
         backend: Backend,
         status: MemberWords,
+        shared: GatewayStateWriter,
         metric: Callable[[int, int], None],
         *,
         directory: Path,
@@ -34,6 +35,7 @@ class Watching:
         events_before: int,
     ) -> None:
         self._status = status
+        self._shared = shared
         self._metric = metric
         self._events_before = events_before
         hub = self.hub = WatchHub(EventReader(directory), call_soon, call_later)
@@ -48,7 +50,10 @@ class Watching:
         hub.turned = self._watch.turned
         hub.users_changed = backend.guard.look
         backend.guard.changed = self._watch.look_at_users
-        hub.holds = partial(metric, GatewayMetric.UNREAD_REVISION)
+        hub.holds = self._hold_pruning
+
+    def _hold_pruning(self, revision: int) -> None:
+        self._shared.unread_revision = revision
 
     def methods(self) -> dict[bytes, Method]:
         """Return what to route here."""
@@ -57,7 +62,7 @@ class Watching:
     def look(self, now: float) -> None:
         """Do what is due; what messages should have told of new revisions is on the board too."""
         hub = self.hub
-        if self._status.applier(ApplierMetric.REVISION) > hub.revision:
+        if self._status.revision > hub.revision:
             hub.notice()
         self._watch.tick(now)
         metric = self._metric

@@ -38,7 +38,10 @@ from trouped.actors.messages import (
     PeerReceived,
     Propose,
 )
-from trouped.actors.metrics import ApplierMetric, LessorMetric, RaftMetric, TransportMetric
+from trouped.actors.metrics import LessorMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease import AGAIN, CHECKPOINT_NS, SECOND_NS, UNKNOWN, Clock, Lessor
 from trouped.kv.lease_ops import LeaseEvent, encode_checkpoints, encode_expiry
@@ -46,7 +49,6 @@ from trouped.kv.store import Lease
 from trouped.storage.database import exists
 from trouped.storage.leases import LeaseReader
 from trouped.transport.context import ActorContext
-from trouped.transport.counters import Cell
 from trouped.transport.links import Welcome
 from trouped.transport.mailbox import Flush, Tick
 from trouped.transport.peers.lanes import Lane
@@ -83,12 +85,10 @@ class LessorActor(Actor):
         self._reader: LeaseReader | None = None
         self._generation = 0
         self._answers: dict[str, tuple[list[int], list[int]]] = {}
-        self._lowest_release = (
-            self.board.block("transport") + Cell.METRICS + TransportMetric.LOWEST_RELEASE
-        )
+        self._transport = TransportState(self.board)
         self._v2_asked = (0, 0)  # the expiry a SYNC was proposed for, and when
-        self._raft = self.board.block("raft-node") + Cell.METRICS
-        self._applier = self.board.block("applier") + Cell.METRICS
+        self._raft = RaftState(self.board)
+        self._applier = ApplierState(self.board)
         words = self._metrics
         self._before = (
             self._words[words + LessorMetric.RENEWED],
@@ -124,7 +124,7 @@ class LessorActor(Actor):
     def _promote(self, now: int) -> None:
         """Take the leases from the database, once it holds what the terms before have left."""
         grant = self._grant
-        if self._words[self._applier + ApplierMetric.APPLIED_INDEX] < grant.first_index:
+        if self._applier.applied_index < grant.first_index:
             return
         reader = self._database()
         if reader is None:
@@ -151,7 +151,7 @@ class LessorActor(Actor):
     # --- the database -----------------------------------------------------------------------------
 
     def _database(self) -> LeaseReader | None:
-        generation = self._words[self._applier + ApplierMetric.GENERATION]
+        generation = self._applier.generation
         directory = self.context.data_dir / "member" / "db"
         if self._reader is None:
             if not exists(directory):
@@ -193,7 +193,7 @@ class LessorActor(Actor):
         index, since = self._told
         missed = index > self._synced and now - since >= MISSED_NS
         if index <= self._synced:
-            self._told = (self._words[self._applier + ApplierMetric.LEASE_INDEX], now)
+            self._told = (self._applier.lease_index, now)
         reader = self._database()
         if reader is None or not (missed or self._must_read):
             return
@@ -211,8 +211,8 @@ class LessorActor(Actor):
         if self._is_primary(now):
             seconds = self._answer(message.leases, message.kinds, now)
         else:
-            leader = self._words[self._raft + RaftMetric.LEADER]
-            if leader not in (0, self._words[self._raft + RaftMetric.MEMBER_ID]):
+            leader = self._raft.leader
+            if leader not in (0, self._raft.member_id):
                 payload = encode_asked(gateway, message.ids, message.leases, message.kinds)
                 if self._tell_peer(leader, payload):
                     self.count(LessorMetric.FORWARDED, len(message.ids))
@@ -343,8 +343,8 @@ class LessorActor(Actor):
         Those expire by the time of day, which clients are told, and every member knows. A member of
         an older release could not carry it out: while one is there nothing expires.
         """
-        due = self._words[self._applier + ApplierMetric.V2_EXPIRY]
-        lowest = self._words[self._lowest_release]  # one more than that; 0: unknown
+        due = self._applier.v2_expiry
+        lowest = self._transport.lowest_release  # one more than that; 0: unknown
         if not due or 0 < lowest <= V2_RELEASE or due > (time_of_day := time.time_ns()):
             return
         if due != self._v2_asked[0] or now >= self._v2_asked[1] + STALL_NS:

@@ -48,6 +48,10 @@ from trouped.actors.pages.peer_metrics import peer_families
 from trouped.actors.pages.process_metrics import process_families
 from trouped.actors.pages.request_metrics import request_families
 from trouped.actors.pages.still_metrics import still_text
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.compactor_state import CompactorState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot
 from trouped.actors.snapshot_metrics import snapshot_families
 from trouped.api.grpc import Kind
 from trouped.api.maintenance import alarm_name
@@ -55,18 +59,18 @@ from trouped.kv.errors import Code
 from trouped.kv.version import VERSION
 from trouped.transport.counters import Board, Cell, Edge
 
-GAUGES: Final[tuple[tuple[str, str, RaftMetric | ApplierMetric], ...]] = (
-    ("etcd_server_is_leader", "Whether this member leads.", RaftMetric.IS_LEADER),
+GAUGES: Final[tuple[tuple[str, str, Slot | RaftMetric | ApplierMetric], ...]] = (
+    ("etcd_server_is_leader", "Whether this member leads.", RaftState.is_leader),
     (
         "etcd_server_proposals_committed_total",
         "The committed index.",
-        RaftMetric.COMMITTED_INDEX,
+        RaftState.committed_index,
     ),
-    ("etcd_server_proposals_applied_total", "The applied index.", ApplierMetric.APPLIED_INDEX),
+    ("etcd_server_proposals_applied_total", "The applied index.", ApplierState.applied_index),
     (
         "etcd_debugging_mvcc_current_revision",
         "The revision of the store.",
-        ApplierMetric.REVISION,
+        ApplierState.revision,
     ),
     (
         "etcd_debugging_mvcc_total_put_size_in_bytes",
@@ -76,7 +80,7 @@ GAUGES: Final[tuple[tuple[str, str, RaftMetric | ApplierMetric], ...]] = (
     (
         "etcd_disk_wal_write_bytes_total",
         "Bytes of entries appended to the log.",
-        RaftMetric.WAL_BYTES,
+        RaftState.wal_bytes,
     ),
     (
         "etcd_server_snapshot_apply_in_progress_total",
@@ -86,7 +90,7 @@ GAUGES: Final[tuple[tuple[str, str, RaftMetric | ApplierMetric], ...]] = (
     ("trouped_database_wal_frames", "Pages in the database's log.", ApplierMetric.WAL_FRAMES),
     ("trouped_raft_snapshot_index", "Index of the last snapshot.", RaftMetric.SNAPSHOT_INDEX),
 )
-COUNTERS: Final[tuple[tuple[str, str, RaftMetric | ApplierMetric], ...]] = (
+COUNTERS: Final[tuple[tuple[str, str, Slot | RaftMetric | ApplierMetric], ...]] = (
     ("etcd_server_leader_changes_seen", "Leader changes seen.", RaftMetric.LEADER_CHANGES),
     ("etcd_server_proposals_failed", "Proposals that failed.", RaftMetric.PROPOSALS_FAILED),
     (
@@ -112,7 +116,7 @@ COUNTERS: Final[tuple[tuple[str, str, RaftMetric | ApplierMetric], ...]] = (
         ApplierMetric.PRUNED_KEYS,
     ),
     ("trouped_wal_entries", "Entries (batches) appended to the log.", RaftMetric.WAL_ENTRIES),
-    ("trouped_wal_bytes", "Bytes of entries appended to the log.", RaftMetric.WAL_BYTES),
+    ("trouped_wal_bytes", "Bytes of entries appended to the log.", RaftState.wal_bytes),
     ("trouped_requests", "Requests proposed to the raft node.", RaftMetric.REQUESTS),
 )
 
@@ -228,7 +232,7 @@ class MemberCollector:
         yield from self._defragmentation()
         yield from self._gateways()
         yield from self._histograms()
-        has_v2 = bool(self._word(ApplierMetric.V2_INDEX))
+        has_v2 = bool(self._word(ApplierState.v2_index))
         if has_v2:
             from trouped.actors.pages.v2_metrics import v2_families
 
@@ -289,10 +293,11 @@ class MemberCollector:
             status.auth_revision,
         )
 
-    def _word(self, word: RaftMetric | ApplierMetric) -> int:
-        if isinstance(word, RaftMetric):
-            return self._status.raft(word)
-        return self._status.applier(word)
+    def _word(self, word: Slot | RaftMetric | ApplierMetric) -> int:
+        if isinstance(word, Slot):
+            return self._board.get(word.owner, word.cell)
+        owner = "raft-node" if isinstance(word, RaftMetric) else "applier"
+        return self._board.get(owner, Cell.METRICS + word)
 
     def _total(self, word: GatewayMetric) -> int:
         """Return a word summed over all gateways."""
@@ -321,7 +326,7 @@ class MemberCollector:
         yield _gauge(
             "etcd_disk_defrag_inflight",
             "1 while the database is being defragmented.",
-            self._board.get("compactor", Cell.METRICS + CompactorMetric.DEFRAG_INFLIGHT),
+            self._word(CompactorState.defrag_inflight),
         )
         yield histogram(
             "etcd_disk_backend_defrag_duration_seconds",

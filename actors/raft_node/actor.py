@@ -39,7 +39,7 @@ from trouped.actors.messages import (
     SnapshotStatus,
     TransferLeader,
 )
-from trouped.actors.metrics import ApplierMetric, RaftMetric, TransportMetric
+from trouped.actors.metrics import RaftMetric
 from trouped.actors.peer_codec import decode_peer, read_peer
 from trouped.actors.raft_node.clients import CONTEXT
 from trouped.actors.raft_node.elections import Leave
@@ -151,11 +151,11 @@ class RaftNode(ReadyActor):
             return
         elif self._log.cover(
             message,
-            self._words[self._applier + ApplierMetric.REQUESTS],
+            self._applier.requests,
             self._transfers.kept_from,
         ):
             self.metric(RaftMetric.SNAPSHOT_INDEX, self._log.snapshot_index)
-            self.metric(RaftMetric.WAL_RESUME_AT, self._log.wal.resume_at)
+            self._shared.wal_resume_at = self._log.wal.resume_at
             self.log.info("saved snapshot to disk", snapshot_index=self._log.snapshot_index)
             self.log.info("compacted Raft logs", compact_index=self._storage.first_index() - 1)
 
@@ -197,7 +197,7 @@ class RaftNode(ReadyActor):
 
     def may_be_direct(self) -> bool:
         """Whether no fault is set that only the transport can carry out."""
-        return self.links.faults is None and not self._words[self._link_faults]
+        return self.links.faults is None and not self._transport.faults
 
     def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
         """Handle what has come by a connection of this actor's own, as if the transport had it."""
@@ -241,7 +241,7 @@ class RaftNode(ReadyActor):
     def tick(self, message: Tick) -> None:
         """Raft's clock: one tick each heartbeat interval, none made up for after a long pause."""
         now = message.now
-        self._feed.tell_late(now, self._words[self._applied_word])
+        self._feed.tell_late(now, self._applier.applied_index)
         campaign_at = self._elections.tick(now)
         if now >= self._next_tick and not self._admission.granted():
             self._next_tick = now + ADMISSION_SECONDS
@@ -258,7 +258,7 @@ class RaftNode(ReadyActor):
     def _raft_ticks(self, now: float) -> None:
         self._admission.look(now)
         self._node.tick()
-        self._elections.raft_ticked(self._words[self._transport + TransportMetric.ACTIVE_PEERS])
+        self._elections.raft_ticked(self._transport.active_peers)
         if self._granting.due(now):
             self._renew_grant(now)
         self._words_of_role.stamp(self._node)
@@ -291,7 +291,7 @@ class RaftNode(ReadyActor):
         log, intake = self._log, self._intake
         if log.has_synced:
             self._synced()
-        applied = self._words[self._applied_word]
+        applied = self._applier.applied_index
         if applied > self._applied_index:
             self._note_applied(min(applied, self._storage.last_index()))
         for response in self._feed.applied(self._applied_index):
@@ -368,7 +368,7 @@ class RaftNode(ReadyActor):
         )
         if sole:
             self._sole_voter = True
-            self.metric(RaftMetric.SOLE_VOTER, 1)
+            self._shared.sole_voter = self._applied_index
 
     def stats(self) -> dict[str, Any]:
         """Return term, role, indexes and, on a leader, the progress of the others."""

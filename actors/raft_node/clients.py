@@ -7,9 +7,10 @@ and those that proposed or read a moment ago.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-from trouped.transport.counters import Cell
+from trouped.actors.shared.gateway_state import gateway_states
+from trouped.transport.counters import Board
 
 PRESENT_SECONDS: Final = 1.0
 ASK_SECONDS: Final = 0.5  # half of what a leader remembers (raft_outbox.CLIENTS_SECONDS)
@@ -19,8 +20,8 @@ CONTEXT: Final = b"clients"  # of a read index nobody waits for
 class Clients:
     """See the module docstring. Knows no clock."""
 
-    def __init__(self, board: Any) -> None:
-        self._board = board
+    def __init__(self, board: Board) -> None:
+        self._gateways = gateway_states(board)
         self._until = self._asked = 0.0
 
     def note(self, now: float) -> None:
@@ -29,9 +30,8 @@ class Clients:
 
     def look(self, now: float) -> None:
         """See if somebody is connected; for every heartbeat interval."""
-        for name in self._board.names:
-            if name.startswith("gateway-") and self._board.get(name, Cell.CONNECTIONS):
-                self.note(now)
+        if any(gateway.connections for gateway in self._gateways):
+            self.note(now)
 
     def present(self, now: float) -> bool:
         """Whether clients may wait for what is applied here."""

@@ -20,6 +20,7 @@ import zmq
 
 from trouped.actors.messages import PeerMessages
 from trouped.actors.metrics import PEER_SLOTS, DirectMetric, RaftMetric
+from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.message import slotted
 from trouped.transport.counters import Board, Cell
 from trouped.transport.log import Logger
@@ -44,11 +45,11 @@ MALFORMED: Final = "malformed: not a frame of a raft node, or out of its order"
 _END: Final = int(zmq.POLLIN)
 _ROOM_OR_END: Final = int(zmq.POLLIN | zmq.POLLOUT)
 # Plain numbers where every message comes by, as in transport/links.py.
+_ROW: Final = len(DirectMetric)
 _SENT: Final = int(DirectMetric.SENT)
 _SENT_ITEMS: Final = int(DirectMetric.SENT_ITEMS)
 _SENT_BYTES: Final = int(DirectMetric.SENT_BYTES)
 _RECEIVED_BYTES: Final = int(DirectMetric.RECEIVED_BYTES)
-_HEARD_NS: Final = int(DirectMetric.HEARD_NS)
 _HANDLED: Final = int(DirectMetric.HANDLED)
 _HANDLED_ITEMS: Final = int(DirectMetric.HANDLED_ITEMS)
 
@@ -100,6 +101,7 @@ class Direct:
         self._identity = identity
         self._words = board.words
         self._first = board.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT
+        self._shared = RaftStateWriter(board)
         self._slots: dict[int, int] = {}
         self._places: tuple[Place, ...] = ()
         self._ways: dict[int, list[_Way]] = {}
@@ -288,7 +290,7 @@ class Direct:
         if sender:
             words, slot = self._words, self._slot(sender)
             words[slot + _RECEIVED_BYTES] += size
-            words[slot + _HEARD_NS] = time.monotonic_ns()
+            self._shared.set_heard((slot - self._first) // _ROW, sender, time.monotonic_ns())
             words[slot + _HANDLED] += 1
             words[slot + _HANDLED_ITEMS] += len(payloads)
             if is_new:

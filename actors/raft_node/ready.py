@@ -25,7 +25,7 @@ from trouped.actors.messages import (
     ReadStates,
     SendSnapshot,
 )
-from trouped.actors.metrics import ApplierMetric, Histogram, RaftMetric, TransportMetric
+from trouped.actors.metrics import Histogram, RaftMetric
 from trouped.actors.peer_words import PeerWords
 from trouped.actors.raft_node.changes import ChangesTaken
 from trouped.actors.raft_node.clients import Clients
@@ -41,6 +41,9 @@ from trouped.actors.raft_node.refusals import Refusals
 from trouped.actors.raft_node.roles import RoleWords
 from trouped.actors.raft_node.rounds import Intake
 from trouped.actors.raft_node.transfers import Transfers
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.space import LogSpace
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.raft.errors import ProposalDroppedError, StepPeerNotFoundError
@@ -54,7 +57,6 @@ from trouped.raft.raw_node import Ready
 from trouped.raft.size import payload_size
 from trouped.raft.state import Entry, EntryType
 from trouped.transport.context import ActorContext
-from trouped.transport.counters import Cell
 
 if TYPE_CHECKING:
     from trouped.actors.raft_node.direct import Direct
@@ -72,14 +74,12 @@ class ReadyActor(Actor):
         self._tick_length = int(config["heartbeat_interval_ms"]) / 1000
         self._election_timeout = int(config["election_timeout_ms"]) / 1000
         self._next_tick = time.monotonic() + self._tick_length
-        self._applier = self.board.block("applier") + Cell.METRICS
-        self._applied_word = self._applier + ApplierMetric.APPLIED_INDEX
-        self._transport = self.board.block("transport") + Cell.METRICS
-        self._link_faults = self._transport + TransportMetric.FAULTS
+        self._shared = RaftStateWriter(self.board)
+        self._applier = ApplierState(self.board)
+        self._transport = TransportState(self.board)
         self._granting = Granting(self._election_timeout, self._tick_length)
-        own = partial(self.board.get, context.name)
         timeouts = (self._tick_length, self._election_timeout)
-        self._words_of_role = RoleWords(own, self.metric, self.log, *timeouts)
+        self._words_of_role = RoleWords(self._shared, self.count, self.log, *timeouts)
         self._peers = PeerWords(self.board)
         self._requests = 0
         self._clients = Clients(self.board)
@@ -90,14 +90,14 @@ class ReadyActor(Actor):
         self._transport_is_new = False
         self._direct: Direct | None = None
         self._sole_voter = False
-        self.metric(RaftMetric.SOLE_VOTER, 0)
+        self._shared.sole_voter = 0
 
     # --- starting ---------------------------------------------------------------------------------
 
     def on_start(self) -> None:
         """Replay the log and build the core from it. Runs on the actor's thread."""
         config = self.context.config
-        resume_at = self.board.get(self.name, Cell.METRICS + RaftMetric.WAL_RESUME_AT)
+        resume_at = self._shared.wal_resume_at
         recovered = recover(self.context, self.log, resume_at)
         self._id = recovered.member_id
         self._cluster_id = recovered.cluster_id
@@ -108,18 +108,18 @@ class ReadyActor(Actor):
             snapshot_count=int(config["snapshot_count"]),
             catchup=int(config["snapshot_catchup_entries"]),
             max_wals=int(config["max_wals"]),
-            out_of_space=LogSpace(self.metric, self.note_progress, self.log),
+            out_of_space=LogSpace(self._shared, self.note_progress, self.log),
             watch=lambda descriptor: self.actor_inbox.watch(descriptor, self._synced),
             syncs=Fsyncs(self.board, self.name, self.observer),
             writes=Histogram(self.board, self.name, RaftMetric.WAL_WRITE),
-            syncing=partial(self.metric, RaftMetric.SYNC_SINCE_NS),
+            syncing=self._note_syncing,
         )
         self._storage = self._log.storage
         # An entry for each founder, none for who joins: a lone founder has nobody to ask.
         asks = recovered.is_first and self._storage.last_index() != 1
         self._admission = Admission(
             self._id,
-            lambda: self._words[self._transport + TransportMetric.STANDING],
+            lambda: self._transport.standing,
             asks=asks and not config.get("unsafe_rejoin"),
         )
         self._feed = Feed(self._storage, partial(self.send, "applier"), self._applier_open)
@@ -137,8 +137,8 @@ class ReadyActor(Actor):
         self._outbox = Outbox(self._send_peers, Quorum(node, self._id), self._tick_length)
         taken = ChangesTaken(node, self.context, self._peers)
         self._intake = Intake(node, self._outbox, self._step, self._feed.remind, CpuWait(), taken)
-        self.metric(RaftMetric.MEMBER_ID, self._id)
-        self.metric(RaftMetric.CLUSTER_ID, self._cluster_id)
+        self._shared.member_id = self._id
+        self._shared.cluster_id = self._cluster_id
         self.metric(RaftMetric.SNAPSHOT_INDEX, self._log.snapshot_index)
         self._elections = Elections(
             self._node,
@@ -204,7 +204,7 @@ class ReadyActor(Actor):
         for entry in entries:
             if entry.type != EntryType.NORMAL:
                 self._sole_voter = False
-                self.metric(RaftMetric.SOLE_VOTER, 0)
+                self._shared.sole_voter = 0
         log.write(entries, order.hard_state, now=must_sync)
         if not must_sync:
             if log.settled:
@@ -232,15 +232,18 @@ class ReadyActor(Actor):
         log.sync()
         if self._sole_voter and entries:
             # Durable at the only voter is committed; the applier may be looking for it.
-            self.metric(RaftMetric.COMMITTED_INDEX, entries[-1].index)
+            self._shared.committed_index = entries[-1].index
         self._let_out(order.responses)
         self._count_written(entries)
 
     def _count_written(self, entries: Sequence[Entry]) -> None:
         if entries:
             self.count(RaftMetric.WAL_ENTRIES, len(entries))
-            self.count(RaftMetric.WAL_BYTES, payload_size(entries))
+            self._shared.wal_bytes += payload_size(entries)
             self.metric(RaftMetric.LAST_INDEX, entries[-1].index)
+
+    def _note_syncing(self, since_ns: int) -> None:
+        self._shared.sync_since_ns = since_ns
 
     def _synced(self) -> None:
         """The sync thread has finished something; a Flush follows."""
@@ -285,8 +288,8 @@ class ReadyActor(Actor):
     def _note_term(self, ready: Ready) -> None:
         if ready.hard_state is not None:
             self._term = ready.hard_state.term
-            self.metric(RaftMetric.TERM, ready.hard_state.term)
-            self.metric(RaftMetric.COMMITTED_INDEX, ready.hard_state.commit)
+            self._shared.term = ready.hard_state.term
+            self._shared.committed_index = ready.hard_state.commit
         if ready.soft_state is not None and self._node.is_leader:
             term = self._node.raft.term
             own = (entry.index for entry in ready.entries if entry.term == term)
@@ -306,7 +309,7 @@ class ReadyActor(Actor):
             self._feed.take_back()
             self._outbox.forget()
             self._sole_voter = False
-            self.metric(RaftMetric.SOLE_VOTER, 0)
+            self._shared.sole_voter = 0
             self._send_grant(self._granting.ended(self._term))
         for name in self.board.names:
             if name.startswith("gateway-") and self.links.is_open(name):

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from trouped.actors.boottime import boottime_ns
 from trouped.actors.metrics import RaftMetric
+from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.raw_node import RawNode
-from trouped.transport.counters import Cell
 from trouped.transport.log import Logger
 
 LICENCE_TIMEOUTS: Final = 2
@@ -31,15 +31,15 @@ class RoleWords:
 
     def __init__(
         self,
-        read: Callable[[int], int],
-        write: Callable[[RaftMetric, int], None],
+        shared: RaftStateWriter,
+        count: Callable[[RaftMetric], None],
         log: Logger,
         heartbeat: float,
         election_timeout: float,
     ) -> None:
         """`heartbeat` and `election_timeout` in seconds."""
-        self._read = read
-        self._write = write
+        self._shared = shared
+        self._count = count
         self._log = log
         self._leader = 0
         self._stamped = 0
@@ -51,12 +51,10 @@ class RoleWords:
 
         0.0 is no licence; more is returned once.
         """
-        led_term, led_at = (
-            self._read(Cell.METRICS + word) for word in (RaftMetric.LED_TERM, RaftMetric.LED_AT)
-        )
-        self._write(RaftMetric.LED_TERM, 0)
-        self._write(RaftMetric.IS_LEADER, 0)
-        self._write(RaftMetric.LEADER, 0)
+        led_term, led_at = self._shared.led_term, self._shared.led_at
+        self._shared.led_term = 0
+        self._shared.is_leader = 0
+        self._shared.leader = 0
         left_ns = led_at + self._licence_ns - boottime_ns()
         return left_ns / 1e9 if led_term == term > 0 and left_ns > 0 else 0.0
 
@@ -67,18 +65,17 @@ class RoleWords:
             return
         now = boottime_ns()
         if 0 < self._stamped < now - self._late_ns and len(node.status().progress) > 1:
-            failed = self._read(Cell.METRICS + RaftMetric.HEARTBEATS_LATE)
-            self._write(RaftMetric.HEARTBEATS_LATE, failed + 1)
+            self._count(RaftMetric.HEARTBEATS_LATE)
         self._stamped = now
-        self._write(RaftMetric.LED_AT, now)
+        self._shared.led_at = now
 
     def tell(self, node: RawNode) -> None:
         """Tell who leads, and whether this member does."""
         leads = node.is_leader
         self._log_leader(node.raft.id, node.raft.lead, node.raft.term)
-        self._write(RaftMetric.LEADER, node.raft.lead)
-        self._write(RaftMetric.IS_LEADER, leads)
-        self._write(RaftMetric.LED_TERM, node.raft.term if leads else 0)
+        self._shared.leader = node.raft.lead
+        self._shared.is_leader = leads
+        self._shared.led_term = node.raft.term if leads else 0
         self.stamp(node)
 
     def _log_leader(self, member: int, leader: int, term: int) -> None:

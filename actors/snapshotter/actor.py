@@ -30,12 +30,12 @@ from trouped.actors.messages import (
 )
 from trouped.actors.metrics import (
     PEER_SLOTS,
-    ApplierMetric,
     Histogram,
-    RaftMetric,
     SnapshotterMetric,
 )
 from trouped.actors.peer_codec import decode_peer
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.snapshot_metrics import receives, sends, snapshot_times
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
@@ -47,7 +47,6 @@ from trouped.storage.files import default_files, scaled
 from trouped.storage.snapshot import sort_leftovers
 from trouped.storage.snapshot_purge import purge
 from trouped.transport.context import ActorContext
-from trouped.transport.counters import Cell
 from trouped.transport.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
 
@@ -74,8 +73,8 @@ class Snapshotter(Actor):
         self._awaited = False
         self._durable_index = 0
         self._copied = 0  # bytes of the database's log that the last checkpoint had done with
-        self._log_bytes = self.board.block("raft-node") + Cell.METRICS + RaftMetric.WAL_BYTES
-        self._bytes_before = self._words[self._log_bytes]
+        self._raft = RaftState(self.board)
+        self._bytes_before = self._raft.wal_bytes
         self._next = 0.0
         self._next_purge = time.monotonic() + PURGE_SECONDS
         self._next_problem = 0.0
@@ -98,7 +97,7 @@ class Snapshotter(Actor):
             self.actor_inbox.wake_at(self._next)
 
     def _has_grown(self) -> bool:
-        grown = self._words[self._log_bytes] - self._bytes_before
+        grown = self._raft.wal_bytes - self._bytes_before
         return (
             self._awaited
             or self._latest.log_bytes - self._copied >= COPY_BYTES
@@ -171,7 +170,7 @@ class Snapshotter(Actor):
         if checkpointer is None:
             return
         started = time.monotonic_ns()
-        logged = self._words[self._log_bytes]
+        logged = self._raft.wal_bytes
         self._next = time.monotonic() + RETRY_SECONDS
         self._awaited = False
         try:
@@ -197,8 +196,7 @@ class Snapshotter(Actor):
         if not exists(self._directory):
             return False
         left = sort_leftovers(self._directory, self._files)
-        raft = self.board.block("raft-node") + Cell.METRICS + RaftMetric.MEMBER_ID
-        applier = self.board.block("applier") + Cell.METRICS + ApplierMetric.APPLIED_INDEX
+        applier = ApplierState(self.board)
         self._sender = SnapshotSender(
             self._directory,
             self._files,
@@ -211,8 +209,8 @@ class Snapshotter(Actor):
             self._files,
             self._emit,
             self._deliver,
-            own_id=lambda: self._words[raft],
-            applied_index=lambda: self._words[applier],
+            own_id=lambda: self._raft.member_id,
+            applied_index=lambda: applier.applied_index,
             leftover=left.incoming,
             goes_on=self.note_progress,
         )

@@ -23,6 +23,7 @@ from typing import Any, Final, Self
 
 from trouped.actors.json_form import to_json
 from trouped.actors.neighbours import Heard, Neighbours
+from trouped.actors.shared.slots import Slot, cell_of
 from trouped.control.fault import DISK, inject
 from trouped.control.observe import BOARD_FILE, MemberView, exit_words
 from trouped.storage.files import FAULT_VARIABLE
@@ -396,14 +397,14 @@ class IsolatedActor(Running):
     def _healed(self) -> dict[str, Any]:
         return self.ask("fault", verb="heal") if self.alive else {}
 
-    def set_metric(self, name: str, word: int, value: int) -> None:
+    def set_metric(self, name: str, word: Slot | int, value: int) -> None:
         """Write a metric word of a neighbour on the board: actors read each other's."""
         self.neighbours.player(name)
-        self.board.set(name, Cell.METRICS + word, value)
+        self.board.set(name, cell_of(word), value)
 
-    def metric(self, word: int) -> int:
+    def metric(self, word: Slot | int) -> int:
         """Return one of its own metric words."""
-        return self.board.get(self.name, Cell.METRICS + word)
+        return self.board.get(self.name, cell_of(word))
 
     def log(self, lines: int = 20) -> str:
         """Return the end of its log."""

@@ -31,18 +31,31 @@ from trouped.actors.json_form import (
     to_json,
 )
 from trouped.actors.neighbours import Heard, sender_of
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.gateway_state import GatewayState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import SharedState, Slot
+from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.wire import kind
 from trouped.control.observe import ObserveError
 from trouped.supervisor.isolate.isolated_actor import EXPECT_SECONDS, IsolatedActor
 
-METRICS: Final[Mapping[str, Any]] = {
-    "raft-node": metrics.RaftMetric,
-    "applier": metrics.ApplierMetric,
-    "gateway": metrics.GatewayMetric,
-    "transport": metrics.TransportMetric,
-    "lessor": metrics.LessorMetric,
-    "snapshotter": metrics.SnapshotterMetric,
+
+def _slots(state: type[SharedState]) -> dict[str, Slot]:
+    return {name.upper(): slot for name, slot in state.slots().items()}
+
+
+METRICS: Final[Mapping[str, Mapping[str, Slot | int]]] = {
+    "raft-node": {**_slots(RaftState), **metrics.RaftMetric.__members__},
+    "applier": {**_slots(ApplierState), **metrics.ApplierMetric.__members__},
+    "gateway": {**_slots(GatewayState), **metrics.GatewayMetric.__members__},
+    "transport": {**_slots(TransportState), **metrics.TransportMetric.__members__},
+    "lessor": metrics.LessorMetric.__members__,
+    "snapshotter": metrics.SnapshotterMetric.__members__,
 }
+"""The coordination slots and counters that a script may set, by kind of actor."""
+RETIRED: Final = {("applier", "ROLLBACKS")}
+"""Names that earlier releases accepted. Setting one has no effect."""
 BEFORE_START: Final = ("have", "info", "metrics")
 
 
@@ -186,10 +199,12 @@ class Script:
 
     def _metrics(self, line: dict[str, Any]) -> None:
         for name, words in line["metrics"].items():
-            table = METRICS.get(kind(name))
+            table = METRICS.get(kind(name), {})
             for word, value in words.items():
-                if table is None or word not in table.__members__:
-                    known = ", ".join(table.__members__) if table is not None else "none"
+                if (kind(name), word) in RETIRED:
+                    continue
+                if word not in table:
+                    known = ", ".join(table) or "none"
                     raise ScriptError(f"{name} has no metric {word!r}; there are {known}")
                 self._actor.set_metric(name, table[word], int(value))
 

@@ -16,7 +16,7 @@ import pytest
 from tests.retry import run_with_retries
 from tests.stopwatch import Stopwatch
 from tests.timing import timing_checks
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -58,7 +58,7 @@ def connections(member: Member) -> list[int]:
 def serving(member: Member) -> bool:
     """Tell whether every gateway serves; a member answers as soon as one of them does."""
     board = board_of(member)
-    ready = Cell.METRICS + GatewayMetric.READY
+    ready = GatewayState.ready.cell
     return all(board.get(f"gateway-{slot}", ready) for slot in range(2))
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from trouped.actors.metrics import PEER_SLOTS, PeerMetric, TransportMetric
+from trouped.actors.shared.transport_state import PEER_ROWS, PeerStatus
 from trouped.transport.context import ActorContext
 from trouped.transport.counters import Board, Cell, State
 
@@ -31,6 +32,9 @@ def set_peer(board: Board, slot: int, words: dict[PeerMetric, int]) -> None:
     first = Cell.METRICS + TransportMetric.PEERS + slot * len(PeerMetric)
     for word, value in words.items():
         board.set("transport", first + word, value)
+        if word.name.lower() in PeerStatus._fields:
+            cell = PEER_ROWS[slot] + PeerStatus._fields.index(word.name.lower())
+            board.set("transport", cell, value)
 
 
 def context(folder: Path, name: str, config: dict[str, Any], incarnation: int = 1) -> ActorContext:

@@ -27,7 +27,11 @@ from trouped.actors.messages import (
     Vacuumed,
     Vacuuming,
 )
-from trouped.actors.metrics import ApplierMetric, GatewayMetric, RaftMetric
+from trouped.actors.metrics import ApplierMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.gateway_state import GatewayState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot, cell_of
 from trouped.etcdpb.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -102,22 +106,10 @@ class Bench:
 
     def answers(self) -> list[list[Any]]:
         """What gateways may tell their clients."""
-        applied = [m for _, m in self.sent if isinstance(m, Applied)]
-        sure = {m.index for m in applied if not m.ahead}
-        good = [m for m in applied if not m.ahead or (m.index not in sure and self.is_good(m))]
-        return [batch for m in good for batch in m.batches]
+        return [batch for _, m in self.sent if isinstance(m, Applied) for batch in m.batches]
 
-    def is_good(self, message: Applied) -> bool:
-        return (
-            self.word(ApplierMetric.APPLIED_INDEX) >= message.index
-            and self.word(ApplierMetric.ROLLBACKS) == message.ahead
-        )
-
-    def ahead(self) -> list[Applied]:
-        return [m for _, m in self.sent if isinstance(m, Applied) and m.ahead]
-
-    def word(self, word: ApplierMetric) -> int:
-        return self.actor.board.get("applier", Cell.METRICS + word)
+    def word(self, word: Slot | int) -> int:
+        return self.actor.board.get("applier", cell_of(word))
 
     def told(self) -> list[str]:
         """Who was told of what was applied."""
@@ -144,7 +136,6 @@ def put(number: int, key: bytes, value: bytes) -> bytes:
 @pytest.fixture
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
     monkeypatch.setattr(applier_module, "WATCH_NS", 0)
-    monkeypatch.setattr(applier_module, "AHEAD_PROCESSORS_MIN", 1)
     bench = Bench(tmp_path)
     bench.apply(opening())
     bench.sent.clear()
@@ -208,7 +199,7 @@ def test_a_gateway_is_told_of_others_batches_only_while_it_asks_for_that(bench: 
     bench.actor.welcome("gateway-1", SESSION + 1)
     bench.apply(put(1, b"k", b"v"))
     assert bench.told() == ["gateway-0"]
-    bench.actor.board.set("gateway-1", Cell.METRICS + GatewayMetric.FOLLOWS, 1)
+    bench.actor.board.set("gateway-1", GatewayState.follows.cell, 1)
     bench.apply(put(2, b"k", b"w"))
 
     assert bench.told() == ["gateway-0", "gateway-0", "gateway-1"]
@@ -228,24 +219,7 @@ def test_what_is_carried_out_ahead_is_neither_answered_nor_seen(bench: Bench) ->
     assert bench.value(b"k") == b"v"
 
 
-def test_results_of_few_requests_are_sent_before_the_commit(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"v"), committed=1)
-
-    (told,) = bench.ahead()
-    assert (told.index, told.revision, told.batches) == (2, 2, [[SESSION, 1, [2]]])
-    assert not bench.is_good(told)
-
-    bench.actor.committed_to(CommittedTo(2))
-    bench.actor.flush(Flush())
-
-    assert bench.is_good(told)
-    assert bench.value(b"k") == b"v"
-
-
-def test_on_few_processors_results_wait_for_the_commit(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(bench.actor, "_tells_ahead", False)
+def test_no_result_is_sent_before_the_commit(bench: Bench) -> None:
     bench.apply(put(1, b"k", b"v"), committed=1)
     early = list(bench.sent)
 
@@ -256,73 +230,40 @@ def test_on_few_processors_results_wait_for_the_commit(
     assert bench.answers() == [[SESSION, 1, [2]]]
 
 
-def test_what_the_board_told_of_in_time_is_not_told_again(
+def test_a_polled_commit_index_commits_without_a_message(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(applier_module, "WATCH_NS", 10_000_000_000)
-    bench.actor.board.set("raft-node", Cell.METRICS + RaftMetric.COMMITTED_INDEX, 2)
+    bench.actor.board.set("raft-node", RaftState.committed_index.cell, 2)
 
     bench.apply(put(1, b"k", b"v"), committed=1)
 
     assert bench.told() == ["gateway-0"]
-    assert bench.is_good(bench.ahead()[0])
     assert bench.value(b"k") == b"v"
 
 
-def test_what_was_looked_for_in_vain_is_told_again_when_it_is_committed(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"v"), committed=1)
-    bench.actor.flush(Flush())
-
-    bench.actor.committed_to(CommittedTo(2))
-    bench.actor.flush(Flush())
-
-    both = [m for _, m in bench.sent if isinstance(m, Applied)]
-    assert [bool(m.ahead) for m in both] == [True, False]
-    assert both[0].batches == both[1].batches
-
-
-def test_who_sees_a_commit_on_the_board_finds_its_revision_there(bench: Bench) -> None:
-    """A client that was answered may ask another gateway, which answers with that word."""
+def test_the_revision_is_published_before_a_result_is_sent(bench: Bench) -> None:
+    """A client that was answered may ask another gateway, which reads that slot."""
     seen: list[int] = []
-    write = bench.actor.metric
 
-    def watched(word: int, value: int) -> None:
-        write(word, value)
-        if word == ApplierMetric.APPLIED_INDEX:
-            seen.append(bench.word(ApplierMetric.REVISION))
+    def send(receiver: str, message: object, items: int = 1) -> bool:
+        if isinstance(message, Applied):
+            seen.append(bench.word(ApplierState.revision))
+        return True
 
-    bench.actor.metric = watched  # type: ignore[method-assign]
+    bench.actor.send = send  # type: ignore[method-assign]
     bench.apply(put(1, b"k", b"v"))
 
-    assert set(seen) == {2}
+    assert seen == [2]
 
 
-def test_results_of_many_requests_wait_for_the_commit(bench: Bench) -> None:
-    bench.apply(*(put(number, b"k", b"v") for number in range(1, 4)))
-
-    assert bench.ahead() == []
-    assert len(bench.answers()) == 3
-
-
-def test_what_was_told_ahead_of_a_rollback_is_void(bench: Bench) -> None:
+def test_results_of_a_rolled_back_transaction_are_never_sent(bench: Bench) -> None:
     bench.apply(put(1, b"k", b"lost"), committed=1)
-    (void,) = bench.ahead()
     bench.actor.welcomed(Welcome("raft-node", 2, []))
 
     bench.apply(put(2, b"k", b"kept"), first=2)
 
-    assert bench.word(ApplierMetric.APPLIED_INDEX) == void.index
-    assert not bench.is_good(void)
     assert bench.answers() == [[SESSION, 2, [2]]]
-
-
-def test_what_a_predecessor_told_ahead_is_void(bench: Bench) -> None:
-    bench.apply(put(1, b"k", b"v"), committed=1)
-    (void,) = bench.ahead()
-
-    bench.actor.on_start()
-
-    assert bench.word(ApplierMetric.ROLLBACKS) > void.ahead
 
 
 def test_a_commit_short_of_the_last_entry_commits_nothing(bench: Bench) -> None:
@@ -340,11 +281,11 @@ def test_what_another_leader_may_replace_is_committed_by_message_alone(
 ) -> None:
     """The word on the board may be of the entry that has replaced it."""
     monkeypatch.setattr(applier_module, "WATCH_NS", 10_000_000_000)
-    bench.actor.board.set("raft-node", Cell.METRICS + RaftMetric.COMMITTED_INDEX, 2)
+    bench.actor.board.set("raft-node", RaftState.committed_index.cell, 2)
 
     bench.apply(put(1, b"k", b"v"), committed=1, contested=True)
 
-    assert (bench.answers(), bench.ahead(), bench.value(b"k")) == ([], [], None)
+    assert (bench.answers(), bench.value(b"k")) == ([], None)
 
     bench.actor.committed_to(CommittedTo(2))
     bench.actor.flush(Flush())
@@ -570,11 +511,3 @@ def test_a_slow_batch_is_counted_and_logged_in_etcds_words(tmp_path: Path) -> No
     assert '"msg":"apply request took too long"' in bench.log.read_text()
     assert quick.actor.board.get("applier", slow) == 0
     assert quick.log.read_text() == ""
-
-
-@pytest.mark.parametrize(("cores", "ahead"), [(1, False), (2, False), (3, True), (64, True)])
-def test_results_travel_ahead_where_the_member_may_use_three_processors(
-    cores: int, ahead: bool, tmp_path: Path
-) -> None:
-    """Whatever the host has: a container may be allowed one of 64."""
-    assert Bench(tmp_path, cores=cores).actor._tells_ahead is ahead

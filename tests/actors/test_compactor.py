@@ -12,7 +12,9 @@ from tests.actors.boards import context, make_board
 from trouped.actors.compactor import Compactor
 from trouped.actors.histograms import compaction_pause, compaction_total
 from trouped.actors.messages import CompactionScheduled, Grant, Prune, Pruned
-from trouped.actors.metrics import ApplierMetric, CompactorMetric, GatewayMetric
+from trouped.actors.metrics import CompactorMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.etcdpb.rpc_pb2 import CompactionRequest
 from trouped.kv.batch import decode_batch
 from trouped.transport.counters import Cell
@@ -60,8 +62,8 @@ def test_one_slice_is_in_flight_at_a_time(desk: Desk) -> None:
     desk.actor.pruned(Pruned(9, 1000, 10, finished=False))
     desk.tick()
 
-    assert first == [Prune(1000, 0)]
-    assert desk.sent == [Prune(1000, 0), Prune(1000, 0)]
+    assert first == [Prune(1000, 9)]
+    assert desk.sent == [Prune(1000, 9), Prune(1000, 9)]
 
 
 def test_nothing_is_asked_for_when_the_job_is_done(desk: Desk) -> None:
@@ -71,7 +73,7 @@ def test_nothing_is_asked_for_when_the_job_is_done(desk: Desk) -> None:
     desk.actor.pruned(Pruned(9, 10, 1, finished=True))
     desk.tick()
 
-    assert desk.sent == [Prune(1000, 0)]
+    assert desk.sent == [Prune(1000, 9)]
 
 
 def test_a_slice_asked_of_a_dead_applier_is_asked_for_again(desk: Desk) -> None:
@@ -81,7 +83,7 @@ def test_a_slice_asked_of_a_dead_applier_is_asked_for_again(desk: Desk) -> None:
     desk.actor.welcomed(Welcome("applier", 2, []))
     desk.tick()
 
-    assert desk.sent == [Prune(1000, 0), Prune(1000, 0)]
+    assert desk.sent == [Prune(1000, 9), Prune(1000, 9)]
 
 
 def test_a_slice_lost_on_the_way_to_a_living_applier_is_asked_for_again(desk: Desk) -> None:
@@ -91,22 +93,19 @@ def test_a_slice_lost_on_the_way_to_a_living_applier_is_asked_for_again(desk: De
     desk.actor.welcome("applier", 0)  # it opens its stream anew: it has seen a gap
     desk.tick()
 
-    assert desk.sent == [Prune(1000, 0), Prune(1000, 0)]
+    assert desk.sent == [Prune(1000, 9), Prune(1000, 9)]
 
 
 def test_what_a_gateway_has_yet_to_read_for_its_watchers_is_not_pruned(
     desk: Desk,
 ) -> None:
-    words = desk.actor.board.words
-    applier = desk.actor.board.block("applier") + Cell.METRICS
-    gateway = desk.actor.board.block("gateway-1") + Cell.METRICS
-    words[applier + ApplierMetric.COMPACT_REVISION] = 9
+    gateway = GatewayStateWriter(desk.actor.board, "gateway-1")
     desk.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
 
-    words[gateway + GatewayMetric.UNREAD_REVISION] = 8
+    gateway.unread_revision = 8
     desk.tick()
     before = list(desk.sent)
-    words[gateway + GatewayMetric.UNREAD_REVISION] = 9
+    gateway.unread_revision = 9
     desk.actor.tick(Tick(2 * FAR))
 
     assert before == []
@@ -144,7 +143,7 @@ def test_revisions_are_noted_without_leadership_and_by_whoever_comes_after(tmp_p
 
     actor = compactor()
     for second in range(0, 150, 10):
-        board.set("applier", Cell.METRICS + ApplierMetric.REVISION, 1 + second)
+        board.set("applier", ApplierState.revision.cell, 1 + second)
         if second == 90:
             actor = compactor()
         actor.tick(Tick(second))

@@ -14,14 +14,13 @@ from trouped.actors.defragmentation import (
     PIECE_WAITS_MAX,
     STANDING_SECONDS_MAX,
     Defragmentation,
-    runs_ended,
 )
 from trouped.actors.gateway.defragments import FAILED, REASONS, Defragments
 from trouped.actors.histograms import defragmentations
 from trouped.actors.messages import Vacuum, Vacuuming
-from trouped.actors.metrics import CompactorMetric
+from trouped.actors.shared.compactor_state import CompactorState
+from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.kv.errors import Code
-from trouped.transport.counters import Cell
 
 PAUSE = 0.01
 
@@ -37,10 +36,7 @@ class Stage:
         self.begin_compactor()
 
     def gateway(self, name: str) -> Defragments:
-        def metric(word: int, value: int) -> None:
-            self.board.set(name, Cell.METRICS + word, value)
-
-        return Defragments(self.board, metric)
+        return Defragments(self.board, GatewayStateWriter(self.board, name))
 
     def begin_compactor(self) -> None:
         log: Any = self
@@ -72,7 +68,7 @@ class Stage:
             gateway.look()
 
     def inflight(self) -> int:
-        return self.board.get("compactor", Cell.METRICS + CompactorMetric.DEFRAG_INFLIGHT)
+        return self.board.get("compactor", CompactorState.defrag_inflight.cell)
 
 
 @pytest.fixture
@@ -142,7 +138,7 @@ def test_a_run_goes_on_when_its_caller_has_gone(stage: Stage) -> None:
 
     assert caller.outcomes == []
     assert len(stage.gateways[0]) == 0
-    assert runs_ended(stage.board) == 1
+    assert CompactorState(stage.board).defrags_ended == 1
 
 
 def test_a_new_compactor_begins_again_what_is_still_asked_for(stage: Stage) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.actors.boards import make_board
 from trouped.actors.member_status import STANDS_NS, MemberWords
-from trouped.actors.metrics import RaftMetric
+from trouped.actors.shared.raft_state import RaftState
 from trouped.transport.counters import Cell
 
 NOW = 100 * STANDS_NS
@@ -23,7 +23,7 @@ def test_a_log_stands_when_one_message_or_one_sync_has_taken_long(tmp_path: Path
     in_a_message = status.log_stands(NOW)
     board.set("raft-node", Cell.SINCE_NS, NOW - STANDS_NS // 2)
     in_a_short_one = status.log_stands(NOW)
-    board.set("raft-node", Cell.METRICS + RaftMetric.SYNC_SINCE_NS, NOW - 2 * STANDS_NS)
+    board.set("raft-node", RaftState.sync_since_ns.cell, NOW - 2 * STANDS_NS)
     in_a_sync = status.log_stands(NOW)
 
     assert (idle, after_a_message, in_a_short_one) == (False, False, False)

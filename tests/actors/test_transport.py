@@ -19,14 +19,17 @@ from trouped.actors import transport as transport_module
 from trouped.actors.histograms import round_trips
 from trouped.actors.joining import invite
 from trouped.actors.messages import PeerLinks, PeerMessages, PeerReceived, PeersChanged
-from trouped.actors.metrics import PeerMetric, RaftMetric, TransportMetric
+from trouped.actors.metrics import PeerMetric, TransportMetric
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot, cell_of
+from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.transport import Transport
 from trouped.actors.wire import codec
 from trouped.kv.cluster import Member, MemberChange
 from trouped.kv.version import VERSION
 from trouped.raft.state import ConfState
 from trouped.transport.control import ControlClient
-from trouped.transport.counters import Board, Cell
+from trouped.transport.counters import Board
 from trouped.transport.links import Links
 from trouped.transport.peers.invitation import Invitation
 from trouped.transport.peers.lanes import Lane
@@ -103,10 +106,10 @@ class Desk:
     def know(self, members: list[Member]) -> None:
         """Let the member be told who it is, and apply its configuration."""
         for word, value in (
-            (RaftMetric.MEMBER_ID, self.member_id),
-            (RaftMetric.CLUSTER_ID, CLUSTER),
+            (RaftState.member_id, self.member_id),
+            (RaftState.cluster_id, CLUSTER),
         ):
-            self.board.set("raft-node", Cell.METRICS + word, value)
+            self.board.set("raft-node", cell_of(word), value)
         (self.folder / "member").mkdir()
         self.database = filled(self.folder / "member")
         for member in members:
@@ -131,8 +134,8 @@ class Desk:
         for neighbour in self.neighbours.values():
             neighbour.turn()
 
-    def word(self, word: int) -> int:
-        return self.board.get("transport", Cell.METRICS + word)
+    def word(self, word: Slot | int) -> int:
+        return self.board.get("transport", cell_of(word))
 
     def stop(self) -> None:
         self.control.ask("stop", PATIENCE_SECONDS)
@@ -192,7 +195,7 @@ def run(pair: Pair, until: Callable[[], object]) -> None:
 def connect(pair: Pair, members: list[Member]) -> None:
     for desk in pair:
         desk.know(members)
-    run(pair, lambda: all(desk.word(TransportMetric.ACTIVE_PEERS) == 1 for desk in pair))
+    run(pair, lambda: all(desk.word(TransportState.active_peers) == 1 for desk in pair))
     run(
         pair,
         lambda: all(
@@ -231,10 +234,10 @@ def test_the_board_tells_who_is_active_since_when_and_the_lowest_version(
 ) -> None:
     connect(pair, members)
     first = pair[0]
-    run(pair, lambda: first.word(TransportMetric.LOWEST_VERSION))
+    run(pair, lambda: first.word(TransportState.lowest_version))
     run(pair, lambda: list(round_trips(first.board).read()) == [2])
 
-    assert first.word(TransportMetric.LOWEST_VERSION) == pack_version(VERSION)
+    assert first.word(TransportState.lowest_version) == pack_version(VERSION)
     assert first.word(TransportMetric.SENT_BYTES) > 0
     assert first.word(TransportMetric.PEERS + PeerMetric.ID) == 2
     assert first.word(TransportMetric.PEERS + PeerMetric.ACTIVE_SINCE_NS) > 0
@@ -261,7 +264,7 @@ def test_who_was_invited_hears_its_peers_before_its_database_lists_them(
     joiner.know([])
     first.know(members)
     invite(joiner.folder, Invitation(joiner.member_id, CLUSTER, peers))
-    run(pair, lambda: all(desk.word(TransportMetric.ACTIVE_PEERS) == 1 for desk in pair))
+    run(pair, lambda: all(desk.word(TransportState.active_peers) == 1 for desk in pair))
 
     first.send("raft-node", PeerMessages([2], [Lane.APPEND], [b"entries"]))
     run(pair, lambda: payloads(joiner, "raft-node"))
@@ -280,7 +283,7 @@ def test_the_raft_node_is_told_of_a_peer_that_has_gone_and_of_what_was_dropped(
     told = first.neighbours["raft-node"]
     run(pair, lambda: any(message.lost == [2] for message in told.of(PeerLinks)))
     run(pair, lambda: any(message.unreachable == [2] for message in told.of(PeerLinks)))
-    run(pair, lambda: first.word(TransportMetric.ACTIVE_PEERS) == 0)
+    run(pair, lambda: first.word(TransportState.active_peers) == 0)
 
     assert first.word(TransportMetric.PEERS + PeerMetric.DISCONNECTED) == 1
     assert sum(message.lost == [2] for message in told.of(PeerLinks)) == 1
@@ -306,9 +309,9 @@ def test_links_are_cut_and_mended_by_request_where_faults_are_enabled(
 
     refused = second.control.ask("cut", PATIENCE_SECONDS)
     cut = first.control.ask("cut", PATIENCE_SECONDS, peer="m2", direction="out")
-    run(pair, lambda: second.word(TransportMetric.ACTIVE_PEERS) == 0)
+    run(pair, lambda: second.word(TransportState.active_peers) == 0)
     mended = first.control.ask("mend", PATIENCE_SECONDS)
-    run(pair, lambda: second.word(TransportMetric.ACTIVE_PEERS) == 1)
+    run(pair, lambda: second.word(TransportState.active_peers) == 1)
 
     assert "--enable-faults" in refused["error"]
     assert cut == mended == {"peers": ["2"]}
@@ -325,7 +328,7 @@ def test_a_cut_ends_by_itself_and_none_is_longer_than_an_hour(
 
     first.control.ask("cut", PATIENCE_SECONDS)
     run(pair, lambda: second.word(lost) == 1)
-    run(pair, lambda: second.word(TransportMetric.ACTIVE_PEERS) == 1)
+    run(pair, lambda: second.word(TransportState.active_peers) == 1)
 
     for seconds in (0, -1, 4000):
         order: dict[str, Any] = {"for": seconds}

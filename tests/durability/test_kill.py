@@ -125,7 +125,7 @@ def test_what_was_acknowledged_survives_100_kills_of_every_actor(tmp_path: Path)
 
 @pytest.mark.long
 def test_what_a_lone_client_was_told_survives_kills(tmp_path: Path) -> None:
-    """Its results travel before their COMMIT (actors/gateway/early_results.py)."""
+    """The applier executes a lone client's write while the Raft log is still being synced."""
     kill_member(tmp_path / "a", 1, seed=5, writers=1)
     kill_actors(tmp_path / "b", ["raft-node", "applier", "gateway-0"], 1, seed=6, writers=1)
 

@@ -23,7 +23,7 @@ from trouped.actors.messages import (
     ReadIndex,
     ReadStates,
 )
-from trouped.actors.metrics import ApplierMetric
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.control.__main__ import run
 from trouped.control.observe import ObserveError
 from trouped.kv.batch import decode_batch
@@ -119,7 +119,7 @@ def test_troupectl_looks_at_an_isolated_actor_as_at_a_member(
 
     assert run(["state", "applier", f"--data-dir={applier.data_dir}", "--json"]) == 0
     assert '"applied_index": 2' in capsys.readouterr().out
-    eventually(lambda: applier.metric(ApplierMetric.APPLIED_INDEX) == 2, "the board says so")
+    eventually(lambda: applier.metric(ApplierState.applied_index) == 2, "the board says so")
 
 
 @pytest.mark.long
@@ -145,9 +145,9 @@ def test_a_full_disk_costs_it_the_ballast_and_it_says_so_until_there_is_space(
     applier.expect(Applied, index=2)
 
     assert not (applier.data_dir / "member" / "ballast").exists()
-    eventually(lambda: applier.metric(ApplierMetric.NO_SPACE) == 1, "it misses space")
+    eventually(lambda: applier.metric(ApplierState.no_space) == 1, "it misses space")
     applier.fault("heal")
-    eventually(lambda: applier.metric(ApplierMetric.NO_SPACE) == 0, "it has space again")
+    eventually(lambda: applier.metric(ApplierState.no_space) == 0, "it has space again")
     assert (applier.data_dir / "member" / "ballast").exists()
 
 
@@ -180,7 +180,7 @@ def test_a_dropped_answer_is_a_gap_that_the_gateway_closes_by_asking_anew(
 def test_a_raft_node_alone_leads_writes_and_hands_on_what_is_proposed(tmp_path: Path) -> None:
     with IsolatedActor("raft-node", tmp_path) as node:
         node.expect(Apply, first_index=1)
-        node.set_metric("applier", ApplierMetric.APPLIED_INDEX, 1)
+        node.set_metric("applier", ApplierState.applied_index, 1)
         node.send("applier", AppliedTo(1))
         leading = node.expect(Apply, first_index=2)  # the new leader's empty entry
         node.answers(Apply, lambda apply: AppliedTo(apply.first_index))

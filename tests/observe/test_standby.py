@@ -23,7 +23,7 @@ from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
 from tests.timing import check_ok, timing_checks, wait_in_time
 from trouped.actors.gateway.balance import TOGETHER_CONNECTIONS
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.control import fault
 from trouped.control.observe import MemberView
 from trouped.etcdpb import rpc_pb2 as pb
@@ -104,7 +104,7 @@ def settled(test: Callable[..., None]) -> Callable[..., None]:
 
 
 def all_serve(view: MemberView) -> bool:
-    ready = Cell.METRICS + GatewayMetric.READY
+    ready = GatewayState.ready.cell
     return all(
         view.sample(name).state == "running" and view.board.get(name, ready)
         for name in (GATEWAY, STANDBY)

@@ -50,7 +50,6 @@ POINTS: Final = (
     "proposed again",
     "read of the only voter",
     "read ahead of its index",
-    "results before their commit",
     "session closed under a gateway",
     "snapshot lost on its way",
     "snapshot received",

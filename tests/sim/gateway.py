@@ -1,4 +1,4 @@
-"""A gateway without its sockets: real sessions and retries (Proposals), real reads (Reads, Early).
+"""A gateway without its sockets: real sessions and retries (Proposals), real reads (Reads).
 
 What holds them together is actors.gateway.actor's, told again here in as many lines as it needs.
 """
@@ -14,19 +14,17 @@ from tests.sim.database import SimReader, View
 from tests.sim.model import Delete, Put, Range, Txn
 from tests.sim.translate import range_request, to_message
 from trouped.actors.gateway.actor import OPENING_SECONDS
-from trouped.actors.gateway.early_results import Early
 from trouped.actors.gateway.proposals import Proposals
 from trouped.actors.gateway.reads import Reads
 from trouped.actors.messages import Applied, LeaderIs, Propose, ReadIndex, ReadStates
-from trouped.actors.metrics import ApplierMetric, RaftMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.batch import Op
 from trouped.kv.range import range_response
 from trouped.transport.links import Welcome
 from trouped.transport.mailbox import Flush, Tick
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from tests.sim.clients import Call
     from tests.sim.process import Process
 
@@ -50,8 +48,6 @@ class SimGateway:
         self._proposals = Proposals(self._session, self._send, _deliver, timeout=timeout)
         incarnation = process.incarnation
         self._reads = Reads(cast("Any", self._reader), self._ask, timeout, incarnation=incarnation)
-        board = cast("Any", self._member.board)
-        self._early = Early(board, self._applied, self._later)
         self._next_opening = 0.0
         self._asked = 0
         self.calls: set[Call] = set()
@@ -74,7 +70,7 @@ class SimGateway:
         self.calls.add(call)
         request = call.request
         if isinstance(request, Range):
-            sole = self._member.board.word("raft-node", RaftMetric.SOLE_VOTER)
+            sole = self._member.board.word("raft-node", RaftState.sole_voter)
             if sole:
                 self._world.point("read of the only voter")
                 self._invariants.reads_at_once(self._member)
@@ -130,9 +126,7 @@ class SimGateway:
         elif isinstance(message, Tick):
             self._tick(now)
         elif isinstance(message, Applied):
-            if message.ahead and message.index > self.applied_word():
-                self._world.point("results before their commit")
-            self._early.add(message)
+            self._applied(message)
         elif isinstance(message, ReadStates):
             self._invariants.confirmed(self._session, message.id, message.index)
             self._reads.confirmed(message.id, message.index)
@@ -178,7 +172,7 @@ class SimGateway:
         self._reads.late(now)
 
     def _open_session(self, now: float) -> None:
-        leader = self._member.board.word("raft-node", RaftMetric.LEADER)
+        leader = self._member.board.word("raft-node", RaftState.leader)
         if now < self._next_opening or not leader:
             return
         edges = self._member.edges
@@ -216,21 +210,7 @@ class SimGateway:
 
     def applied_word(self) -> int:
         """Return the applied index as the board tells it."""
-        return self._member.board.word("applier", ApplierMetric.APPLIED_INDEX)
-
-    def _later(self, seconds: float, callback: Callable[[], None]) -> None:
-        self._world.after(seconds, self._due, self._process.incarnation, callback)
-
-    def _due(self, incarnation: int, callback: Callable[[], None]) -> None:
-        process = self._process
-        if incarnation != process.incarnation or not process.alive:
-            return
-        if process.frozen_until > self._world.now:
-            self._world.at(process.frozen_until, self._due, incarnation, callback)
-            return
-        with process.running():
-            callback()
-            process.poke()
+        return self._member.board.word("applier", ApplierState.applied_index)
 
     def _send(self, message: Propose) -> bool:
         self._process.moment()

@@ -15,8 +15,8 @@ from tests.sim.node import SimRaftNode
 from tests.sim.process import MACHINE, Process, ProcessKilledError, SimBoard, context_of
 from tests.sim.snapshotter import SimSnapshotter, SimTransport
 from trouped.actors.gateway.proposals import SessionClosedError
-from trouped.actors.metrics import TransportMetric
 from trouped.actors.raft_node.recovery import Recovered
+from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.cluster import Member as MemberFacts
 from trouped.kv.cluster import MemberChange, encode_member_change
 from trouped.raft.change import ConfChange, ConfChangeType, encode
@@ -66,7 +66,7 @@ class Member:
             "transport": SimTransport,
         }
         self.processes = {name: Process(self, name, make) for name, make in makers.items()}
-        self.board.set_word("transport", TransportMetric.ACTIVE_PEERS, 1)
+        self.board.set_word("transport", TransportState.active_peers, 1)
 
     def __repr__(self) -> str:
         return f"m{self.id}"
@@ -188,7 +188,7 @@ class Member:
                 self.world.point("write torn by a power loss")
             self.database.lose_power()
             self.board = SimBoard()
-            self.board.set_word("transport", TransportMetric.ACTIVE_PEERS, 1)
+            self.board.set_word("transport", TransportState.active_peers, 1)
 
     def lose_power_soon(self, moments: int) -> None:
         """Lose power before the member's next changes of files, after so many of them."""

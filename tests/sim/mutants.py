@@ -22,7 +22,6 @@ import trouped.storage.wal.log
 from tests.sim.member import Member
 from tests.sim.node import SimRaftNode
 from tests.sim.process import MACHINE
-from trouped.actors.gateway.early_results import Early
 from trouped.actors.gateway.reads import Reads
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.changes import ChangesTaken
@@ -243,11 +242,6 @@ def reads_of_the_only_voter_beside_learners() -> list[Change]:
     return [(RaftNode, "_note_sole_voter", note)]
 
 
-def results_are_told_before_their_commit() -> list[Change]:
-    """A gateway answers from results whose transaction may yet be rolled back."""
-    return [(Early, "add", lambda self, message: self._take(message))]
-
-
 def reads_are_not_as_new_as_their_index() -> list[Change]:
     """What was found while an index was asked for is told, whichever is confirmed."""
     original = Reads.confirmed
@@ -300,7 +294,6 @@ MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
     closed_sessions_are_served,
     results_name_the_member,
     reads_of_the_only_voter_beside_learners,
-    results_are_told_before_their_commit,
     reads_are_not_as_new_as_their_index,
     read_ids_begin_anew,
     changes_of_members_are_not_looked_up,

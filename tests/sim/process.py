@@ -26,11 +26,11 @@ from tests.sim.world import InvariantBrokenError
 from trouped.actors import admission, applier, boottime
 from trouped.actors.base import Actor
 from trouped.actors.cpu_wait import SPACING_MAX
-from trouped.actors.gateway import early_results
 from trouped.actors.peer_words import PeerWords
 from trouped.actors.raft_node import actor as raft_node
 from trouped.actors.raft_node import changes, core, direct, elections, feed, reads, ready
 from trouped.actors.raft_node import log as raft_log
+from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange, Past, check_member_change, remember
@@ -59,7 +59,7 @@ class SimBoard:
 
     def __init__(self) -> None:
         self.names = NAMES
-        self.words = [0] * (BLOCK_WORDS * len(NAMES))
+        self.words = memoryview(bytearray(8 * BLOCK_WORDS * len(NAMES))).cast("Q")
 
     def block(self, name: str) -> int:
         """See transport.counters.Board."""
@@ -69,13 +69,13 @@ class SimBoard:
         """See transport.counters.Board."""
         return self.words[self.block(name) + cell]
 
-    def word(self, name: str, metric: int) -> int:
+    def word(self, name: str, metric: Slot | int) -> int:
         """Return a metric word."""
-        return self.words[self.block(name) + Cell.METRICS + metric]
+        return self.words[self.block(name) + cell_of(metric)]
 
-    def set_word(self, name: str, metric: int, value: int) -> None:
+    def set_word(self, name: str, metric: Slot | int, value: int) -> None:
         """Set a metric word."""
-        self.words[self.block(name) + Cell.METRICS + metric] = value
+        self.words[self.block(name) + cell_of(metric)] = value
 
 
 class Source(Protocol):
@@ -547,8 +547,6 @@ def installed() -> Iterator[None]:
         (replay.Opening, "_read_tail", _read_tail),
         (applier, "time", _Watching()),
         (applier, "Ballast", _Ballast),
-        (applier, "AHEAD_PROCESSORS_MIN", 1),
-        (early_results, "LOOK_NS", 0),
         (applier, "open_or_create", lambda directory: _database().open()),
         (applier, "SqliteStore", lambda store: _database().adopt(store)),
         (applier, "generation", lambda directory: _database().current),

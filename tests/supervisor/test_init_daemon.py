@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.init_daemon import InitDaemon
 from trouped.supervisor.logs import LogSink
-from trouped.transport.counters import Board, Cell
+from trouped.transport.counters import Board
 
 
 @pytest.fixture(params=["path", "abstract"])
@@ -64,7 +64,7 @@ def test_nobody_is_told_before_a_gateway_serves(
     told.look()
     with pytest.raises(BlockingIOError):
         hears.recv(100)
-    board.set("gateway-0", Cell.METRICS + GatewayMetric.READY, 1)
+    board.set("gateway-0", GatewayState.ready.cell, 1)
     told.look()
     told.look()
 
@@ -75,7 +75,7 @@ def test_nobody_is_told_before_a_gateway_serves(
 
 def test_an_init_daemon_that_is_not_there_is_one_line_of_the_log(tmp_path: Path) -> None:
     told, board, log = init_daemon(tmp_path, str(tmp_path / "nobody"))
-    board.set("gateway-0", Cell.METRICS + GatewayMetric.READY, 1)
+    board.set("gateway-0", GatewayState.ready.cell, 1)
 
     told.look()
     told.look()
@@ -85,7 +85,7 @@ def test_an_init_daemon_that_is_not_there_is_one_line_of_the_log(tmp_path: Path)
 
 def test_without_an_address_nothing_is_told(tmp_path: Path) -> None:
     told, board, log = init_daemon(tmp_path, "")
-    board.set("gateway-0", Cell.METRICS + GatewayMetric.READY, 1)
+    board.set("gateway-0", GatewayState.ready.cell, 1)
 
     told.look()
     told.stopping()

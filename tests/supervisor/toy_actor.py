@@ -14,7 +14,7 @@ import threading
 import time
 from pathlib import Path
 
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.transport.context import ActorContext
 from trouped.transport.control import ControlServer
 from trouped.transport.counters import Board, Cell, State
@@ -69,7 +69,7 @@ def main(context: ActorContext) -> None:
             time.sleep(0.01)
     if behaviour == "answers":
         until = time.monotonic_ns() + ANSWER_NS
-        board.set(context.name, Cell.METRICS + GatewayMetric.ANSWERS_UNTIL, until)
+        board.set(context.name, GatewayState.answers_until.cell, until)
         time.sleep(ANSWER_NS / 1e9)
     log.info("stopping as asked")
 

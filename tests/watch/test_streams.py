@@ -11,11 +11,10 @@ from tests.cluster_faults.history import read_state, read_states
 from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
 from tests.watch.streams import Stream, Watches, plain
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.transport.counters import Cell
 
 pytestmark = pytest.mark.e2e
 
@@ -194,7 +193,7 @@ def test_a_thousand_watchers_on_one_stream_are_told_each(
 
 
 def test_gateways_hear_of_what_others_write_while_somebody_watches_there(tmp_path: Path) -> None:
-    follows = Cell.METRICS + GatewayMetric.FOLLOWS
+    follows = GatewayState.follows.cell
     with Member(tmp_path, flags=["--gateways=2"]) as member, Client(member.endpoint) as client:
         board = member.view.board
 

@@ -14,11 +14,11 @@ from trouped.actors.gateway.balance import (
     TOGETHER_CONNECTIONS,
     Balance,
 )
-from trouped.actors.metrics import GatewayMetric
+from trouped.actors.shared.gateway_state import GatewayState
 from trouped.transport.counters import Board, Cell, State
 
 OTHER = "gateway-1"
-TURNS = Cell.METRICS + GatewayMetric.TURNS
+TURNS = GatewayState.turns.cell
 STEP = LIVING_SECONDS / 5
 
 
@@ -28,7 +28,7 @@ class Desk:
     def __init__(self, board: Board) -> None:
         self.board = board
         self.now = 100.0
-        board.set(OTHER, Cell.METRICS + GatewayMetric.READY, 1)
+        board.set(OTHER, GatewayState.ready.cell, 1)
         self.balance = Balance(board, "gateway-0")
 
     def pass_time(self, turns: int, *, lives: bool = True) -> None:
@@ -87,7 +87,7 @@ def test_nobody_waits_for_a_frozen_gateway(desk: Desk) -> None:
         (Cell.PID, 0),
         (Cell.STATE, State.STARTING),
         (Cell.STATE, State.STOPPING),
-        (Cell.METRICS + GatewayMetric.READY, 0),
+        (GatewayState.ready.cell, 0),
     ],
 )
 def test_nobody_waits_for_a_gateway_that_does_not_serve(desk: Desk, cell: int, value: int) -> None:
@@ -166,7 +166,7 @@ def sharing(tmp_path: Path) -> Pair:
     """The same where both have a core; all is up."""
     pair = Pair(make_board(tmp_path), shares=True)
     for name in ("gateway-0", OTHER):
-        pair.board.set(name, Cell.METRICS + GatewayMetric.READY, 1)
+        pair.board.set(name, GatewayState.ready.cell, 1)
     pair.pass_time(1.0, "gateway-0", OTHER)
     return pair
 
@@ -192,9 +192,7 @@ def test_the_gateway_leaves_further_clients_to_a_standby_that_has_fewer(sharing:
     assert sharing.gateway.may_accept(TOGETHER_CONNECTIONS)
 
 
-@pytest.mark.parametrize(
-    ("cell", "value"), [(Cell.PID, 0), (Cell.METRICS + GatewayMetric.READY, 0)]
-)
+@pytest.mark.parametrize(("cell", "value"), [(Cell.PID, 0), (GatewayState.ready.cell, 0)])
 def test_nobody_waits_for_a_standby_that_does_not_serve(
     sharing: Pair, cell: int, value: int
 ) -> None:
@@ -211,7 +209,7 @@ def test_nobody_waits_for_a_frozen_standby(sharing: Pair) -> None:
 
 
 def test_on_one_core_the_gateway_has_all_clients(pair: Pair) -> None:
-    pair.board.set(OTHER, Cell.METRICS + GatewayMetric.READY, 1)
+    pair.board.set(OTHER, GatewayState.ready.cell, 1)
     pair.pass_time(1.0, "gateway-0", OTHER)
 
     assert pair.arrive(100) == (100, 0)
@@ -225,7 +223,7 @@ def test_clients_are_the_gateways_and_pages_the_standbys(pair: Pair) -> None:
 
 
 def test_a_standby_needs_no_published_member_to_see_that_the_gateway_lives(pair: Pair) -> None:
-    pair.board.set("gateway-0", Cell.METRICS + GatewayMetric.READY, 0)
+    pair.board.set("gateway-0", GatewayState.ready.cell, 0)
     pair.pass_time(2 * PATIENCE_SECONDS, "gateway-0", OTHER)
 
     assert pair.clients == (True, False)
@@ -278,7 +276,7 @@ def test_a_standby_that_was_restarted_waits_for_nobody(pair: Pair) -> None:
 
 def test_the_clients_a_standby_has_do_not_keep_others_from_the_gateway(pair: Pair) -> None:
     pair.pass_time(1.0, "gateway-0", OTHER)
-    pair.board.set(OTHER, Cell.METRICS + GatewayMetric.READY, 1)
+    pair.board.set(OTHER, GatewayState.ready.cell, 1)
 
     pair.pass_time(STEP, "gateway-0", OTHER)
 

@@ -6,8 +6,7 @@ from pathlib import Path
 
 from tests.actors.boards import make_board
 from trouped.actors.gateway.defragments import RestsOnDefrag
-from trouped.actors.metrics import CompactorMetric
-from trouped.transport.counters import Cell
+from trouped.actors.shared.compactor_state import CompactorState
 from trouped.transport.log import Logger
 
 
@@ -17,7 +16,7 @@ def test_watchers_of_health_hear_of_a_run_once(tmp_path: Path) -> None:
     rests = RestsOnDefrag(board, Logger(2, "gateway-0"), lambda: told.append(rests.active))
 
     for running in (0, 1, 1, 0, 0):
-        board.set("compactor", Cell.METRICS + CompactorMetric.DEFRAG_INFLIGHT, running)
+        board.set("compactor", CompactorState.defrag_inflight.cell, running)
         rests.look()
 
     assert told == [True, False]

@@ -12,9 +12,9 @@ from tests.api.backend import Caller
 from trouped.actors.gateway.leader_transfer import Transfers
 from trouped.actors.member_status import MemberWords
 from trouped.actors.messages import TransferLeader
-from trouped.actors.metrics import RaftMetric
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv.errors import NOT_LEADER, TIMEOUT_LEADER_TRANSFER
-from trouped.transport.counters import Cell
 
 OWN, OTHER = 7, 8
 TIMEOUT = 7.0
@@ -25,7 +25,7 @@ class Stage:
 
     def __init__(self, folder: Path) -> None:
         self._board = make_board(folder)
-        self._set(RaftMetric.MEMBER_ID, OWN)
+        self._set(RaftState.member_id, OWN)
         self.leads(OWN)
         self.ordered: list[TransferLeader] = []
         self.logged: list[str] = []
@@ -40,12 +40,12 @@ class Stage:
     def info(self, msg: str, **fields: Any) -> None:
         self.logged.append(msg)
 
-    def _set(self, word: RaftMetric, value: int) -> None:
-        self._board.set("raft-node", Cell.METRICS + word, value)
+    def _set(self, word: Slot | int, value: int) -> None:
+        self._board.set("raft-node", cell_of(word), value)
 
     def leads(self, member: int) -> None:
-        self._set(RaftMetric.LEADER, member)
-        self._set(RaftMetric.IS_LEADER, int(member == OWN))
+        self._set(RaftState.leader, member)
+        self._set(RaftState.is_leader, int(member == OWN))
 
     def move(self, target: int) -> Caller:
         caller: Any = Caller()

@@ -17,7 +17,9 @@ from tests.api.backend import Caller
 from trouped.actors.gateway.member_changes import READY_SECONDS, MemberChanges
 from trouped.actors.member_status import MemberWords
 from trouped.actors.messages import ProposeChange
-from trouped.actors.metrics import ApplierMetric, PeerMetric, RaftMetric
+from trouped.actors.metrics import PeerMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.cluster import (
     Kind,
     Member,
@@ -36,7 +38,6 @@ from trouped.kv.errors import (
 )
 from trouped.raft.conf_change import ConfChange, ConfChangeType, decode
 from trouped.raft.state import EntryType
-from trouped.transport.counters import Cell
 
 TIMEOUT_SECONDS = 7.0
 LONG_AGO = 1
@@ -49,8 +50,8 @@ class Stage:
         self.members = {id_: Member(id_, f"m{id_}", (f"http://{id_}:1",)) for id_ in (1, 2, 3)}
         self.past = Past({})
         self.board = make_board(folder)
-        self.board.set("raft-node", Cell.METRICS + RaftMetric.MEMBER_ID, 1)
-        self.board.set("raft-node", Cell.METRICS + RaftMetric.COMMITTED_INDEX, 100)
+        self.board.set("raft-node", RaftState.member_id.cell, 1)
+        self.board.set("raft-node", RaftState.committed_index.cell, 100)
         for slot, member in enumerate((2, 3)):
             self.peer(slot, member)
         self.applied(1)
@@ -76,11 +77,15 @@ class Stage:
         set_peer(self.board, slot, words)
 
     def applied(self, index: int) -> None:
-        self.board.set("applier", Cell.METRICS + ApplierMetric.APPLIED_INDEX, index)
+        self.board.set("applier", ApplierState.applied_index.cell, index)
 
     @contextmanager
     def view(self) -> Iterator[Any]:
-        yield SimpleNamespace(members=lambda: list(self.members.values()), past=lambda: self.past)
+        yield SimpleNamespace(
+            members=lambda: list(self.members.values()),
+            past=lambda: self.past,
+            applied_index=ApplierState(self.board).applied_index,
+        )
 
     def read(self, call: Any, serve: Any) -> None:
         """Serve at once; an error answers the call, as the gateway's reads do."""
@@ -112,7 +117,7 @@ class Stage:
     def carry_out(self, change: MemberChange) -> None:
         self.past = Past(self.past.removed, (*self.past.requests, change.request))
         change_members(self.members, change)
-        self.applied(self.board.get("applier", Cell.METRICS + ApplierMetric.APPLIED_INDEX) + 1)
+        self.applied(self.board.get("applier", ApplierState.applied_index.cell) + 1)
 
 
 @pytest.fixture

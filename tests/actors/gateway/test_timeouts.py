@@ -6,17 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.boards import make_board
+from tests.actors.boards import make_board, set_peer
 from trouped.actors.gateway.timeouts import Timeouts
 from trouped.actors.member_status import MemberWords
-from trouped.actors.metrics import PeerMetric, RaftMetric, TransportMetric
+from trouped.actors.metrics import PeerMetric
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv.errors import (
     LEADER_CHANGED,
     TIMEOUT,
     TIMEOUT_DUE_TO_CONNECTION_LOST,
     TIMEOUT_DUE_TO_LEADER_FAIL,
 )
-from trouped.transport.counters import Cell
 
 OWN, OTHER, THIRD = 7, 8, 9
 ELECTION = 1.0
@@ -27,24 +28,23 @@ class Member:
 
     def __init__(self, folder: Path) -> None:
         self.board = make_board(folder)
-        self._raft(RaftMetric.MEMBER_ID, OWN)
+        self._raft(RaftState.member_id, OWN)
         self.leads(OTHER)
         self.link(0, OTHER, 0.1)
         self.link(1, THIRD, 0.1)
         status = MemberWords(self.board, -1)
         self.timeouts = Timeouts(status, ELECTION)
 
-    def _raft(self, word: RaftMetric, value: int) -> None:
-        self.board.set("raft-node", Cell.METRICS + word, value)
+    def _raft(self, word: Slot | int, value: int) -> None:
+        self.board.set("raft-node", cell_of(word), value)
 
     def leads(self, member: int) -> None:
-        self._raft(RaftMetric.LEADER, member)
+        self._raft(RaftState.leader, member)
 
     def link(self, slot: int, member: int, since: float) -> None:
         """`since` 0: it does not answer."""
-        first = Cell.METRICS + TransportMetric.PEERS + slot * len(PeerMetric)
-        self.board.set("transport", first + PeerMetric.ID, member)
-        self.board.set("transport", first + PeerMetric.ACTIVE_SINCE_NS, int(since * 1e9))
+        since_ns = int(since * 1e9)
+        set_peer(self.board, slot, {PeerMetric.ID: member, PeerMetric.ACTIVE_SINCE_NS: since_ns})
 
 
 @pytest.fixture

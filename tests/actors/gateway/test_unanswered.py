@@ -9,6 +9,7 @@ from tests.actors.gateway.test_proposals import SESSION, Asker, Wire
 from tests.storage.database_driver import filled
 from trouped.actors.gateway.proposals import Proposals
 from trouped.actors.gateway.unanswered import WORK_SECONDS, applier_is_at_work, retry_late
+from trouped.actors.shared.process_state import ProcessState
 from trouped.kv.batch import Op
 from trouped.transport.counters import Cell
 
@@ -19,10 +20,10 @@ def test_an_applier_is_at_work_that_is_in_one_message_for_a_while(tmp_path: Path
     board = make_board(tmp_path)
     board.set("applier", Cell.SINCE_NS, 10 * 10**9)
 
-    idle = applier_is_at_work(board, 20.0)
+    idle = applier_is_at_work(ProcessState(board, "applier"), 20.0)
     board.set("applier", Cell.TAG, 1)
-    soon = applier_is_at_work(board, 10.0 + WORK_SECONDS / 2)
-    later = applier_is_at_work(board, 10.0 + WORK_SECONDS)
+    soon = applier_is_at_work(ProcessState(board, "applier"), 10.0 + WORK_SECONDS / 2)
+    later = applier_is_at_work(ProcessState(board, "applier"), 10.0 + WORK_SECONDS)
 
     assert (idle, soon, later) == (False, False, True)
 

@@ -22,7 +22,10 @@ from trouped.actors.messages import (
     PeerReceived,
     Propose,
 )
-from trouped.actors.metrics import ApplierMetric, LessorMetric, RaftMetric
+from trouped.actors.metrics import LessorMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot, cell_of
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.lease import AGAIN, SECOND_NS, UNKNOWN
@@ -50,8 +53,8 @@ class Bench:
         monkeypatch.setattr(lessor_module, "boottime_ns", lambda: self.now)
         self.folder = folder
         self.board = make_board(folder)
-        self._word("raft-node", RaftMetric.MEMBER_ID, ME)
-        self._word("raft-node", RaftMetric.LEADER, ME)
+        self._word("raft-node", RaftState.member_id, ME)
+        self._word("raft-node", RaftState.leader, ME)
         (folder / "member").mkdir()
         self.store = SqliteStore(open_or_create(folder / "member" / "db"))
         self.machine = Machine(self.store)
@@ -64,8 +67,8 @@ class Bench:
         self.actor.send = self._catch  # type: ignore[method-assign]
         self.actor.links.is_open = lambda receiver: True  # type: ignore[method-assign]
 
-    def _word(self, actor: str, word: int, value: int) -> None:
-        self.board.set(actor, Cell.METRICS + word, value)
+    def _word(self, actor: str, word: Slot | int, value: int) -> None:
+        self.board.set(actor, cell_of(word), value)
 
     def _catch(self, receiver: str, message: object, items: int = 1) -> bool:
         self.sent.append((receiver, message))
@@ -81,9 +84,9 @@ class Bench:
         machine.flush()
         self.store.commit()
         facts = machine.take_lease_facts()
-        self._word("applier", ApplierMetric.APPLIED_INDEX, machine.applied_index)
+        self._word("applier", ApplierState.applied_index, machine.applied_index)
         if facts:
-            self._word("applier", ApplierMetric.LEASE_INDEX, machine.applied_index)
+            self._word("applier", ApplierState.lease_index, machine.applied_index)
         events, leases, seconds, granted = zip(*facts, strict=True) if facts else ((),) * 4
         message = LeaseFacts(
             machine.applied_index, bytes(events), list(leases), list(seconds), list(granted)
@@ -171,7 +174,7 @@ def test_it_is_not_primary_before_the_database_has_what_earlier_terms_left(bench
 
 def test_the_database_and_not_the_board_says_what_has_been_applied(bench: Bench) -> None:
     bench.grant(1, tell=False)
-    bench._word("applier", ApplierMetric.APPLIED_INDEX, 99)
+    bench._word("applier", ApplierState.applied_index, 99)
 
     bench.lead(first_index=2)
 
@@ -389,7 +392,7 @@ def test_a_checkpoint_is_proposed_and_taken_back_before_a_renewal(bench: Bench) 
 
 
 def test_a_follower_passes_questions_on_to_the_leader(bench: Bench) -> None:
-    bench._word("raft-node", RaftMetric.LEADER, OTHER)
+    bench._word("raft-node", RaftState.leader, OTHER)
 
     assert bench.ask(5, 6) == []
 
@@ -406,7 +409,7 @@ def test_a_follower_passes_questions_on_to_the_leader(bench: Bench) -> None:
 
 
 def test_without_a_leader_gateways_are_told_to_ask_again(bench: Bench) -> None:
-    bench._word("raft-node", RaftMetric.LEADER, 0)
+    bench._word("raft-node", RaftState.leader, 0)
 
     assert bench.ask(5) == [AGAIN]
 

@@ -10,7 +10,8 @@ from prometheus_client.core import Metric
 from tests.actors.test_applier import Bench
 from trouped.actors.lease_metrics import lease_families
 from trouped.actors.messages import LeaseFacts
-from trouped.actors.metrics import ApplierMetric, LessorMetric
+from trouped.actors.metrics import LessorMetric
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest, PutRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease_ops import LeaseEvent
@@ -59,7 +60,7 @@ def test_the_lessor_is_told_once_for_all_entries_of_a_transaction(bench: Bench) 
             [1, 1, 1],
         )
     ]
-    assert bench.actor.board.get("applier", Cell.METRICS + ApplierMetric.LEASE_INDEX) == 2
+    assert bench.actor.board.get("applier", ApplierState.lease_index.cell) == 2
 
 
 def test_nothing_is_told_before_the_commit(bench: Bench) -> None:

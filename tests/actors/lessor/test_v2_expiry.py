@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 
 from tests.actors.lessor.test_actor import Bench, bench
-from trouped.actors.metrics import ApplierMetric, TransportMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op
 from trouped.kv.v2.request import Verb, decode_request
 
@@ -25,7 +26,7 @@ def synced(bench: Bench) -> list[int]:
 
 def test_a_node_that_is_due_makes_it_tell_the_time(bench: Bench) -> None:
     due = time.time_ns()
-    bench._word("applier", ApplierMetric.V2_EXPIRY, due)
+    bench._word("applier", ApplierState.v2_expiry, due)
     bench.flush()
     assert synced(bench) == []  # it does not lead
 
@@ -37,17 +38,17 @@ def test_a_node_that_is_due_makes_it_tell_the_time(bench: Bench) -> None:
     bench.flush(at=0.6)
     assert len(synced(bench)) == 1  # or lost
 
-    bench._word("applier", ApplierMetric.V2_EXPIRY, time.time_ns() + 3600 * 10**9)
+    bench._word("applier", ApplierState.v2_expiry, time.time_ns() + 3600 * 10**9)
     bench.flush(at=2)
     assert synced(bench) == []
 
 
 def test_nothing_expires_while_a_member_could_not_carry_it_out(bench: Bench) -> None:
-    bench._word("applier", ApplierMetric.V2_EXPIRY, 1)
-    bench._word("transport", TransportMetric.LOWEST_RELEASE, 2)
+    bench._word("applier", ApplierState.v2_expiry, 1)
+    bench._word("transport", TransportState.lowest_release, 2)
     bench.lead()
     assert synced(bench) == []
 
-    bench._word("transport", TransportMetric.LOWEST_RELEASE, 3)
+    bench._word("transport", TransportState.lowest_release, 3)
     bench.flush()
     assert len(synced(bench)) == 1

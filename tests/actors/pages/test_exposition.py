@@ -20,7 +20,6 @@ from trouped.actors.histograms import (
 )
 from trouped.actors.member_status import MemberWords
 from trouped.actors.metrics import (
-    ApplierMetric,
     CompactorMetric,
     GatewayMetric,
     Histogram,
@@ -34,6 +33,9 @@ from trouped.actors.pages.client_requests import PAIRS_MAX as PAIRS
 from trouped.actors.pages.client_requests import ClientRequests
 from trouped.actors.pages.exposition import MemberCollector, exposition
 from trouped.actors.pages.request_metrics import gateway_timings
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.snapshot_metrics import receives, sends
 from trouped.api.grpc import Method
 from trouped.api.interceptors import Interceptor
@@ -102,8 +104,8 @@ def value(page: str, name: str, **labels: str) -> float:
     raise AssertionError(f"no sample {name} {labels}")
 
 
-def set_word(board: Board, name: str, word: int, value: int) -> None:
-    board.set(name, Cell.METRICS + word, value)
+def set_word(board: Board, name: str, word: Slot | int, value: int) -> None:
+    board.set(name, cell_of(word), value)
 
 
 def filled(board: Board) -> None:
@@ -241,10 +243,10 @@ def test_what_finds_no_room_is_left_out_and_harms_nobody(tmp_path: Path) -> None
 
 def test_gauges_and_counters_come_from_the_words_of_their_actors(member: Member) -> None:
     board = member.board
-    set_word(board, "raft-node", RaftMetric.COMMITTED_INDEX, 11)
-    set_word(board, "raft-node", RaftMetric.LEADER, 7)
-    set_word(board, "raft-node", RaftMetric.MEMBER_ID, 0xABC)
-    set_word(board, "applier", ApplierMetric.REVISION, 12)
+    set_word(board, "raft-node", RaftState.committed_index, 11)
+    set_word(board, "raft-node", RaftState.leader, 7)
+    set_word(board, "raft-node", RaftState.member_id, 0xABC)
+    set_word(board, "applier", ApplierState.revision, 12)
     for slot in range(2):
         set_word(board, f"gateway-{slot}", GatewayMetric.PENDING, 3)
         set_word(board, f"gateway-{slot}", GatewayMetric.HEALTH_SUCCESS, 2)
@@ -280,7 +282,7 @@ def test_what_the_member_is_and_runs_comes_from_the_database(member: Member) -> 
 
 
 def test_links_to_other_members_are_told_one_by_one(member: Member) -> None:
-    set_word(member.board, "raft-node", RaftMetric.MEMBER_ID, 0xABC)
+    set_word(member.board, "raft-node", RaftState.member_id, 0xABC)
     member.status.members = (0xABC, 0xD, 0xE)
     for slot, (peer, since, sent, received) in enumerate([(0xD, 1, 5, 6), (0xE, 0, 7, 8)]):
         first = TransportMetric.PEERS + slot * len(PeerMetric)

@@ -13,15 +13,15 @@ import pytest
 
 from tests.actors.boards import make_board
 from trouped.actors.member_status import MemberWords
-from trouped.actors.metrics import GatewayMetric, RaftMetric
+from trouped.actors.metrics import GatewayMetric
 from trouped.actors.pages.check_counts import CheckCounts
 from trouped.actors.pages.exposition import MemberCollector
 from trouped.actors.pages.http import MemberPages
+from trouped.actors.shared.raft_state import RaftState
 from trouped.api.http1 import Response
 from trouped.etcdpb.rpc_pb2 import AlarmType
 from trouped.kv.errors import TIMEOUT
 from trouped.kv.version import VERSION
-from trouped.transport.counters import Cell
 
 PAGES = ("/version", "/health", "/metrics", "/livez", "/readyz", "/livez/serializable_read")
 TEXT = "text/plain; charset=utf-8"
@@ -62,7 +62,7 @@ class Site:
 
     def __init__(self, folder: Path) -> None:
         self.board = make_board(folder)
-        self.board.set("raft-node", Cell.METRICS + RaftMetric.LEADER, 7)
+        self.board.set("raft-node", RaftState.leader.cell, 7)
         self.database = Database()
         self.linearizable_fails = False
         self.reads: list[bool] = []
@@ -142,7 +142,7 @@ def test_a_healthy_member_says_so_and_counts_it(site: Site) -> None:
 
 
 def test_health_may_be_asked_without_a_quorum(site: Site) -> None:
-    site.board.set("raft-node", Cell.METRICS + RaftMetric.LEADER, 0)
+    site.board.set("raft-node", RaftState.leader.cell, 0)
 
     alone = site.get("/health", serializable=["true"])
     together = site.get("/health")

@@ -11,7 +11,7 @@ from tests.actors.boards import make_board
 from tests.actors.raft_node.test_cluster import Bench, Node
 from trouped.actors.admission import Admission
 from trouped.actors.joining import invite, is_invited
-from trouped.actors.metrics import RaftMetric
+from trouped.actors.shared.raft_state import RaftState
 from trouped.storage.failures import LostDataError
 from trouped.transport.mailbox import Tick
 from trouped.transport.peers.invitation import Invitation
@@ -58,12 +58,12 @@ def test_a_member_that_begins_anew_neither_votes_nor_campaigns_until_a_peer_has_
     bench.nodes = {again.id: again}
     for _ in range(60):
         bench.tick(again)
-    assert again.word(RaftMetric.TERM) in (0, 1)
+    assert again.word(RaftState.term) in (0, 1)
 
     bench.nodes |= {others[0].id: others[0]}
     for _ in range(60):
         bench.tick(*bench.nodes.values())
-    assert not any(node.word(RaftMetric.LEADER) for node in bench.nodes.values())
+    assert not any(node.word(RaftState.leader) for node in bench.nodes.values())
 
     again.standing(Standing.NEW)
     bench.elect()

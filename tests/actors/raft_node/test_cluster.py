@@ -25,11 +25,14 @@ from trouped.actors.messages import (
     TakeBack,
     TransferLeader,
 )
-from trouped.actors.metrics import ApplierMetric, RaftMetric, TransportMetric
+from trouped.actors.metrics import RaftMetric
 from trouped.actors.peer_codec import decode_peer
 from trouped.actors.raft_node.actor import RaftNode
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot, cell_of
+from trouped.actors.shared.transport_state import TransportState, TransportStateWriter
 from trouped.raft.messages import MsgApp
-from trouped.transport.counters import Cell
 from trouped.transport.mailbox import Flush, Tick
 from trouped.transport.peers.wire import Standing
 
@@ -69,8 +72,7 @@ class Node:
         self.standing(standing)
         self.actor.on_start()
         self.actor.welcome("transport", 0)
-        self.applied_word = self.actor.board.block("applier") + Cell.METRICS
-        self.applied_word += ApplierMetric.APPLIED_INDEX
+        self.applied_word = self.actor.board.block("applier") + ApplierState.applied_index.cell
         self.actor.welcome("applier", self.actor._words[self.applied_word])
         self.id = self.actor._id
 
@@ -80,12 +82,12 @@ class Node:
 
     def standing(self, standing: Standing) -> None:
         """Have a peer tell how this member stands with it."""
-        word = Cell.METRICS + TransportMetric.STANDING
+        word = TransportState.standing.cell
         self.actor.board.set("transport", word, standing)
 
-    def word(self, word: RaftMetric) -> int:
+    def word(self, word: Slot | int) -> int:
         """Return a word of the board."""
-        return self.actor._words[self.actor._block + Cell.METRICS + word]
+        return self.actor._words[self.actor._block + cell_of(word)]
 
     def turn(self) -> list[PeerMessages]:
         """Flush; wait for syncs under way; apply at once; return what goes to peers."""
@@ -170,7 +172,7 @@ class Bench:
         """Tick until there is a leader whose no-op all have applied."""
         for _ in range(100):
             self.tick(*self.nodes.values())
-            leaders = [node for node in self.nodes.values() if node.word(RaftMetric.IS_LEADER)]
+            leaders = [node for node in self.nodes.values() if node.word(RaftState.is_leader)]
             if leaders:
                 self.settle()
                 return leaders[0]
@@ -193,9 +195,9 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
 def test_a_leader_is_elected_and_everybody_says_so(bench: Bench) -> None:
     leader = bench.elect()
 
-    assert {node.word(RaftMetric.LEADER) for node in bench.nodes.values()} == {leader.id}
-    assert len({node.word(RaftMetric.TERM) for node in bench.nodes.values()}) == 1
-    assert not any(node.word(RaftMetric.SOLE_VOTER) for node in bench.nodes.values())
+    assert {node.word(RaftState.leader) for node in bench.nodes.values()} == {leader.id}
+    assert len({node.word(RaftState.term) for node in bench.nodes.values()}) == 1
+    assert not any(node.word(RaftState.sole_voter) for node in bench.nodes.values())
     for node in bench.nodes.values():
         assert node.take(LeaderIs)[-1].leader == leader.id
 
@@ -207,7 +209,7 @@ def test_a_proposal_of_any_member_is_applied_by_all(bench: Bench) -> None:
     bench.settle()
 
     words = {node.actor._words[node.applied_word] for node in bench.nodes.values()}
-    assert words == {leader.word(RaftMetric.COMMITTED_INDEX)}
+    assert words == {leader.word(RaftState.committed_index)}
     logs = [
         [entry.data for entry in node.actor._storage.entries(5, 8, 1 << 20)]
         for node in bench.nodes.values()
@@ -246,7 +248,7 @@ def test_a_read_on_any_member_is_answered_with_the_commit_index(bench: Bench) ->
         node.actor.read_index(ReadIndex("gateway-0", 7))
     bench.settle()
 
-    committed = leader.word(RaftMetric.COMMITTED_INDEX)
+    committed = leader.word(RaftState.committed_index)
     for node in bench.nodes.values():
         assert node.take(ReadStates) == [ReadStates(7, committed)]
 
@@ -273,8 +275,8 @@ def test_leadership_can_be_handed_over(bench: Bench) -> None:
     leader.actor.transfer_leader(TransferLeader(to.id))
     bench.settle()
 
-    assert to.word(RaftMetric.IS_LEADER)
-    assert not leader.word(RaftMetric.IS_LEADER)
+    assert to.word(RaftState.is_leader)
+    assert not leader.word(RaftState.is_leader)
     assert leader.take(Grant)[-1].deadline_ns == 0
 
 
@@ -282,15 +284,15 @@ def test_a_killed_leader_campaigns_at_once_and_loses_nothing(bench: Bench) -> No
     leader = bench.elect()
     leader.actor.propose(Propose(1, 1, 1, b"batch"))
     bench.settle()
-    term = leader.word(RaftMetric.TERM)
+    term = leader.word(RaftState.term)
     leader.kill()
 
     again = Node(leader.folder, leader.name, 2)
     bench.nodes[leader.id] = again
     bench.settle()
 
-    assert again.word(RaftMetric.IS_LEADER)
-    assert again.word(RaftMetric.TERM) == term + 1
+    assert again.word(RaftState.is_leader)
+    assert again.word(RaftState.term) == term + 1
     last = again.actor._storage.last_index()
     datas = [entry.data for entry in again.actor._storage.entries(4, last + 1, 1 << 20)]
     assert datas.count(b"batch") == 1
@@ -304,7 +306,7 @@ def test_a_follower_that_comes_back_does_not_campaign(bench: Bench) -> None:
     bench.nodes[follower.id] = Node(follower.folder, follower.name, 2)
     bench.settle()
 
-    assert leader.word(RaftMetric.IS_LEADER)
+    assert leader.word(RaftState.is_leader)
 
 
 def test_what_a_lone_client_puts_is_carried_out_early_and_taken_back(bench: Bench) -> None:
@@ -327,7 +329,7 @@ def test_what_a_lone_client_puts_is_carried_out_early_and_taken_back(bench: Benc
 
     assert (early.datas, early.contested) == ([b"batch"], True)
     assert leader.take(TakeBack) == [TakeBack(early.first_index - 1)]
-    assert leader.word(RaftMetric.TERM) == first.word(RaftMetric.TERM)
+    assert leader.word(RaftState.term) == first.word(RaftState.term)
 
 
 def test_followers_whose_leader_is_gone_elect_another_without_a_timeout(bench: Bench) -> None:
@@ -340,21 +342,21 @@ def test_followers_whose_leader_is_gone_elect_another_without_a_timeout(bench: B
     first.actor._elections.tick(first.actor._elections._campaign_at or 0.0)
     bench.settle()
 
-    assert first.word(RaftMetric.IS_LEADER)
+    assert first.word(RaftState.is_leader)
 
 
 def test_a_cut_link_to_a_living_leader_costs_no_election(bench: Bench) -> None:
     leader = bench.elect()
     follower = bench.others(leader)[0]
-    term = leader.word(RaftMetric.TERM)
+    term = leader.word(RaftState.term)
     follower.actor.peer_links(PeerLinks([], [leader.id]))
     follower.actor._elections.tick(follower.actor._elections._campaign_at or 0.0)
     bench.settle()
     bench.tick(*bench.nodes.values())
 
-    assert leader.word(RaftMetric.IS_LEADER)
-    assert follower.word(RaftMetric.LEADER) == leader.id
-    assert leader.word(RaftMetric.TERM) == term
+    assert leader.word(RaftState.is_leader)
+    assert follower.word(RaftState.leader) == leader.id
+    assert leader.word(RaftState.term) == term
 
 
 def test_messages_that_are_not_the_senders_own_are_refused(bench: Bench) -> None:
@@ -392,11 +394,10 @@ def test_refused_messages_are_told_once_a_second_at_most(
 
 def test_a_start_beside_active_peers_is_fast(bench: Bench) -> None:
     node = next(iter(bench.nodes.values()))
-    block = node.actor.board.block("transport") + Cell.METRICS
-    node.actor._words[block + TransportMetric.ACTIVE_PEERS] = 2
+    TransportStateWriter(node.actor.board).active_peers = 2
 
     for _ in range(16):
-        if any(n.word(RaftMetric.IS_LEADER) for n in bench.nodes.values()):
+        if any(n.word(RaftState.is_leader) for n in bench.nodes.values()):
             return
         bench.tick(node)
 

@@ -14,9 +14,9 @@ import pytest
 from tests.actors.raft_node.test_cluster import Bench
 from tests.stopwatch import Stopwatch
 from trouped.actors.messages import PeerMessages, PeerReceived, Propose
-from trouped.actors.metrics import RaftMetric
 from trouped.actors.raft_node import recovery
 from trouped.actors.raft_node.log import FAST_SYNC_NS
+from trouped.actors.shared.raft_state import RaftState
 from trouped.storage.faults import FaultyFiles
 from trouped.storage.files import SCALE_VARIABLE, OsFiles, scaled
 from trouped.storage.wal.log import SEGMENT_BYTES
@@ -68,20 +68,20 @@ def test_slow_syncs_of_the_next_segment_hold_up_no_heartbeat(
 ) -> None:
     leader = bench.elect()
     assert files.waiting.wait(10)
-    term = leader.word(RaftMetric.TERM)
+    term = leader.word(RaftState.term)
 
     for _ in range(50):
         bench.tick(*bench.nodes.values())
 
-    assert leader.word(RaftMetric.IS_LEADER)
-    assert {node.word(RaftMetric.TERM) for node in bench.nodes.values()} == {term}
+    assert leader.word(RaftState.is_leader)
+    assert {node.word(RaftState.term) for node in bench.nodes.values()} == {term}
 
 
 @pytest.mark.thorough
 def test_a_full_segment_waits_for_no_sync_of_the_next_one(bench: Bench, files: HeldFiles) -> None:
     leader = bench.elect()
     assert files.waiting.wait(10)
-    term = leader.word(RaftMetric.TERM)
+    term = leader.word(RaftState.term)
     batches = 3 * scaled(SEGMENT_BYTES) // 2 // 4096
 
     for _ in range(batches):
@@ -89,8 +89,8 @@ def test_a_full_segment_waits_for_no_sync_of_the_next_one(bench: Bench, files: H
         bench.settle()
         bench.tick(*bench.nodes.values())
 
-    assert leader.word(RaftMetric.IS_LEADER)
-    assert leader.word(RaftMetric.TERM) == term
+    assert leader.word(RaftState.is_leader)
+    assert leader.word(RaftState.term) == term
     assert leader.actor._applied_index >= batches
     assert [len(node.actor._log.wal.segments) for node in bench.nodes.values()] == [1, 1, 1]
     files.gate.set()
@@ -147,7 +147,7 @@ def test_a_roll_on_a_disk_that_syncs_in_500_ms_holds_up_no_heartbeat(
 
     assert rolls_in_doubt
     assert longest < 0.25
-    assert leader.word(RaftMetric.IS_LEADER)
+    assert leader.word(RaftState.is_leader)
     control.unlink()
     last = leader.actor._log.wal.last_index
     bench.settle()

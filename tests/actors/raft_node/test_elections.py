@@ -8,23 +8,24 @@ import time
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
 from tests.actors.boards import make_board
+from tests.sim.process import SimBoard
 from trouped.actors.metrics import RaftMetric
 from trouped.actors.peer_words import PeerWords
 from trouped.actors.raft_node import roles as raft_roles
 from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections
 from trouped.actors.raft_node.grant import Granting, boottime_ns
 from trouped.actors.raft_node.roles import RoleWords
+from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.config import Config
 from trouped.raft.messages import MsgHeartbeat, MsgPreVote, MsgVote
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import ConfState, HardState
 from trouped.raft.storage import MemoryStorage
-from trouped.transport.counters import Cell
 from trouped.transport.log import Logger
 
 TIMEOUT = 1.0
@@ -216,23 +217,20 @@ class Words:
     """A block of the board."""
 
     def __init__(self) -> None:
-        self.words: dict[RaftMetric, int] = {}
-
-    def read(self, place: int) -> int:
-        """Return the word at a place of the block."""
-        return self.words.get(RaftMetric(place - Cell.METRICS), 0)
+        self.shared = RaftStateWriter(cast("Any", SimBoard()))
+        self.counted: list[RaftMetric] = []
 
     def roles(self, descriptor: int | None = None) -> RoleWords:
         """Return the words of one incarnation, which logs to a descriptor."""
         nowhere = os.open(os.devnull, os.O_WRONLY) if descriptor is None else descriptor
         log = Logger(nowhere, "raft-node")
-        return RoleWords(self.read, self.words.__setitem__, log, HEARTBEAT, TIMEOUT)
+        return RoleWords(self.shared, self.counted.append, log, HEARTBEAT, TIMEOUT)
 
 
 def led(words: Words, term: int, ago: float) -> None:
     """Say that the incarnation before led a term and died so many seconds ago."""
-    words.words[RaftMetric.LED_TERM] = term
-    words.words[RaftMetric.LED_AT] = boottime_ns() - int(ago * 1e9)
+    words.shared.led_term = term
+    words.shared.led_at = boottime_ns() - int(ago * 1e9)
 
 
 def test_the_licence_is_for_the_term_that_was_led_a_moment_ago_and_once() -> None:
@@ -278,11 +276,11 @@ def test_a_leader_that_ticks_late_has_failed_to_send_heartbeats(
     roles.stamp(node)
     now += int(1.9 * HEARTBEAT * 1e9)
     roles.stamp(node)
-    assert RaftMetric.HEARTBEATS_LATE not in words.words
+    assert words.counted == []
     now += int(2.1 * HEARTBEAT * 1e9)
     roles.stamp(node)
 
-    assert words.words[RaftMetric.HEARTBEATS_LATE] == 1
+    assert words.counted == [RaftMetric.HEARTBEATS_LATE]
 
 
 def test_a_grant_runs_from_the_moment_its_round_was_sent() -> None:

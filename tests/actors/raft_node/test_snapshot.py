@@ -8,8 +8,8 @@ import pytest
 
 from tests.actors.raft_node.test_cluster import Bench
 from trouped.actors.messages import AppliedTo, SnapshotReceived
-from trouped.actors.metrics import RaftMetric
 from trouped.actors.peer_codec import encode_peer
+from trouped.actors.shared.raft_state import RaftState
 from trouped.raft.change import ConfChange, ConfChangeType, encode
 from trouped.raft.messages import MsgApp, MsgSnap
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
@@ -26,7 +26,7 @@ def test_a_change_applied_when_a_snapshot_comes_is_not_made_on_top_of_it(
     bench = Bench(tmp_path)
     leader = bench.elect()
     follower = bench.others(leader)[0]
-    actor, term = follower.actor, leader.word(RaftMetric.TERM)
+    actor, term = follower.actor, leader.word(RaftState.term)
     last = actor._storage.last_index()
     kind, data = encode(ConfChange(ConfChangeType.ADD_LEARNER_NODE, LEARNER))
     changed = Entry(term, last + 1, data, kind)

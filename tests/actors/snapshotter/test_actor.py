@@ -23,8 +23,10 @@ from trouped.actors.messages import (
     SnapshotReceived,
     SnapshotStatus,
 )
-from trouped.actors.metrics import ApplierMetric, RaftMetric, SnapshotterMetric
+from trouped.actors.metrics import SnapshotterMetric
 from trouped.actors.peer_codec import decode_peer, encode_peer
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.snapshotter import actor as snapshotter_module
 from trouped.actors.snapshotter.actor import COPY_BYTES, LOG_BYTES_MAX, Snapshotter
 from trouped.raft.messages import MsgSnap
@@ -44,7 +46,7 @@ class Side:
         folder.mkdir()
         self.id = member_id
         self.board = make_board(folder)
-        self.board.set("raft-node", Cell.METRICS + RaftMetric.MEMBER_ID, member_id)
+        self.board.set("raft-node", RaftState.member_id.cell, member_id)
         self.database = Database(folder / "member" / "db")
         self.actor = Snapshotter(context(folder, "snapshotter", {}))
         self.sent: list[tuple[str, Any]] = []
@@ -165,7 +167,7 @@ def test_a_checkpoint_follows_what_has_grown_since_the_last(
 
     def checkpoints(size: int, entries_bytes: int = 0) -> int:
         leader.database.put(1)
-        leader.board.set("raft-node", Cell.METRICS + RaftMetric.WAL_BYTES, entries_bytes)
+        leader.board.set("raft-node", RaftState.wal_bytes.cell, entries_bytes)
         leader.actor.committed(Committed(leader.database.index, size))
         leader.tick()
         return leader.word(SnapshotterMetric.CHECKPOINTS)
@@ -209,7 +211,7 @@ def test_the_old_file_is_purged_when_everybody_has_let_go(sides: dict[int, Side]
     open_installed(directory, TERM, 101).close()
     set_current(directory, f"db.{TERM}-101")
     follower.database = Database(directory)
-    follower.board.set("applier", Cell.METRICS + ApplierMetric.APPLIED_INDEX, 101)
+    follower.board.set("applier", ApplierState.applied_index.cell, 101)
     follower.actor._purge()
 
     names = set(FILES.list(directory))

@@ -11,12 +11,12 @@ from tests.actors.test_applier import SESSION, Bench, opening, put
 from tests.storage.snapshot_bench import TERM, Database, announced, made
 from trouped.actors import applier as applier_module
 from trouped.actors.messages import Applied, AppliedTo, Apply, InstallSnapshot, Prune, Pruned
-from trouped.actors.metrics import ApplierMetric
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.slots import Slot, cell_of
 from trouped.storage.database import DatabaseError, generation, set_current
 from trouped.storage.files import OsFiles
 from trouped.storage.reader import Reader
 from trouped.storage.snapshot import publish
-from trouped.transport.counters import Cell
 from trouped.transport.mailbox import Flush
 
 FILES = OsFiles()
@@ -52,8 +52,8 @@ def go_on(bench: Bench, *batches: bytes) -> None:
     bench.actor.flush(Flush())
 
 
-def word(bench: Bench, metric: ApplierMetric) -> int:
-    return bench.actor.board.get("applier", Cell.METRICS + metric)
+def word(bench: Bench, metric: Slot | int) -> int:
+    return bench.actor.board.get("applier", cell_of(metric))
 
 
 def test_everybody_hears_of_the_new_state(bench: Bench, tmp_path: Path) -> None:
@@ -63,8 +63,8 @@ def test_everybody_hears_of_the_new_state(bench: Bench, tmp_path: Path) -> None:
 
     assert Applied(61, 61, []) in [m for to, m in bench.sent if to == "gateway-0"]
     assert AppliedTo(61) in [m for to, m in bench.sent if to == "raft-node"]
-    assert word(bench, ApplierMetric.GENERATION) == 61
-    assert word(bench, ApplierMetric.APPLIED_INDEX) == 61
+    assert word(bench, ApplierState.generation) == 61
+    assert word(bench, ApplierState.applied_index) == 61
     assert bench.actor.have("raft-node") == 61
     assert bench.reader.reopen()
     assert bench.value(b"k") == b"61." * 25

@@ -1,0 +1,132 @@
+"""The applier's coordination state: how far the database has got.
+
+The slots that describe the database are stored after COMMIT and before any `Applied` message is
+sent. The database is the authority; no read is served and no write is acknowledged from a slot.
+"""
+
+from __future__ import annotations
+
+from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
+from trouped.transport.counters import Cell
+
+
+class ApplierState(SharedState):
+    """Read-only view of the applier's slots."""
+
+    owner = "applier"
+
+    applied_index = Slot(
+        Cell.SHARED + 0,
+        readers="raft node, gateways, lessor, snapshotter, transport",
+        ordering=Ordering.DATABASE,
+        if_stale=(
+            "It is a lower bound: flow control, cleanup and retries act later. A reader that needs "
+            "the data checks the applied index of its own read transaction."
+        ),
+        why_shared="Changes with every commit; a message would wake each reader every time.",
+    )
+    """The index of the last committed transaction."""
+
+    revision = Slot(
+        Cell.SHARED + 1,
+        readers="gateways, compactor",
+        ordering=Ordering.MESSAGE,
+        if_stale=(
+            "A keep-alive header shows an older revision, auto-compaction keeps more history, or "
+            "watchers are woken one tick later."
+        ),
+        why_shared="Changes with every commit; a message would wake each reader every time.",
+    )
+    """The current revision."""
+
+    auth = Slot(
+        Cell.SHARED + 2,
+        readers="gateways",
+        ordering=Ordering.MESSAGE,
+        if_stale=(
+            "It is current once an Applied message has acknowledged the change. Only the v2 API "
+            "and lease keep-alives use it; other requests are authorized from the database."
+        ),
+        why_shared="Polled per request.",
+    )
+    """The authentication state, as `kv.auth.state.AuthState.packed`."""
+
+    generation = Slot(
+        Cell.SHARED + 3,
+        readers="gateways, lessor",
+        ordering=Ordering.DATABASE,
+        if_stale=(
+            "The reader stays on the previous file, whose applied index is too low to serve a "
+            "linearizable read. The CURRENT file, synced earlier, names the file to open."
+        ),
+        why_shared="Polled per turn of a gateway's loop.",
+    )
+    """The Raft index in the name of the database file in use."""
+
+    pruned_to = Slot(
+        Cell.SHARED + 4,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="A physical compaction is answered one tick later.",
+        why_shared="Any gateway may wait for it, across restarts of the applier.",
+    )
+    """The revision up to which compacted history has been deleted."""
+
+    lease_index = Slot(
+        Cell.SHARED + 5,
+        readers="lessor",
+        ordering=Ordering.DATABASE,
+        if_stale="The lessor notices a lost LeaseFacts message one tick later.",
+        why_shared="It reveals that a message was lost.",
+    )
+    """The index of the last transaction that changed leases."""
+
+    requests = Slot(
+        Cell.SHARED + 6,
+        readers="raft node",
+        ordering=Ordering.NONE,
+        if_stale="The Raft log is compacted one checkpoint later.",
+        why_shared="Changes with every commit; a message would wake each reader every time.",
+    )
+    """Requests applied since the member started."""
+
+    no_space = Slot(
+        Cell.SHARED + 7,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="A write waits instead of being refused, or is refused a moment longer.",
+        why_shared="The applier may be blocked while it is set.",
+    )
+    """1 while the database lacks disk space or the reserve is used up."""
+
+    v2_index = Slot(
+        Cell.SHARED + 8,
+        readers="gateways",
+        ordering=Ordering.DATABASE,
+        if_stale="v2 watchers are woken one tick later.",
+        why_shared="Changes with every commit; a message would wake each reader every time.",
+    )
+    """The index of the v2 store; 0 if it was never used."""
+
+    v2_expiry = Slot(
+        Cell.SHARED + 9,
+        readers="lessor",
+        ordering=Ordering.NONE,
+        if_stale="A SYNC is proposed one tick later, or in vain.",
+        why_shared="Changes with every commit; a message would wake each reader every time.",
+    )
+    """When the next v2 node expires (Unix time, ns); 0 if none does."""
+
+    long_reads_rest_until_ns = Slot(
+        Cell.SHARED + 10,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="The reset is retried. SQLite's own locks protect the readers.",
+        why_shared="Polled between the slices of a long read.",
+    )
+    """Until when long reads pause so that the SQLite WAL can be reset (CLOCK_MONOTONIC); 0 after a
+    reset."""
+
+
+class ApplierStateWriter(ApplierState, Writer):
+    """Writable view, for the applier only."""

@@ -1,0 +1,53 @@
+"""The compactor's coordination state: the progress of defragmentation."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.actors.messages import Vacuuming
+from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
+from trouped.transport.counters import Cell
+
+_OUTCOME_BITS: Final = 8
+
+
+class CompactorState(SharedState):
+    """Read-only view of the compactor's slots."""
+
+    owner = "compactor"
+
+    defrag_inflight = Slot(
+        Cell.SHARED + 0,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="The gRPC health status changes one tick later.",
+        why_shared="Gateways have no stream from the compactor.",
+    )
+    """1 while a defragmentation is running."""
+
+    defrag_result = Slot(
+        Cell.SHARED + 1,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="Defragment is answered one tick later.",
+        why_shared="The result must survive a restart of the compactor.",
+    )
+    """The number of finished runs and the outcome of the last, packed so that they are read
+    together."""
+
+    @property
+    def defrags_ended(self) -> int:
+        """How many defragmentations have ended, successfully or not."""
+        return self.defrag_result >> _OUTCOME_BITS
+
+    def last_defrag(self) -> tuple[int, int]:
+        """Return `defrags_ended` and the last run's `Vacuuming` value, from a single load."""
+        return divmod(self.defrag_result, 1 << _OUTCOME_BITS)
+
+
+class CompactorStateWriter(CompactorState, Writer):
+    """Writable view, for the compactor only."""
+
+    def end_defrag(self, outcome: Vacuuming) -> None:
+        """Publish the end of a run and its outcome with a single store."""
+        self.defrag_result = (self.defrags_ended + 1) << _OUTCOME_BITS | outcome

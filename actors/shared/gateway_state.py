@@ -1,0 +1,99 @@
+"""A gateway's coordination state: its load, its readiness and what its clients wait for."""
+
+from __future__ import annotations
+
+from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
+from trouped.transport.counters import Board, Cell
+
+
+class GatewayState(SharedState):
+    """Read-only view of one gateway's slots."""
+
+    owner = "gateway"
+
+    ready = Slot(
+        Cell.SHARED + 0,
+        readers="other gateways, root",
+        ordering=Ordering.NONE,
+        if_stale="Readiness is reported one poll later.",
+        why_shared="Gateways have no streams to each other or to root.",
+    )
+    """1 once the gateway's session is open and the member is published."""
+
+    turns = Slot(
+        Cell.SHARED + 1,
+        readers="other gateways",
+        ordering=Ordering.NONE,
+        if_stale="Another gateway accepts connections that this one could have taken.",
+        why_shared="It reveals that the writer is frozen.",
+    )
+    """Advances ten times a second while the gateway accepts connections."""
+
+    connections = Slot(
+        Cell.CONNECTIONS,
+        readers="other gateways, raft node",
+        ordering=Ordering.NONE,
+        if_stale="Connections are spread less evenly, or a follower applies a little later.",
+        why_shared="Polled for every new connection.",
+    )
+    """Open client connections."""
+
+    accepted = Slot(
+        Cell.ACCEPTED,
+        readers="root",
+        ordering=Ordering.NONE,
+        if_stale="Root judges a gateway by it only after that gateway has exited.",
+        why_shared="Must outlive the process that wrote it.",
+    )
+    """The newest incarnation that has begun to accept clients."""
+
+    follows = Slot(
+        Cell.SHARED + 2,
+        readers="applier",
+        ordering=Ordering.NONE,
+        if_stale=(
+            "The applier omits one notification. The gateway's 100 ms tick checks for new commits "
+            "regardless, so an event or a read is delayed but never lost."
+        ),
+        why_shared="Polled per commit, and needs no replay when the applier restarts.",
+    )
+    """1 while watchers or reads wait here, so that the applier reports every commit."""
+
+    unread_revision = Slot(
+        Cell.SHARED + 3,
+        readers="compactor",
+        ordering=Ordering.DATABASE,
+        if_stale=(
+            "Pruning waits longer, or a watcher is cancelled as compacted: the gateway checks what "
+            "was pruned in the transaction that reads the events."
+        ),
+        why_shared="Changes with every revision, and must hold while the gateway is frozen.",
+    )
+    """The first revision that watchers here have yet to read, or 0. Pruning waits for it."""
+
+    defrag_awaited = Slot(
+        Cell.SHARED + 4,
+        readers="compactor",
+        ordering=Ordering.NONE,
+        if_stale="The defragmentation starts one tick later.",
+        why_shared="The request must survive a restart of the compactor.",
+    )
+    """The number of the defragmentation whose end clients wait for."""
+
+    answers_until = Slot(
+        Cell.SHARED + 5,
+        readers="root",
+        ordering=Ordering.NONE,
+        if_stale="Root applies its ordinary stop timeout.",
+        why_shared="Gateways have no stream to root, and root never waits for a child.",
+    )
+    """Until when a graceful stop waits for responses in flight (CLOCK_MONOTONIC, ns), or 0."""
+
+
+class GatewayStateWriter(GatewayState, Writer):
+    """Writable view, for that gateway only."""
+
+
+def gateway_states(board: Board) -> list[GatewayState]:
+    """Return a read-only view of every gateway of the member."""
+    return [GatewayState(board, name) for name in board.names if name.startswith("gateway-")]

@@ -1,0 +1,93 @@
+"""The state of an actor's process: whether it runs, and whether it makes progress.
+
+These slots are the header of every actor's block (`transport.counters.Cell`). They have no writer
+view, because the supervisor and the message loop write them directly. Root writes `incarnation`,
+`pid` and `state`, except that the actor itself changes STARTING to RUNNING. The actor's own thread
+writes the rest.
+"""
+
+from __future__ import annotations
+
+from trouped.actors.shared.slots import Ordering, SharedState, Slot
+from trouped.transport.counters import Cell
+
+
+class ProcessState(SharedState):
+    """Read-only view of one process's slots."""
+
+    owner = "any actor"
+
+    incarnation = Slot(
+        Cell.INCARNATION,
+        readers="its neighbours, the actor itself",
+        ordering=Ordering.NONE,
+        if_stale="A Hello goes to the previous incarnation's socket and is repeated.",
+        why_shared="It is needed to open the stream that would carry the message.",
+    )
+    """How often the actor has been started."""
+
+    pid = Slot(
+        Cell.PID,
+        readers="gateways, root",
+        ordering=Ordering.NONE,
+        if_stale="A dead gateway counts as alive until its turns stop advancing.",
+        why_shared="Must be readable while the writer is down or frozen.",
+    )
+    """The process ID, or 0 while the actor is down."""
+
+    state = Slot(
+        Cell.STATE,
+        readers="gateways, root",
+        ordering=Ordering.NONE,
+        if_stale="It is polled again one tick later.",
+        why_shared="Must be readable while the writer is down or frozen.",
+    )
+    """A `transport.counters.State`."""
+
+    tag = Slot(
+        Cell.TAG,
+        readers="root, gateways",
+        ordering=Ordering.NONE,
+        if_stale="See since_ns.",
+        why_shared="It reveals that the writer is frozen.",
+    )
+    """The wire tag of the message being handled, or 0 while idle."""
+
+    since_ns = Slot(
+        Cell.SINCE_NS,
+        readers="root, gateways",
+        ordering=Ordering.NONE,
+        if_stale=(
+            "Paired with a newer tag, it is the start of the previous message. A gateway then "
+            "delays a retry or uses ReadIndex; root counts from its previous poll at most."
+        ),
+        why_shared="It reveals that the writer is frozen.",
+    )
+    """When the current message was begun (CLOCK_MONOTONIC)."""
+
+    loops = Slot(
+        Cell.LOOPS,
+        readers="root",
+        ordering=Ordering.NONE,
+        if_stale="Progress is seen one poll later, far within the timeout.",
+        why_shared="It reveals that the writer is frozen.",
+    )
+    """Turns of the actor's loop."""
+
+    handled = Slot(
+        Cell.HANDLED,
+        readers="root",
+        ordering=Ordering.NONE,
+        if_stale="Progress is seen one poll later, far within the timeout.",
+        why_shared="It reveals that the writer is frozen.",
+    )
+    """Messages handled."""
+
+    batches = Slot(
+        Cell.BATCHES,
+        readers="root",
+        ordering=Ordering.NONE,
+        if_stale="Progress is seen one poll later, far within the timeout.",
+        why_shared="It reveals that the writer is frozen.",
+    )
+    """Batches flushed."""

@@ -1,0 +1,165 @@
+"""The raft node's coordination state: identity, role and progress of the Raft log."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.actors.metrics import PEER_SLOTS
+from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
+from trouped.transport.counters import Cell
+
+HEARD_ROWS: Final = range(Cell.SHARED + 16, Cell.SHARED + 16 + 2 * PEER_SLOTS, 2)
+"""One row for each directly connected peer: its ID, and when it was last heard."""
+
+
+class RaftState(SharedState):
+    """Read-only view of the raft node's slots."""
+
+    owner = "raft-node"
+
+    member_id = Slot(
+        Cell.SHARED + 0,
+        readers="gateways, transport, lessor, compactor, snapshotter",
+        ordering=Ordering.NONE,
+        if_stale="Readers wait until it is not 0.",
+        why_shared="Must be readable while the writer is down or frozen.",
+    )
+    """This member's ID; 0 until the raft node has read it. It never changes afterwards."""
+
+    cluster_id = Slot(
+        Cell.SHARED + 1,
+        readers="gateways, transport",
+        ordering=Ordering.NONE,
+        if_stale="Readers wait until it is not 0, and do not infer that from member_id.",
+        why_shared="Must be readable while the writer is down or frozen.",
+    )
+    """The cluster's ID; 0 until the raft node has read it. It never changes afterwards."""
+
+    term = Slot(
+        Cell.SHARED + 2,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="A response header shows an older term, or leases are listed unsorted.",
+        why_shared="Polled per request.",
+    )
+    """The current Raft term. It may be older or newer than `leader`."""
+
+    leader = Slot(
+        Cell.SHARED + 3,
+        readers="gateways, lessor",
+        ordering=Ordering.NONE,
+        if_stale="A request goes to a former leader, or waits, and is retried.",
+        why_shared="Polled per request.",
+    )
+    """The leader's ID, or 0 if there is none."""
+
+    is_leader = Slot(
+        Cell.SHARED + 4,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="Housekeeping is proposed late or twice; Raft orders the proposals.",
+        why_shared="Must be readable while the writer is down or frozen.",
+    )
+    """1 while this member is the leader. It grants no authority; a Grant message does."""
+
+    committed_index = Slot(
+        Cell.SHARED + 5,
+        readers="applier, gateways",
+        ordering=Ordering.NONE,
+        if_stale=(
+            "The applier commits later, on CommittedTo. It trusts this slot only for entries of a "
+            "sole voter, which no other leader can replace. Gateways use it for backpressure, "
+            "status and the learner promotion check."
+        ),
+        why_shared="The applier polls it to save one process wake-up per write.",
+    )
+    """The commit index. A sole voter advances it as soon as its fdatasync has returned."""
+
+    sole_voter = Slot(
+        Cell.SHARED + 6,
+        readers="gateways, transport",
+        ordering=Ordering.DATABASE,
+        if_stale=(
+            "A stale 0 costs a ReadIndex. A gateway uses any other value only after its own "
+            "database connection has reached that index. The slot is cleared before a membership "
+            "change is written or sent, so a request that follows a write acknowledged by another "
+            "member finds it cleared."
+        ),
+        why_shared="Polled per read, and keeps reads available while the raft node is down.",
+    )
+    """0, unless this member leads a cluster that has no other member. Then it is an applied index:
+    a database that has reached it holds every acknowledged write, so reads skip ReadIndex."""
+
+    no_space = Slot(
+        Cell.SHARED + 7,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="A write waits instead of being refused, or is refused a moment longer.",
+        why_shared="The raft node is blocked while it is set.",
+    )
+    """1 while the Raft log waits for disk space."""
+
+    sync_since_ns = Slot(
+        Cell.SHARED + 8,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="A sole voter's read takes the other of two linearizable paths.",
+        why_shared="The writer is blocked in fdatasync while it matters.",
+    )
+    """When the sync in progress began (CLOCK_MONOTONIC), or 0. The sync thread writes it."""
+
+    wal_bytes = Slot(
+        Cell.SHARED + 9,
+        readers="snapshotter",
+        ordering=Ordering.NONE,
+        if_stale="A checkpoint starts later.",
+        why_shared="Changes with every batch; a message would wake the snapshotter each time.",
+    )
+    """Bytes of entries appended to the Raft log since the member started."""
+
+    led_term = Slot(
+        Cell.SHARED + 10,
+        readers="the next raft node",
+        ordering=Ordering.RESTART,
+        if_stale="It is compared with the term in the Raft log, and only speeds up an election.",
+        why_shared="Must outlive the process that wrote it.",
+    )
+    """The term in which this member is the leader, or 0."""
+
+    led_at = Slot(
+        Cell.SHARED + 11,
+        readers="the next raft node",
+        ordering=Ordering.RESTART,
+        if_stale="The successor waits for an ordinary election timeout.",
+        why_shared="Must outlive the process that wrote it.",
+    )
+    """The time of the last tick as leader (CLOCK_BOOTTIME, ns)."""
+
+    wal_resume_at = Slot(
+        Cell.SHARED + 12,
+        readers="the next raft node",
+        ordering=Ordering.RESTART,
+        if_stale="Replay starts earlier and takes longer.",
+        why_shared="Must outlive the process that wrote it.",
+    )
+    """Where replay of the Raft log may start; see `Wal.resume_at`."""
+
+    def heard_seconds(self, member: int) -> float:
+        """Return when a peer last sent on a direct connection (CLOCK_MONOTONIC); 0.0 if never.
+
+        Reader: the transport, as a sign that the peer is alive. No ordering is required: a stale
+        or mismatched row makes a peer look active or silent for one more timeout at most. It is not
+        a message because it changes with every frame.
+        """
+        cells = self.cells
+        return next((cells[row + 1] / 1e9 for row in HEARD_ROWS if cells[row] == member), 0.0)
+
+
+class RaftStateWriter(RaftState, Writer):
+    """Writable view, for the raft node only."""
+
+    def set_heard(self, row: int, member: int, time_ns: int) -> None:
+        """Record when the peer in row number `row` was last heard."""
+        first = HEARD_ROWS[row]
+        self.cells[first] = member
+        self.cells[first + 1] = time_ns

@@ -1,0 +1,91 @@
+"""Typed access to coordination state in shared memory.
+
+A *slot* is one aligned 64-bit value in an actor's block of the shared table. It has a single
+writer, so it needs no lock, and a reader never sees half of a value. Slots start at zero with the
+member and keep their values when their writer restarts.
+
+Python has no memory fences, and a CPU such as ARM may make two stores, or two loads, visible out of
+order. So the value of one slot never says anything about another slot or about the database. Each
+slot names the `Ordering` that makes it safe to use.
+
+A state class, such as `RaftState`, is a read-only view of one actor's slots. Only that actor
+creates the matching `Writer` subclass. tests/actors/test_shared_state.py enforces these rules.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, ClassVar, overload
+
+from trouped.transport.counters import Board, Cell
+
+
+class Ordering(Enum):
+    """What a slot's readers rely on, instead of the order of plain loads and stores."""
+
+    NONE = "the value stands alone"
+    MESSAGE = "stored before a message is sent, loaded after that message or its effect arrives"
+    DATABASE = "a hint that the reader validates against the database"
+    RESTART = "loaded only by the writer's successor, which starts after the writer has exited"
+
+
+class Slot(property):
+    """One value of a state class, with its documentation. Reads and writes like an attribute."""
+
+    def __init__(
+        self, cell: int, *, readers: str, ordering: Ordering, if_stale: str, why_shared: str
+    ) -> None:
+        """`cell` is the position in the actor's block; `why_shared` why it is not a message."""
+        self.cell = cell = int(cell)
+        self.readers = readers
+        self.ordering = ordering
+        self.if_stale = if_stale
+        self.why_shared = why_shared
+
+        def load(state: SharedState) -> int:
+            return state.cells[cell]
+
+        def store(state: SharedState, value: int) -> None:
+            state.cells[cell] = value
+
+        super().__init__(load, store)
+
+    def __set_name__(self, state: type[SharedState], name: str) -> None:
+        self.owner = state.owner
+
+    if TYPE_CHECKING:
+
+        @overload  # type: ignore[override]
+        def __get__(self, state: None, owner: type, /) -> Slot: ...
+        @overload
+        def __get__(self, state: SharedState, owner: type, /) -> int: ...
+        def __get__(self, state: SharedState | None, owner: type, /) -> Slot | int: ...
+        def __set__(self, state: Writer, value: int, /) -> None: ...
+
+
+class SharedState:
+    """A read-only view of the slots of one actor."""
+
+    owner: ClassVar[str]
+    """The name of the actor that writes the slots, or its kind if there are several."""
+
+    def __init__(self, board: Board, name: str = "") -> None:
+        """`name` selects the actor if there are several of its kind."""
+        first = board.block(name or self.owner)
+        cells = board.words[first : first + Cell.METRICS]
+        self.cells = cells if isinstance(self, Writer) else cells.toreadonly()
+
+    @classmethod
+    def slots(cls) -> dict[str, Slot]:
+        """Return the slots by name."""
+        found = ((name, getattr(cls, name)) for name in dir(cls))
+        return {name: slot for name, slot in found if isinstance(slot, Slot)}
+
+
+class Writer(SharedState):
+    """Makes a view writable. Only the actor that owns the slots may create one."""
+
+
+def cell_of(value: Slot | int) -> int:
+    """Return the position of a slot or a counter in its actor's block; for display and tools."""
+    return value.cell if isinstance(value, Slot) else Cell.METRICS + value

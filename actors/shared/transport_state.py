@@ -1,0 +1,100 @@
+"""The transport's coordination state: what it knows about the other members."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from trouped.actors.metrics import PEER_SLOTS
+from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
+from trouped.transport.counters import Cell
+
+
+class PeerStatus(NamedTuple):
+    """One row of the peer table."""
+
+    id: int
+    active_since_ns: int = 0
+    """CLOCK_MONOTONIC; 0 while the peer does not answer."""
+    round_trip_ns: int = 0
+    applied_index: int = 0
+
+
+_ROW: Final = len(PeerStatus._fields)
+PEER_ROWS: Final = range(Cell.SHARED + 8, Cell.SHARED + 8 + _ROW * PEER_SLOTS, _ROW)
+
+
+class TransportState(SharedState):
+    """Read-only view of the transport's slots."""
+
+    owner = "transport"
+
+    active_peers = Slot(
+        Cell.SHARED + 0,
+        readers="raft node",
+        ordering=Ordering.NONE,
+        if_stale="The first election starts one tick earlier or later.",
+        why_shared="Polled per Raft tick; a message would need a replay after every restart.",
+    )
+    """How many peers answer."""
+
+    standing = Slot(
+        Cell.SHARED + 1,
+        readers="raft node, gateways",
+        ordering=Ordering.NONE,
+        if_stale="Admission, or the stop of a removed member, comes one poll later.",
+        why_shared="Must be readable while the writer is down or frozen.",
+    )
+    """This member's `transport.peers.wire.Standing` with the first peer that answered."""
+
+    lowest_version = Slot(
+        Cell.SHARED + 2,
+        readers="gateways",
+        ordering=Ordering.NONE,
+        if_stale="The cluster version is updated one tick later.",
+        why_shared="Gateways have no stream from the transport.",
+    )
+    """The lowest version of all members (major << 16 | minor << 8 | patch); 0 if one is unknown."""
+
+    lowest_release = Slot(
+        Cell.SHARED + 3,
+        readers="gateways, lessor",
+        ordering=Ordering.NONE,
+        if_stale="It lags no more than the peers' own reports, which arrive over the network.",
+        why_shared="Polled per request.",
+    )
+    """One more than the lowest release of all members; 0 if one is unknown."""
+
+    faults = Slot(
+        Cell.SHARED + 4,
+        readers="raft node",
+        ordering=Ordering.NONE,
+        if_stale="An injected fault takes effect one turn later.",
+        why_shared=(
+            "Polled per turn of the raft node; a message would need a replay after every restart."
+        ),
+    )
+    """1 while link faults are injected. All peer traffic then passes through the transport."""
+
+    def peers(self) -> list[PeerStatus]:
+        """Return the status of each peer.
+
+        Readers: gateways and the raft node, for timeout messages, election timing and the health
+        checks before a membership change. No ordering is required. A row read while the membership
+        changes may mix two peers, which is as harmless as a peer that fails right after the check:
+        Raft's safety does not depend on it. It is not a message because it changes with every
+        probe, and must be readable while the transport is down.
+        """
+        rows = (PeerStatus(*self.cells[row : row + _ROW]) for row in PEER_ROWS)
+        return [peer for peer in rows if peer.id]
+
+
+class TransportStateWriter(TransportState, Writer):
+    """Writable view, for the transport only."""
+
+    def set_peers(self, peers: Sequence[PeerStatus]) -> None:
+        """Replace the peer table; peers beyond PEER_SLOTS are left out."""
+        for number, row in enumerate(PEER_ROWS):
+            peer = peers[number] if number < len(peers) else PeerStatus(0)
+            for cell, value in enumerate(peer, row):
+                self.cells[cell] = value
