@@ -16,7 +16,7 @@ from typing import Any
 
 from trouped.actors.peer_addresses import AddressCheck
 from trouped.actors.peer_pages import PeerPages
-from trouped.actors.peer_plaintext import is_marked, mark, may_fall_back
+from trouped.actors.peer_plaintext import is_marked, may_fall_back
 from trouped.api.certificates import (
     WRONG_NAME,
     Certificates,
@@ -32,8 +32,6 @@ from trouped.api.handshake_errors import reason_of
 from trouped.transport.log import Logger
 from trouped.transport.peers.direct import RefusedError
 from trouped.transport.peers.door import ENDED, DoorSettings
-
-__all__ = ["PeerTls", "door_settings", "mark", "settings_of", "sort_listeners"]
 
 
 def sort_listeners(

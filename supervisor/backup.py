@@ -156,7 +156,7 @@ def _restore(arguments: Arguments) -> None:
         _log("restoring snapshot", places)
         restore(file, data_dir, founding, wal_dir=wal_dir, bump=flags["bump-revision"])
     if any(url.startswith("https:") for url in founding.members[founding.name]):
-        from trouped.actors.peer_tls import mark
+        from trouped.actors.peer_plaintext import mark
 
         mark(data_dir)
     _log_members(founding)
