@@ -13,6 +13,13 @@ from trouped.transport.run_directory import ROOT_FILE, find_run_directory
 
 HEALTH_SECONDS: Final = 5.0
 
+KEY_COMMANDS = {
+    "put": "store a key",
+    "get": "print a key or a range of keys",
+    "del": "delete a key or a range of keys",
+    "watch": "print changes of keys as they happen",
+}
+
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
@@ -38,10 +45,8 @@ def parser() -> argparse.ArgumentParser:
         command.add_argument("actor", metavar="ACTOR", help="a name that troupectl tree shows")
         return command
 
-    commands.add_parser("put", help="store a key")
-    commands.add_parser("get", help="print a key or a range of keys")
-    commands.add_parser("del", help="delete a key or a range of keys")
-    commands.add_parser("watch", help="print changes of keys as they happen")
+    for name, text in KEY_COMMANDS.items():
+        commands.add_parser(name, help=text)
     add("tree", "who runs, who restarted, how often and why")
     command = add("top", "what every actor does now, live; q ends it")
     command.add_argument("--once", action="store_true", help="print one table and end")

@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 PROGRAMS: Final = {
     "isolate": "trouped.supervisor.isolate.prompt",
     "snapshot": "trouped.supervisor.backup",
-    "defrag": "trouped.supervisor.defragment",
+    "defrag": "trouped.supervisor.defrag_command",
 }
 KEY_COMMANDS: Final = ("put", "get", "del", "watch")
 KEY_PROGRAM: Final = "trouped.supervisor.etcdctl"

@@ -6,6 +6,7 @@ import socket
 from contextlib import closing
 from typing import Final
 
+from trouped.api.dial_errors import dial_error
 from trouped.api.urls import split_host_port
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs import LogSink
@@ -67,16 +68,6 @@ def _fault_of(url: str) -> str:
             return ""
     except OSError as error:
         return f'"{url}" failed to dial ({dial_error(host, int(port), error)})'
-
-
-def dial_error(host: str, port: int, error: OSError) -> str:
-    """Say in Go's words why there is no connection."""
-    if isinstance(error, socket.gaierror):
-        return f"dial tcp: lookup {host}: no such host"
-    if isinstance(error, TimeoutError) and error.errno is None:
-        return f"dial tcp {host}:{port}: i/o timeout"
-    reason = (error.strerror or str(error)).lower()
-    return f"dial tcp {host}:{port}: connect: {reason}"
 
 
 def addresses_of(host: str) -> list[str]:

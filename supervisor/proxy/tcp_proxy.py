@@ -14,9 +14,9 @@ import socket
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Final, cast
 
+from trouped.api.dial_errors import dial_error
 from trouped.api.go_syntax import SECOND, format_duration
 from trouped.api.tcp_keepalive import keep_alive
-from trouped.supervisor.proxy.endpoints import dial_error
 from trouped.supervisor.srv_records import SrvRecord
 
 ACCEPT_PAUSE: Final = 0.1  # after an accept that failed for want of descriptors

@@ -19,10 +19,10 @@ from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
 
 from trouped.api.containment import contain
+from trouped.api.dial_errors import dial_error
 from trouped.api.grpc_client import MESSAGE_BYTES_MAX, GrpcClientConnection
 from trouped.api.handshake_errors import reason_of
 from trouped.api.urls import split_host_port
-from trouped.supervisor.proxy.endpoints import dial_error
 from trouped.supervisor.proxy.member_list import list_members
 
 DIAL_SECONDS: Final = 5.0

@@ -21,7 +21,7 @@ from trouped.supervisor.proxy.options import OptionError
         ("get a", "etcdctl", "get a"),
         ("--hex -w json --user watch get a", "etcdctl", "--hex -w json --user watch get a"),
         ("--endpoints=x -wjson snapshot status f", "backup", "--endpoints=x -wjson status f"),
-        ("--timeout 1s defrag", "defragment", "--timeout 1s"),
+        ("--timeout 1s defrag", "defrag_command", "--timeout 1s"),
     ],
 )
 def test_flags_may_precede_the_command(line: str, module: str, rest: str) -> None:

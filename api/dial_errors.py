@@ -1,0 +1,15 @@
+"""Words a failed connection attempt as Go does."""
+
+from __future__ import annotations
+
+import socket
+
+
+def dial_error(host: str, port: int, error: OSError) -> str:
+    """Say in Go's words why there is no connection."""
+    if isinstance(error, socket.gaierror):
+        return f"dial tcp: lookup {host}: no such host"
+    if isinstance(error, TimeoutError) and error.errno is None:
+        return f"dial tcp {host}:{port}: i/o timeout"
+    reason = (error.strerror or str(error)).lower()
+    return f"dial tcp {host}:{port}: connect: {reason}"
