@@ -1,1 +1,1 @@
-"""One module, one actor, one process."""
+"""One package for each actor, and the messages that they exchange."""

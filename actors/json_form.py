@@ -21,12 +21,12 @@ from google.protobuf.message import DecodeError, Message
 
 from trouped.actors import messages
 from trouped.actors.wire import WIRE
+from trouped.base.records import field_names
+from trouped.base.redaction import redact_urls
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.pool import TYPE_BYTES
 from trouped.kv.batch import Batch, BatchDecodeError, Op, decode_batch, encode_batch
-from trouped.raft.message import field_names
 from trouped.raft.state import EntryType
-from trouped.transport.redaction import redact_urls
 
 CLASSES: Final[dict[str, type[Any]]] = {cls.__name__: cls for cls in WIRE.values()}
 _HINTS: Final[dict[type[Any], dict[str, Any]]] = {}

@@ -9,8 +9,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Any, Final
 
+from trouped.base.records import message
 from trouped.kv.operations import Operation
-from trouped.raft.message import message
 
 _AHEAD: Final = int(Operation.AHEAD)
 

@@ -19,8 +19,8 @@ from __future__ import annotations
 from typing import Final
 
 from trouped.actors import messages
-from trouped.transport.codec import Codec
-from trouped.transport.links import Hello, Welcome
+from trouped.transport.local.codec import Codec
+from trouped.transport.local.streams import Hello, Welcome
 
 WIRE: Final[dict[int, type]] = {
     1: Hello,

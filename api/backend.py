@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
-from trouped.api.grpc import Call
-from trouped.api.guard import Guard
+from trouped.api.auth.authenticator import Guard
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.cluster import Kind, Member, Past
 from trouped.kv.store import Lease
+from trouped.net.grpc.connection import Call
 
 
 class View(Protocol):

@@ -234,7 +234,7 @@ def free_port() -> int:
 
 def make_certificate(folder: Path) -> Path:
     """Make a certificate for 127.0.0.1 that vouches for itself, with its key beside it."""
-    from trouped.supervisor import client_tls
+    from trouped.supervisor.startup import client_tls
 
     until = datetime.now(UTC) + timedelta(days=1)
     path = folder / "server.crt"

@@ -21,9 +21,9 @@ import msgpack
 from trouped.etcdpb.rpc_pb2 import PutRequest, RangeRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.machine import Machine
-from trouped.storage.database import open_or_create
-from trouped.storage.reader import Reader
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.database import open_or_create
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.read.reader import Reader
 
 SESSION = 7
 VALUE_BYTES = 256

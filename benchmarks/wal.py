@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
-from trouped.storage.files import OsFiles
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 
 FILES = OsFiles()

@@ -31,8 +31,8 @@ from trouped.kv.errors import (
     EtcdError,
 )
 from trouped.kv.range import add_kvs, range_bounds
+from trouped.kv.response_size import Tally
 from trouped.kv.store import KV, SUB_MAX, Progress, Reads, Result
-from trouped.kv.tally import Tally
 from trouped.kv.writer import HistoryWriter
 
 NO_LEASE: Final = 0

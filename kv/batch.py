@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 import msgpack
 
-from trouped.raft.message import message
+from trouped.base.records import message
 
 FIXARRAY: Final = 0x90
 """The high bits of the byte that begins a msgpack array of up to 15 fields."""

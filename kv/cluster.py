@@ -16,6 +16,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgpack
 
+from trouped.base.records import frozen, replaced
 from trouped.kv.errors import (
     MEMBER_EXIST,
     MEMBER_NOT_ENOUGH_STARTED,
@@ -25,7 +26,6 @@ from trouped.kv.errors import (
     TOO_MANY_LEARNERS,
     EtcdError,
 )
-from trouped.raft.message import frozen, replaced
 
 REQUESTS_MAX: Final = 64
 

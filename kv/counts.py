@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.raft.message import slotted
+from trouped.base.records import slotted
 
 
 @slotted

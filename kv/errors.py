@@ -10,7 +10,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Final
 
-from trouped.raft.message import frozen
+from trouped.base.records import frozen
 
 
 class Code(IntEnum):

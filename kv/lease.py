@@ -21,8 +21,8 @@ import heapq
 from collections.abc import Iterable
 from typing import Final, Protocol
 
+from trouped.base.records import slotted
 from trouped.kv.store import Lease
-from trouped.raft.message import slotted
 
 SECOND_NS: Final = 1_000_000_000
 PENDING_MAX: Final = 16

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 import msgpack
 
+from trouped.base.records import message
 from trouped.etcdpb.rpc_pb2 import (
     AlarmRequest,
     AlarmType,
@@ -47,13 +48,12 @@ from trouped.kv.errors import (
     RevisionOverflowError,
 )
 from trouped.kv.lease_ops import LEASE_OPS, Leases
-from trouped.kv.recall import BODY_BYTES_MAX, is_recalled, recall
+from trouped.kv.response_size import RESPONSE_BYTES_MAX, Tally
+from trouped.kv.result_replay import BODY_BYTES_MAX, is_recalled, recall
 from trouped.kv.session import CLOSED, Sessions
 from trouped.kv.store import REVISION_MAX, SUB_BITS, Kept, Result, Store
-from trouped.kv.tally import RESPONSE_BYTES_MAX, Tally
 from trouped.kv.txn import apply_txn
 from trouped.kv.writer import HistoryWriter
-from trouped.raft.message import message
 
 if TYPE_CHECKING:
     from trouped.kv.auth.ranges import Ranges

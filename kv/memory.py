@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING
 
+from trouped.base.records import slotted
 from trouped.kv.cluster import Member, Past
 from trouped.kv.store import (
     KV,
@@ -25,7 +26,6 @@ from trouped.kv.store import (
     State,
     row_id,
 )
-from trouped.raft.message import slotted
 from trouped.raft.state import ConfState
 
 if TYPE_CHECKING:

@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
+from trouped.kv.response_size import Tally
 from trouped.kv.store import KV, Reads
-from trouped.kv.tally import Tally
 
 LIMIT_MAX: Final = 1 << 62
 _KEY, _VALUE, _CREATE, _MOD, _VERSION = range(5)

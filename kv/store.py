@@ -14,9 +14,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
+from trouped.base.records import frozen, slotted
 from trouped.kv.auth.state import FRESH
 from trouped.kv.cluster import Member, Past
-from trouped.raft.message import frozen, slotted
 from trouped.raft.state import ConfState
 
 if TYPE_CHECKING:

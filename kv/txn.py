@@ -8,7 +8,7 @@ Rules (etcd 3.5's applierV3backend Txn):
 3. Then they are carried out in order; each sees what those before it did.
 4. Responses carry a revision in their header: a put the transaction's, a range and a delete the
    one they saw. A nested txn's header is there but empty. The outermost header is the gateway's.
-5. A response that gets too large (tally.py) is refused after all is carried out.
+5. A response that gets too large (response_size.py) is refused after all is carried out.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from trouped.etcdpb.rpc_pb2 import (
 from trouped.kv.apply import check_changes, delete_range, deletes, needs_previous, put, result_of
 from trouped.kv.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, EtcdError
 from trouped.kv.range import is_small, range_bounds, range_response
+from trouped.kv.response_size import Tally
 from trouped.kv.store import KV, Reads, Result
-from trouped.kv.tally import Tally
 from trouped.kv.writer import HistoryWriter
 
 _MISSING: Final[KV] = (b"", b"", 0, 0, 0, 0)
@@ -135,7 +135,7 @@ def _chosen(request: TxnRequest, path: Iterator[bool]) -> Iterator[RequestOp]:
 
 
 def _check_writes(writer: HistoryWriter, request: TxnRequest, path: list[bool]) -> None:
-    """What one operation puts no other deletes (api/validate.py): their numbers add up."""
+    """What one operation puts no other deletes (api/v3/validate.py): their numbers add up."""
     changes = 0
     for op in _chosen(request, iter(path)):
         if op.HasField("request_put"):

@@ -1,7 +1,7 @@
 """Breaking a running member from a test: what `troupectl fault` does, as methods.
 
 Every fault ends by itself after `seconds`. What makes no sense, and a member that was started
-without --enable-faults, raises control.observe.ObserveError.
+without --enable-faults, raises observe.member_view.ObserveError.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from trouped.control.fault import inject
-from trouped.control.observe import MemberView
-from trouped.transport.counters import Cell
+from trouped.observe.fault_client import inject
+from trouped.observe.member_view import MemberView
+from trouped.transport.shm.table import Cell
 
 SECONDS: Final = 10.0
 STORM_SECONDS: Final = 60.0

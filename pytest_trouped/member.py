@@ -23,10 +23,10 @@ from functools import cache
 from pathlib import Path
 from typing import Final, Self
 
-from trouped.control.observe import MemberView, ObserveError, can_run
-from trouped.control.run_directory import RunDirectoryError, find_run_directory
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
+from trouped.observe.member_view import MemberView, ObserveError, can_run
+from trouped.observe.run_directory import RunDirectoryError, find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.faults import Faults
 from trouped.supervisor.isolate.running import Running

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from trouped.raft.change import (
+from trouped.raft.conf_change_codec import (
     Change,
     ConfChange,
     ConfChangeDecodeError,

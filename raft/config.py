@@ -6,8 +6,8 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from trouped.base.records import slotted
 from trouped.raft.errors import ConfigError
-from trouped.raft.message import slotted
 from trouped.raft.messages import NONE, is_local_target
 from trouped.raft.size import NO_LIMIT
 

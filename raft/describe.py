@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
-from trouped.raft.change import Change, ConfChangeDecodeError, as_v2, decode, describe_changes
+from trouped.raft.conf_change_codec import (
+    Change,
+    ConfChangeDecodeError,
+    as_v2,
+    decode,
+    describe_changes,
+)
 from trouped.raft.messages import (
     LOCAL_APPEND_THREAD,
     LOCAL_APPLY_THREAD,

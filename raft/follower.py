@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from trouped.base.records import replaced
 from trouped.raft import membership
 from trouped.raft.config import DEBUG, ERROR, INFO, WARN, ReadOnlyOption
 from trouped.raft.describe import describe_conf_state
 from trouped.raft.errors import ProposalDroppedError
-from trouped.raft.message import replaced
 from trouped.raft.messages import (
     NONE,
     MsgApp,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.raft.change import Change, ConfChangeV2, as_v2, decode
+from trouped.raft.conf_change_codec import Change, ConfChangeV2, as_v2, decode
 from trouped.raft.config import DEBUG, INFO, WARN, ReadOnlyOption
 from trouped.raft.describe import describe_conf_change
 from trouped.raft.errors import InvariantError, ProposalDroppedError

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from trouped.raft.message import message
+from trouped.base.records import message
 from trouped.raft.state import Entry, HardState, Snapshot
 
 NONE: Final = 0

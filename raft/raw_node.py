@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from trouped.raft import membership
-from trouped.raft.change import Change, ConfChange, ConfChangeType, encode
+from trouped.raft.conf_change_codec import Change, ConfChange, ConfChangeType, encode
 from trouped.raft.config import Config
 from trouped.raft.errors import InvariantError, StepLocalMessageError, StepPeerNotFoundError
 from trouped.raft.leader import needs_round

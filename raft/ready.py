@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.raft.message import slotted
+from trouped.base.records import slotted
 from trouped.raft.messages import Message
 from trouped.raft.roles import ReadState, SoftState
 from trouped.raft.state import Entry, HardState, Snapshot

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, IntEnum
 from typing import Final
 
-from trouped.raft.message import message
+from trouped.base.records import message
 from trouped.raft.messages import NONE
 
 

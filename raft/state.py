@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from trouped.raft.message import message
+from trouped.base.records import message
 
 
 class EntryType(IntEnum):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import field
 
-from trouped.raft.message import slotted
+from trouped.base.records import slotted
 from trouped.raft.node import Raft
 from trouped.raft.progress import Progress
 from trouped.raft.roles import LEADER, StateType

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from trouped.raft import candidate, follower, leader
-from trouped.raft.change import encode
+from trouped.raft.conf_change_codec import encode
 from trouped.raft.config import DEBUG, INFO
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.messages import (

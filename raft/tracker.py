@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from trouped.base.records import message
 from trouped.raft.errors import InvariantError
-from trouped.raft.message import message
 from trouped.raft.progress import Progress
 from trouped.raft.quorum import (
     VoteResult,

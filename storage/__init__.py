@@ -1,1 +1,1 @@
-"""What survives: the write-ahead log and the SQLite database. The only importer of apsw."""
+"""Everything on disk; DESIGN.md explains the files and why they survive a crash."""

@@ -1,1 +1,1 @@
-"""The root actor: the tree of children, their restarts, their shutdown, the log."""
+"""Supervision: starts the actors, restarts those that fail, and stops them in order."""

@@ -27,17 +27,13 @@ from typing import Any, Final
 
 import pykka
 
-from trouped.actors.admission import REMOVED_EXIT_CODE
+from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.raft.message import slotted
-from trouped.supervisor import quick_imports
-from trouped.supervisor.crash_report import CrashReporter, Ended, in_words
-from trouped.supervisor.faults import RootFaults
-from trouped.supervisor.init_daemon import InitDaemon
-from trouped.supervisor.listen import stop_listening
-from trouped.supervisor.logs import LogSink
-from trouped.supervisor.nursery import Nursery
-from trouped.supervisor.own_time import OwnTime
+from trouped.base.records import slotted
+from trouped.supervisor.faults.injection import RootFaults
+from trouped.supervisor.logs.crash_report import CrashReporter, Ended, in_words
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL
 from trouped.supervisor.root_inbox import (
     ChildExited,
     ChildForked,
@@ -45,15 +41,19 @@ from trouped.supervisor.root_inbox import (
     RootInbox,
     StopRequested,
 )
+from trouped.supervisor.runnable_time import OwnTime
+from trouped.supervisor.spawn import quick_imports
+from trouped.supervisor.spawn.zygote_client import Nursery
 from trouped.supervisor.spec import ChildSpec
+from trouped.supervisor.startup.listen import stop_listening
+from trouped.supervisor.startup.sd_notify import InitDaemon
 from trouped.supervisor.strategy import Escalate, History, Restart, child_ended, next_pause
-from trouped.supervisor.stuck import StuckDetector
-from trouped.supervisor.traces import TRACE_SIGNAL
 from trouped.supervisor.tree import MESSAGE_NAMES
-from trouped.transport.address import mailbox_address
-from trouped.transport.control import ControlClient, ControlServer
-from trouped.transport.counters import Board, Cell, State
-from trouped.transport.mailbox import Tick
+from trouped.supervisor.watchdog import StuckDetector
+from trouped.transport.local.address import mailbox_address
+from trouped.transport.local.control import ControlClient, ControlServer
+from trouped.transport.local.mailbox import Tick
+from trouped.transport.shm.table import Board, Cell, State
 
 STOP_SECONDS: Final = 1.3
 STOP_SECONDS_MAX: Final = 8.0
@@ -62,7 +62,10 @@ EVENTS_MAX: Final = 100
 TRACE_SECONDS: Final = 0.05
 """Between asking a stuck child for its stack and killing it."""
 ZYGOTE: Final = ChildSpec(
-    name="zygote", module="trouped.supervisor.zygote", exit_code=88, reason="forks every child"
+    name="zygote",
+    module="trouped.supervisor.spawn.zygote",
+    exit_code=88,
+    reason="forks every child",
 )
 
 
@@ -105,7 +108,7 @@ class Surroundings:
     """Of a member that ends because it was told to."""
 
 
-DIRECT_LINKS: Final = "trouped.actors.raft_node.direct"
+DIRECT_LINKS: Final = "trouped.actors.raft_node.peer_connections"
 """What raft nodes of several members load besides: one that was killed has to be back at once."""
 
 

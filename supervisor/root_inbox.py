@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from pykka._envelope import Envelope
 
-from trouped.raft.message import message
-from trouped.supervisor.nursery import Nursery
-from trouped.transport.mailbox import Tick
+from trouped.base.records import message
+from trouped.supervisor.spawn.zygote_client import Nursery
+from trouped.transport.local.mailbox import Tick
 
 LOG_BYTES: Final = 1 << 18
 TICK_SECONDS: Final = 0.1

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import field
 from typing import Literal
 
-from trouped.raft.message import frozen
+from trouped.base.records import frozen
 
 
 @frozen(kw_only=True)

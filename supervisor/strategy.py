@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import field
 
-from trouped.raft.message import frozen, slotted
+from trouped.base.records import frozen, slotted
 from trouped.supervisor.intensity import RestartIntensity
 from trouped.supervisor.spec import ChildSpec
 

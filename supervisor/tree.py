@@ -13,12 +13,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.actors.admission import REMOVED_EXIT_CODE
-from trouped.actors.base import FLUSH_TAG, TICK_TAG
 from trouped.actors.messages import Checkpointed, Durable, InstallSnapshot, PeerReceived
-from trouped.actors.observing import MESSAGE_NAMES as MESSAGE_NAMES
+from trouped.actors.peering.admission import REMOVED_EXIT_CODE
+from trouped.actors.runtime.base import FLUSH_TAG, TICK_TAG
+from trouped.actors.runtime.instrumentation import MESSAGE_NAMES as MESSAGE_NAMES
 from trouped.actors.wire import WIRE
-from trouped.storage.failures import STORAGE_EXIT_CODE
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.supervisor.spec import ChildSpec
 
 _TAGS: Final = {cls: tag for tag, cls in WIRE.items()}
@@ -43,7 +43,7 @@ REMOVED: Final = frozenset({REMOVED_EXIT_CODE})
 STAGE: Final = (
     ChildSpec(
         name="transport",
-        module="trouped.actors.transport",
+        module="trouped.actors.transport.actor",
         backoff_max=SOON,
         exit_code=86,
         final_exit_codes=STORAGE_FAILED,
@@ -54,7 +54,7 @@ STAGE: Final = (
     ),
     ChildSpec(
         name="applier",
-        module="trouped.actors.applier",
+        module="trouped.actors.applier.actor",
         backoff_max=SOON,
         exit_code=82,
         final_exit_codes=STORAGE_FAILED,
@@ -83,7 +83,7 @@ STAGE: Final = (
     ),
     ChildSpec(
         name="compactor",
-        module="trouped.actors.compactor",
+        module="trouped.actors.compactor.actor",
         exit_code=84,
         reason="paces background work; a half-done job is taken up again",
         oom_score_adj=200,

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from tests.certificates import alternative_names, key_usage
-from trouped.api import pem
+from trouped.net.tls import pem
 
 CA = x509.BasicConstraints(ca=True, path_length=None)
 LOCALHOST = alternative_names(["localhost"])

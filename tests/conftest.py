@@ -194,4 +194,4 @@ def rewrite(request: pytest.FixtureRequest) -> bool:
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Have `troupectl` wait for who answers late; who is stopped or dead is not waited for."""
     for name in ("events", "peek", "tap", "tree"):
-        monkeypatch.setattr(f"trouped.control.{name}.TIMEOUT_SECONDS", 60.0)
+        monkeypatch.setattr(f"trouped.observe.{name}.TIMEOUT_SECONDS", 60.0)

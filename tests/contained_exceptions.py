@@ -3,7 +3,7 @@
 Containment keeps a defect from crashing a gateway or proxy; it must not keep it from being noticed.
 Every `*.log` file that a test opens for writing is searched after each test and its teardown. The
 first exception of a process is always logged, whatever the rate limit. Code in the test's own
-process needs no check, since nothing is contained there (api/containment.py).
+process needs no check, since nothing is contained there (net/containment.py).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import pytest
 
-from trouped.api.containment import LOG_MESSAGE
+from trouped.net.containment import LOG_MESSAGE
 
 MARK: Final = "provokes_exception"
 _searched_bytes: dict[str, int] = {}

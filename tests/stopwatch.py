@@ -11,11 +11,11 @@ from subprocess import Popen, TimeoutExpired
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
 
-from trouped.supervisor.own_time import Thread, threads
-from trouped.transport.counters import Cell
+from trouped.supervisor.runnable_time import Thread, threads
+from trouped.transport.shm.table import Cell
 
 if TYPE_CHECKING:
-    from trouped.control.observe import MemberView
+    from trouped.observe.member_view import MemberView
     from trouped.pytest_trouped.member import Member
 
 STOLEN: Final = 8

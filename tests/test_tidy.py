@@ -12,14 +12,14 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 PACKAGES = (
-    "raft", "kv", "storage", "transport", "api", "actors", "supervisor", "control",
-    "pytest_trouped", "benchmarks", "tests",
+    "raft", "kv", "storage", "transport", "api", "actors", "supervisor", "observe",
+    "base", "net", "proxy", "cli", "pytest_trouped", "benchmarks", "tests",
 )  # fmt: skip
 FUNCTION_LINES_MAX = 60
 # One file, one job; a number never decides a cut, it only finds what has got out of hand.
 FILE_LINES_MAX = 1000
 # raft and kv are functions of their input: nothing in them waits, guesses or touches the machine.
-PURE = ("raft", "kv")
+PURE = ("base", "raft", "kv")
 BANNED_IN_PURE: Final = frozenset(
     {
         "apsw", "asyncio", "datetime", "io", "logging", "multiprocessing", "ngh2", "os",
@@ -28,15 +28,18 @@ BANNED_IN_PURE: Final = frozenset(
     }
 )  # fmt: skip
 CALLS_BANNED_IN_PURE: Final = frozenset({"open", "print", "input", "eval", "exec"})
-SOLE_IMPORTERS: Final = {"apsw": {"storage"}, "ngh2": {"api"}, "zmq": {"transport", "actors"}}
+SOLE_IMPORTERS: Final = {"apsw": {"storage"}, "ngh2": {"net"}, "zmq": {"transport", "actors"}}
 LAYERS: Final = (
-    {"etcdpb"},
+    {"base", "etcdpb"},
     {"raft"},
     {"kv"},
+    {"net"},
     {"api", "storage", "transport"},
-    {"control"},
+    {"observe"},
     {"actors"},
     {"supervisor"},
+    {"proxy"},
+    {"cli"},
     {"pytest_trouped"},
 )
 VAGUE_NAMES: Final = {"utils", "util", "helpers", "helper", "common", "misc"}

@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import Final
 
 from trouped.pytest_trouped.client import Answer, CallError
-from trouped.transport.control import ControlTimeoutError
+from trouped.transport.local.control import ControlTimeoutError
 
 LONG_REQUEST_TIMEOUT: Final = "--election-timeout=50000"
 """Gives a single member's requests 105 s instead of 7. It still campaigns at once."""

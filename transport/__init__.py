@@ -1,1 +1,1 @@
-"""Mailboxes, streams between actors, their codec and their shared counters."""
+"""Communication between the actors of a member, and between members."""

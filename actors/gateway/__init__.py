@@ -1,1 +1,1 @@
-"""The gateway: the client side of a member."""
+"""The gateway actor: accepts client connections and serves the client APIs."""

@@ -23,74 +23,74 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from trouped.actors.base import handles, run
-from trouped.actors.boottime import boottime_ns
-from trouped.actors.cpu_wait import CpuWait
+from trouped.actors.gateway.admin.backups import Backups
+from trouped.actors.gateway.admin.cluster_version import ClusterVersion
+from trouped.actors.gateway.admin.defrag_calls import Defragments, RestsOnDefrag
+from trouped.actors.gateway.admin.leader_transfer import Transfers
+from trouped.actors.gateway.admin.member_changes import MemberChanges
+from trouped.actors.gateway.admin.passwords import Passwords
+from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep
 from trouped.actors.gateway.backend import BackendActor
-from trouped.actors.gateway.backups import Backups
-from trouped.actors.gateway.cluster_version import ClusterVersion
-from trouped.actors.gateway.commit_news import Following
-from trouped.actors.gateway.defragments import Defragments, RestsOnDefrag
-from trouped.actors.gateway.leader_transfer import Transfers
-from trouped.actors.gateway.lease_calls import LeaseCalls
+from trouped.actors.gateway.http.debug_access import DebugAccess
+from trouped.actors.gateway.http.endpoints import MemberPages
+from trouped.actors.gateway.http.slow_requests import SAMPLE_SECONDS, SlowRequests
+from trouped.actors.gateway.kv.lease_calls import LeaseCalls
+from trouped.actors.gateway.kv.proposals import Proposals
+from trouped.actors.gateway.kv.quota import SpaceQuota
+from trouped.actors.gateway.kv.reads import OPERATIONS, Reads
+from trouped.actors.gateway.kv.retry import applier_is_at_work, recover, retry_late
+from trouped.actors.gateway.kv.scans import Scans, turns
 from trouped.actors.gateway.listeners import Front
-from trouped.actors.gateway.member_changes import MemberChanges
-from trouped.actors.gateway.passwords import Passwords
-from trouped.actors.gateway.proposals import Proposals
 from trouped.actors.gateway.publish import Publisher
-from trouped.actors.gateway.quota import SpaceQuota
 from trouped.actors.gateway.readiness import Readiness
-from trouped.actors.gateway.reads import OPERATIONS, Reads
-from trouped.actors.gateway.scans import Scans, turns
-from trouped.actors.gateway.slow_requests import SAMPLE_SECONDS, SlowRequests
 from trouped.actors.gateway.timeouts import Timeouts
-from trouped.actors.gateway.token_upkeep import AgesFile, TokenUpkeep
-from trouped.actors.gateway.unanswered import applier_is_at_work, recover, retry_late
-from trouped.actors.gateway.watching import Watching
-from trouped.actors.histograms import hash_times
-from trouped.actors.log_restarts import long_reads_rest
-from trouped.actors.member_status import MemberWords
+from trouped.actors.gateway.watch.commit_subscription import Following
+from trouped.actors.gateway.watch.services import Watching
 from trouped.actors.messages import (
     Applied,
     LeaderIs,
     LeaseTold,
     ReadStates,
 )
-from trouped.actors.metrics import GatewayMetric
-from trouped.actors.pages.call_counts import CallCounts
-from trouped.actors.pages.check_counts import CheckCounts
-from trouped.actors.pages.debug_access import DebugAccess
-from trouped.actors.pages.http import MemberPages
-from trouped.actors.pages.memory import ActorMemory
-from trouped.actors.pages.request_metrics import EXTENSIVE, RequestTimes
+from trouped.actors.metrics.grpc_counts import CallCounts
+from trouped.actors.metrics.health_counts import CheckCounts
+from trouped.actors.metrics.histograms import hash_times
+from trouped.actors.metrics.memory import ActorMemory
+from trouped.actors.metrics.request import EXTENSIVE, RequestTimes
+from trouped.actors.runtime.base import handles, run
+from trouped.actors.runtime.boottime import boottime_ns
+from trouped.actors.runtime.cpu_pressure import CpuWait
 from trouped.actors.shared.gateway_state import GatewayStateWriter
+from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.shared.member_status import MemberWords
 from trouped.actors.shared.process_state import ProcessState
+from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
-from trouped.api.admission import guard_methods
-from trouped.api.auth import AuthService
-from trouped.api.cluster import ClusterService
-from trouped.api.grpc import Call
-from trouped.api.guard import Guard
+from trouped.api.auth.admin_only import guard_methods
+from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.tokens import SimpleTokens, tokens_of
 from trouped.api.header import HeaderWriter
-from trouped.api.health import HealthService
-from trouped.api.interceptors import Interceptor
-from trouped.api.kv import KvService
-from trouped.api.lease import LeaseService, min_ttl_seconds
-from trouped.api.maintenance import MaintenanceService
-from trouped.api.tokens import SimpleTokens, tokens_of
+from trouped.api.v3.auth import AuthService
+from trouped.api.v3.cluster import ClusterService
+from trouped.api.v3.health import HealthService
+from trouped.api.v3.kv import KvService
+from trouped.api.v3.lease import LeaseService, min_ttl_seconds
+from trouped.api.v3.maintenance import MaintenanceService
 from trouped.kv.errors import STOPPED
-from trouped.storage.database import exists
-from trouped.storage.key_count import KeyCount
-from trouped.storage.reader import Reader
-from trouped.transport.context import ActorContext
-from trouped.transport.control import Handler
-from trouped.transport.counters import Cell
-from trouped.transport.links import Welcome
-from trouped.transport.peers.wire import Standing
+from trouped.net.grpc.connection import Call
+from trouped.net.grpc.interceptors import Interceptor
+from trouped.storage.db.database import exists
+from trouped.storage.read.key_count import KeyCount
+from trouped.storage.read.reader import Reader
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.control import Handler
+from trouped.transport.local.streams import Welcome
+from trouped.transport.peers.frame import Standing
+from trouped.transport.shm.table import Cell
 
 if TYPE_CHECKING:
-    from trouped.actors.pages.debug_actors import ActorPages
-    from trouped.actors.pages.exposition import MemberCollector
+    from trouped.actors.gateway.http.debug_actors import ActorPages
+    from trouped.actors.metrics.collector import MemberCollector
 
 TICK_SECONDS: Final = 0.1
 SIZES_SECONDS: Final = 1.0
@@ -312,7 +312,7 @@ class Gateway(BackendActor):
 
         @cache
         def collector() -> MemberCollector:
-            from trouped.actors.pages.exposition import MemberCollector
+            from trouped.actors.metrics.collector import MemberCollector
 
             return MemberCollector(
                 self.board,
@@ -325,7 +325,7 @@ class Gateway(BackendActor):
             )
 
         def debug() -> ActorPages:
-            from trouped.actors.pages.debug_actors import ActorPages
+            from trouped.actors.gateway.http.debug_actors import ActorPages
 
             return ActorPages(self.context.run_dir, self.loop, self.log)
 
@@ -348,8 +348,8 @@ class Gateway(BackendActor):
         return pages
 
     def _open_v2(self, pages: MemberPages, *, unguarded: bool) -> None:
-        from trouped.actors.gateway.v2_door import V2Door
-        from trouped.actors.gateway.v2_stats import V2Stats
+        from trouped.actors.gateway.v2.routes import V2Door
+        from trouped.actors.gateway.v2.stats import V2Stats
 
         reader, status = self._reader, self._status
         stats = V2Stats(self.board, self.context.member_name, reader, status)

@@ -10,30 +10,28 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from trouped.actors.gateway.backups import Backups
-from trouped.actors.gateway.defragments import Defragments
-from trouped.actors.gateway.leader_transfer import Transfers
-from trouped.actors.gateway.lease_calls import LeaseCalls
-from trouped.actors.gateway.loop_actor import LoopActor
-from trouped.actors.gateway.member_changes import MemberChanges
-from trouped.actors.gateway.proposals import Proposals
-from trouped.actors.gateway.quota import SpaceQuota
-from trouped.actors.gateway.reads import Reads
-from trouped.actors.gateway.scans import Scans
-from trouped.actors.lease_clocks import read_expiries
-from trouped.actors.member_status import MemberWords
+from trouped.actors.gateway.admin.backups import Backups
+from trouped.actors.gateway.admin.defrag_calls import Defragments
+from trouped.actors.gateway.admin.leader_transfer import Transfers
+from trouped.actors.gateway.admin.member_changes import MemberChanges
+from trouped.actors.gateway.kv.lease_calls import LeaseCalls
+from trouped.actors.gateway.kv.proposals import Proposals
+from trouped.actors.gateway.kv.quota import SpaceQuota
+from trouped.actors.gateway.kv.reads import Reads
+from trouped.actors.gateway.kv.scans import Scans
 from trouped.actors.messages import (
     LeaseAsk,
     Propose,
     ReadIndex,
 )
-from trouped.actors.metrics import Timing
+from trouped.actors.runtime.loop_actor import LoopActor
+from trouped.actors.shared.layout import Timing
+from trouped.actors.shared.lease_clocks import read_expiries
+from trouped.actors.shared.member_status import MemberWords
+from trouped.api.auth.authenticator import Guard
 from trouped.api.backend import Changed, Found, Serve
-from trouped.api.containment import fail_request, guarded
-from trouped.api.grpc import Call
-from trouped.api.guard import Guard
 from trouped.api.header import HeaderWriter
-from trouped.api.kv import ROOMLESS_BYTES, refused
+from trouped.api.v3.kv import ROOMLESS_BYTES, refused
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
 from trouped.kv.batch import Caller, Op
@@ -47,7 +45,9 @@ from trouped.kv.errors import (
     Status,
 )
 from trouped.kv.quota import TAKES_SPACE
-from trouped.storage.reader import Reader
+from trouped.net.containment import fail_request, guarded
+from trouped.net.grpc.connection import Call
+from trouped.storage.read.reader import Reader
 
 UNREAD_BYTES_MAX: Final = 256 << 20
 """What a client may leave unread and still be sent results of more than ROOMLESS_BYTES."""

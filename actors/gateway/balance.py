@@ -17,8 +17,8 @@ from typing import Final
 
 from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
 from trouped.actors.shared.process_state import ProcessState
-from trouped.raft.message import slotted
-from trouped.transport.counters import Board, State
+from trouped.base.records import slotted
+from trouped.transport.shm.table import Board, State
 
 SLACK_CONNECTIONS: Final = 4
 SLACK_SHARE: Final = 8

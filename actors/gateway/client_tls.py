@@ -8,11 +8,11 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final
 
-from trouped.api.certificates import Certificates, TlsSettings
-from trouped.api.http2 import Bucket
-from trouped.api.server import ClientProtocol, ClientServer
-from trouped.api.tls import Handshakes, TlsProtocol
-from trouped.transport.log import Logger
+from trouped.net.http.http2 import Bucket
+from trouped.net.server import ClientProtocol, ClientServer
+from trouped.net.tls.certificates import Certificates, TlsSettings
+from trouped.net.tls.protocol import Handshakes, TlsProtocol
+from trouped.transport.local.log import Logger
 
 REFUSALS_LOGGED: Final = (50, 5)
 """At once, and a second: who floods the port does not fill the log."""

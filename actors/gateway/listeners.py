@@ -14,21 +14,21 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from trouped.actors.gateway.balance import Balance
-from trouped.actors.gateway.json_door import JsonDoor
+from trouped.actors.gateway.http.endpoints import MemberPages
+from trouped.actors.gateway.json_routes import JsonDoor
 from trouped.actors.gateway.request_errors import is_fatal
-from trouped.actors.metrics import GatewayMetric
-from trouped.actors.pages.client_requests import ClientRequests
-from trouped.actors.pages.http import MemberPages
+from trouped.actors.metrics.client_versions import ClientRequests
 from trouped.actors.shared.gateway_state import GatewayStateWriter
-from trouped.api import containment
-from trouped.api.grpc import Kind, Limits, Method
-from trouped.api.guard import Guard
-from trouped.api.http1 import ANY_HOST, HttpRoutes
-from trouped.api.interceptors import Interceptor
-from trouped.api.server import ClientProtocol, ClientServer
-from trouped.transport.context import ActorContext
-from trouped.transport.counters import Board, Cell
-from trouped.transport.log import Logger
+from trouped.actors.shared.layout import GatewayMetric
+from trouped.api.auth.authenticator import Guard
+from trouped.net import containment
+from trouped.net.grpc.connection import Kind, Limits, Method
+from trouped.net.grpc.interceptors import Interceptor
+from trouped.net.http.http1 import ANY_HOST, HttpRoutes
+from trouped.net.server import ClientProtocol, ClientServer
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.log import Logger
+from trouped.transport.shm.table import Board, Cell
 
 DRAIN_SECONDS: Final = 0.8
 

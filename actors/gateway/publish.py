@@ -19,13 +19,13 @@ from typing import Final
 
 import msgpack
 
-from trouped.actors import failpoints
-from trouped.actors.gateway.proposals import Proposals
+from trouped.actors.gateway.kv.proposals import Proposals
+from trouped.actors.runtime import failpoints
 from trouped.kv.batch import Op
 from trouped.kv.cluster import Member
 from trouped.kv.errors import Status
 from trouped.kv.version import RELEASE
-from trouped.storage.reader import Reader
+from trouped.storage.read.reader import Reader
 
 AGREEMENT_SECONDS: Final = 2.0
 """The longest wait for the leader's record: the leader may not hear every member."""

@@ -15,7 +15,7 @@ from typing import Any, Final
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.api.backend import Serve
 from trouped.kv.errors import TIMEOUT
-from trouped.transport.counters import Board
+from trouped.transport.shm.table import Board
 
 POLL_SECONDS: Final = 0.02
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.storage.failures import UNUSABLE
+from trouped.storage.fs.failures import UNUSABLE
 
 CORE_PACKAGES: Final = ("trouped.raft.", "trouped.kv.", "trouped.storage.")
 

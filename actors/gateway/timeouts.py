@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.actors.member_status import MemberWords
+from trouped.actors.shared.member_status import MemberWords
 from trouped.kv.errors import (
     LEADER_CHANGED,
     TIMEOUT,

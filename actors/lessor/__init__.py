@@ -1,1 +1,1 @@
-"""The lessor: lease clocks."""
+"""The lessor: keeps the lease clocks on the leader and revokes expired leases."""

@@ -18,10 +18,7 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from trouped.actors.base import NANOSECONDS, Actor, handles, run
-from trouped.actors.boottime import boottime_ns
-from trouped.actors.lease_clocks import ClockFile
-from trouped.actors.lessor.peers import (
+from trouped.actors.lessor.peer_messages import (
     Asked,
     LeasePeerError,
     decode_lease_peer,
@@ -38,19 +35,22 @@ from trouped.actors.messages import (
     PeerReceived,
     Propose,
 )
-from trouped.actors.metrics import LessorMetric
+from trouped.actors.runtime.base import NANOSECONDS, Actor, handles, run
+from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import LessorMetric
+from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease import AGAIN, CHECKPOINT_NS, SECOND_NS, UNKNOWN, Clock, Lessor
 from trouped.kv.lease_ops import LeaseEvent, encode_checkpoints, encode_expiry
 from trouped.kv.store import Lease
-from trouped.storage.database import exists
-from trouped.storage.leases import LeaseReader
-from trouped.transport.context import ActorContext
-from trouped.transport.links import Welcome
-from trouped.transport.mailbox import Flush, Tick
+from trouped.storage.db.database import exists
+from trouped.storage.db.leases import LeaseReader
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.local.streams import Welcome
 from trouped.transport.peers.lanes import Lane
 
 EXPIRIES_SHOWN: Final = 5

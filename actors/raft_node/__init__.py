@@ -1,1 +1,1 @@
-"""The raft node: consensus and the write-ahead log."""
+"""The raft node: drives the Raft core, and owns the Raft log."""

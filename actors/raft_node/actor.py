@@ -5,7 +5,7 @@ Owns      the raft core, the log on disk and the recent log in memory (log.py); 
 Receives  Propose, ReadIndex and TransferLeader from gateways; AppliedTo from the applier; Durable,
           SnapshotStatus and SnapshotReceived from the snapshotter; PeerReceived, PeerLinks and
           PeerPlaces from the transport; Propose from lessor and compactor; Flush, Tick.
-Sends     Apply, CommittedTo, TakeBack and InstallSnapshot to the applier (feed.py); ReadStates
+Sends     Apply, CommittedTo, TakeBack and InstallSnapshot to the applier (apply_queue.py); ReadStates
           and LeaderIs to gateways; Grant to lessor and compactor; SendSnapshot to the snapshotter;
           PeerMessages and PeersChanged to the transport.
 Crashes   on a disk that fails to sync (the page cache can't be believed after that), on a log that
@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Any, Final
 import pykka
 from pykka._envelope import Envelope
 
-from trouped.actors.base import handles, run
 from trouped.actors.messages import (
     AppliedTo,
     Durable,
@@ -39,12 +38,13 @@ from trouped.actors.messages import (
     SnapshotStatus,
     TransferLeader,
 )
-from trouped.actors.metrics import RaftMetric
-from trouped.actors.peer_codec import decode_peer, read_peer
-from trouped.actors.raft_node.clients import CONTEXT
+from trouped.actors.peering.codec import decode_peer, read_peer
+from trouped.actors.raft_node.batching.client_activity import CONTEXT
 from trouped.actors.raft_node.elections import Leave
 from trouped.actors.raft_node.ready import ReadyActor
 from trouped.actors.raft_node.roles import describe
+from trouped.actors.runtime.base import handles, run
+from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.raft.conf_change import decode, removes
 from trouped.raft.messages import (
@@ -53,15 +53,15 @@ from trouped.raft.messages import (
 )
 from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import ConfState, Entry, EntryType
-from trouped.transport.context import ActorContext
-from trouped.transport.links import Welcome
-from trouped.transport.log import Logger
-from trouped.transport.mailbox import Flush, Tick
-from trouped.transport.peers.connection import Timing
-from trouped.transport.peers.direct import Place
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.log import Logger
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.local.streams import Welcome
+from trouped.transport.peers.tcp.connection import Place
+from trouped.transport.peers.zeromq.connection import Timing
 
 if TYPE_CHECKING:
-    from trouped.transport.peers.door import Security
+    from trouped.transport.peers.zeromq.tls_tunnel import Security
 
 ADMISSION_SECONDS: Final = 0.02
 WATCHED_SYNC_NS: Final = 250_000  # the applier watches for longer than that
@@ -111,7 +111,7 @@ class RaftNode(ReadyActor):
 
     @handles(ProposeChange)
     def propose_change(self, message: ProposeChange) -> None:
-        """Take a change of the members; who leads decides whether it fits (changes.py)."""
+        """Take a change of the members; who leads decides whether it fits (conf_changes.py)."""
         self._intake.change(Entry(0, 0, message.data, EntryType(message.kind)))
 
     @handles(AppliedTo)
@@ -179,7 +179,7 @@ class RaftNode(ReadyActor):
     @handles(PeerPlaces)
     def peer_places(self, message: PeerPlaces) -> None:
         """Others can be dialled from here, or no longer."""
-        from trouped.actors.raft_node.direct import Direct  # not in a cluster of one
+        from trouped.actors.raft_node.peer_connections import Direct  # not in a cluster of one
 
         if self._direct is None:
             self._direct = Direct(
@@ -383,7 +383,7 @@ class RaftNode(ReadyActor):
 
 def _security(config: Mapping[str, Any], log: Logger) -> Security:
     """Return what members show each other by TLS; runs on threads that make connections."""
-    from trouped.actors.peer_tls import PeerTls
+    from trouped.actors.peering.tls import PeerTls
 
     return PeerTls(config, log)
 

@@ -37,7 +37,7 @@ def make_core(
             applied=applied_index,
             async_storage_writes=True,
             max_size_per_msg=MSG_BYTES_MAX,
-            max_committed_size_per_ready=NO_LIMIT,  # the applier pulls what it can take (feed.py)
+            max_committed_size_per_ready=NO_LIMIT,  # the applier pulls what it can take (apply_queue.py)
             max_inflight_msgs=INFLIGHT_MAX,
             max_inflight_bytes=INFLIGHT_BYTES_MAX,
             check_quorum=True,

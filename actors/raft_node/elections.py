@@ -20,8 +20,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from trouped.actors.peer_words import PeerWords
-from trouped.raft.message import message
+from trouped.actors.shared.peer_status import PeerWords
+from trouped.base.records import message
 from trouped.raft.raw_node import RawNode
 
 LOST_LEADER_SECONDS: Final = 0.03

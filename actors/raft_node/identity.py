@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgpack
 
-from trouped.storage.files import default_files, scaled
+from trouped.storage.fs.files import default_files, scaled
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 
 

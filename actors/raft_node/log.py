@@ -6,7 +6,7 @@ Orderings:
    waits in `pending`, and leaves in the order it came.
 2. A snapshot's record is synced before anything that tells of the snapshot leaves.
 3. The log is cut only behind a durable checkpoint of the database, and not what a follower needs
-   that is being sent a snapshot, or has just installed one (transfers.py).
+   that is being sent a snapshot, or has just installed one (snapshot_sends.py).
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from trouped.actors import failpoints
 from trouped.actors.messages import Durable
-from trouped.actors.metrics import Histogram, RaftMetric
-from trouped.actors.observing import NOTED_NS, SYNC_TAG, Observer
 from trouped.actors.raft_node.recovery import Recovered
-from trouped.actors.raft_node.sync import SyncThread
+from trouped.actors.raft_node.sync_thread import SyncThread
+from trouped.actors.runtime import failpoints
+from trouped.actors.runtime.instrumentation import NOTED_NS, SYNC_TAG, Observer
+from trouped.actors.shared.layout import Histogram, RaftMetric
 from trouped.raft.messages import AfterAppend
 from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from trouped.storage.wal.errors import WalSpaceError
-from trouped.transport.counters import Board
+from trouped.transport.shm.table import Board
 
 MEMORY_BYTES_MAX: Final = 32 << 20
 TAIL_BYTES: Final = 16 << 20
@@ -263,7 +263,7 @@ class RaftLog:
 
         `requests` is how many were applied here, ever, whoever proposed them. Does nothing before
         snapshot-count more of them (or much memory); True if it did something. `kept_from(bytes)`
-        tells behind which index the log is still needed by others, see transfers.py.
+        tells behind which index the log is still needed by others, see snapshot_sends.py.
         """
         full = self.memory_bytes > MEMORY_BYTES_MAX
         index = durable.applied_index

@@ -14,9 +14,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from trouped.actors.admission import Admission
-from trouped.actors.base import Actor
-from trouped.actors.cpu_wait import CpuWait
 from trouped.actors.messages import (
     Durable,
     LeaderIs,
@@ -25,26 +22,29 @@ from trouped.actors.messages import (
     ReadStates,
     SendSnapshot,
 )
-from trouped.actors.metrics import Histogram, RaftMetric
-from trouped.actors.peer_words import PeerWords
-from trouped.actors.raft_node.changes import ChangesTaken
-from trouped.actors.raft_node.clients import Clients
+from trouped.actors.peering.admission import Admission
+from trouped.actors.raft_node.apply_queue import Feed
+from trouped.actors.raft_node.batching.client_activity import Clients
+from trouped.actors.raft_node.batching.outbox import Outbox
+from trouped.actors.raft_node.batching.preferred_quorum import Quorum
+from trouped.actors.raft_node.batching.rounds import Intake
+from trouped.actors.raft_node.conf_changes import ChangesTaken
 from trouped.actors.raft_node.core import make_core
 from trouped.actors.raft_node.elections import Elections
-from trouped.actors.raft_node.feed import Feed
-from trouped.actors.raft_node.grant import Granting
+from trouped.actors.raft_node.leader_lease import Granting
 from trouped.actors.raft_node.log import FAST_SYNC_NS, Fsyncs, RaftLog
-from trouped.actors.raft_node.outbox import Outbox
-from trouped.actors.raft_node.quorum import Quorum
 from trouped.actors.raft_node.recovery import recover
-from trouped.actors.raft_node.refusals import Refusals
+from trouped.actors.raft_node.reject_log import Refusals
 from trouped.actors.raft_node.roles import RoleWords
-from trouped.actors.raft_node.rounds import Intake
-from trouped.actors.raft_node.transfers import Transfers
+from trouped.actors.raft_node.snapshot_sends import Transfers
+from trouped.actors.runtime.base import Actor
+from trouped.actors.runtime.cpu_pressure import CpuWait
+from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import Histogram, RaftMetric
+from trouped.actors.shared.peer_status import PeerWords
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
-from trouped.actors.space import LogSpace
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.raft.errors import ProposalDroppedError, StepPeerNotFoundError
 from trouped.raft.messages import (
@@ -56,10 +56,10 @@ from trouped.raft.messages import (
 from trouped.raft.raw_node import Ready
 from trouped.raft.size import payload_size
 from trouped.raft.state import Entry, EntryType
-from trouped.transport.context import ActorContext
+from trouped.transport.local.context import ActorContext
 
 if TYPE_CHECKING:
-    from trouped.actors.raft_node.direct import Direct
+    from trouped.actors.raft_node.peer_connections import Direct
 
 ADMISSION_SECONDS: Final = 0.02
 WATCHED_SYNC_NS: Final = 250_000  # the applier watches for longer than that

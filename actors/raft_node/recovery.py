@@ -19,23 +19,23 @@ from typing import Any, Final
 
 import msgpack
 
-from trouped.actors.admission import MemberRemovedError
-from trouped.actors.joining import forget_invitation, log_directory, read_invitation
+from trouped.actors.peering.admission import MemberRemovedError
+from trouped.actors.peering.joining import forget_invitation, log_directory, read_invitation
+from trouped.base.records import slotted
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
 from trouped.kv.identity import member_id as member_id_of
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
-from trouped.raft.message import slotted
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from trouped.raft.storage import MemoryStorage
-from trouped.storage.database import exists, snapshot_name
-from trouped.storage.failures import LogMismatchError, once_there_is_space
-from trouped.storage.files import Files, default_files, scaled, sync_ancestors
-from trouped.storage.reader import Reader
+from trouped.storage.db.database import exists, snapshot_name
+from trouped.storage.fs.failures import LogMismatchError, once_there_is_space
+from trouped.storage.fs.files import Files, default_files, scaled, sync_ancestors
+from trouped.storage.read.reader import Reader
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 from trouped.storage.wal.replay import Replay
-from trouped.transport.context import ActorContext
-from trouped.transport.log import Logger
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.log import Logger
 
 NEW: Final = "new"
 """Folder in that of the log in which a new one is made."""

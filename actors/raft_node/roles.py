@@ -16,11 +16,11 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
-from trouped.actors.boottime import boottime_ns
-from trouped.actors.metrics import RaftMetric
+from trouped.actors.runtime.boottime import boottime_ns
+from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.raw_node import RawNode
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 
 LICENCE_TIMEOUTS: Final = 2
 LATE_HEARTBEATS: Final = 2  # etcd counts one as failed that is later than that

@@ -7,7 +7,7 @@ sent. The database is the authority; no read is served and no write is acknowled
 from __future__ import annotations
 
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 
 class ApplierState(SharedState):

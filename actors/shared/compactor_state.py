@@ -6,7 +6,7 @@ from typing import Final
 
 from trouped.actors.messages import Vacuuming
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 _OUTCOME_BITS: Final = 8
 

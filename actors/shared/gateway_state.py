@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
-from trouped.transport.counters import Board, Cell
+from trouped.transport.shm.table import Board, Cell
 
 
 class GatewayState(SharedState):

@@ -1,6 +1,6 @@
 """The state of an actor's process: whether it runs, and whether it makes progress.
 
-These slots are the header of every actor's block (`transport.counters.Cell`). They have no writer
+These slots are the header of every actor's block (`transport.shm.table.Cell`). They have no writer
 view, because the supervisor and the message loop write them directly. Root writes `incarnation`,
 `pid` and `state`, except that the actor itself changes STARTING to RUNNING. The actor's own thread
 writes the rest.
@@ -9,7 +9,7 @@ writes the rest.
 from __future__ import annotations
 
 from trouped.actors.shared.slots import Ordering, SharedState, Slot
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 
 class ProcessState(SharedState):
@@ -42,7 +42,7 @@ class ProcessState(SharedState):
         if_stale="It is polled again one tick later.",
         why_shared="Must be readable while the writer is down or frozen.",
     )
-    """A `transport.counters.State`."""
+    """A `transport.shm.table.State`."""
 
     tag = Slot(
         Cell.TAG,

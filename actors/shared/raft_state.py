@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.actors.metrics import PEER_SLOTS
+from trouped.actors.shared.layout import PEER_SLOTS
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 HEARD_ROWS: Final = range(Cell.SHARED + 16, Cell.SHARED + 16 + 2 * PEER_SLOTS, 2)
 """One row for each directly connected peer: its ID, and when it was last heard."""

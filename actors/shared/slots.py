@@ -17,7 +17,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, ClassVar, overload
 
-from trouped.transport.counters import Board, Cell
+from trouped.transport.shm.table import Board, Cell
 
 
 class Ordering(Enum):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from trouped.actors.metrics import PEER_SLOTS
+from trouped.actors.shared.layout import PEER_SLOTS
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 
 class PeerStatus(NamedTuple):
@@ -45,7 +45,7 @@ class TransportState(SharedState):
         if_stale="Admission, or the stop of a removed member, comes one poll later.",
         why_shared="Must be readable while the writer is down or frozen.",
     )
-    """This member's `transport.peers.wire.Standing` with the first peer that answered."""
+    """This member's `transport.peers.frame.Standing` with the first peer that answered."""
 
     lowest_version = Slot(
         Cell.SHARED + 2,

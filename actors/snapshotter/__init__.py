@@ -1,1 +1,1 @@
-"""The snapshotter: durable checkpoints, snapshot files and their transfer."""
+"""The snapshotter: SQLite WAL checkpoints, and snapshot transfer between members."""

@@ -17,7 +17,6 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from trouped.actors.base import Actor, handles, run
 from trouped.actors.messages import (
     Checkpointed,
     Committed,
@@ -28,26 +27,34 @@ from trouped.actors.messages import (
     SnapshotReceived,
     SnapshotStatus,
 )
-from trouped.actors.metrics import (
+from trouped.actors.metrics.snapshot import receives, sends, snapshot_times
+from trouped.actors.peering.codec import decode_peer
+from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import (
     PEER_SLOTS,
     Histogram,
     SnapshotterMetric,
 )
-from trouped.actors.peer_codec import decode_peer
-from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
-from trouped.actors.snapshot_metrics import receives, sends, snapshot_times
+from trouped.actors.snapshotter.peer_messages import (
+    Chunk,
+    Message,
+    Offer,
+    TransferError,
+    decode,
+    encode,
+)
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
-from trouped.actors.snapshotter.transfer import Chunk, Message, Offer, TransferError, decode, encode
 from trouped.raft.messages import MsgSnap
-from trouped.storage.checkpoint import Checkpointer
-from trouped.storage.database import DiskFullError, exists
-from trouped.storage.files import default_files, scaled
-from trouped.storage.snapshot import sort_leftovers
-from trouped.storage.snapshot_purge import purge
-from trouped.transport.context import ActorContext
-from trouped.transport.mailbox import Tick
+from trouped.storage.db.database import DiskFullError, exists
+from trouped.storage.fs.files import default_files, scaled
+from trouped.storage.maintenance.checkpoint import Checkpointer
+from trouped.storage.maintenance.snapshot import sort_leftovers
+from trouped.storage.maintenance.snapshot_purge import purge
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
 
 COPY_BYTES: Final = scaled(96 << 20)

@@ -18,8 +18,8 @@ from collections.abc import Callable, Generator
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.peer_codec import encode_peer
-from trouped.actors.snapshotter.transfer import (
+from trouped.actors.peering.codec import encode_peer
+from trouped.actors.snapshotter.peer_messages import (
     Accept,
     Ack,
     Chunk,
@@ -30,13 +30,13 @@ from trouped.actors.snapshotter.transfer import (
     announced_in,
     is_sound,
 )
-from trouped.raft.message import slotted
+from trouped.base.records import slotted
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
-from trouped.storage.database import place
-from trouped.storage.files import Files
-from trouped.storage.gradual_removal import unlink_gradually
-from trouped.storage.snapshot import (
+from trouped.storage.db.database import place
+from trouped.storage.fs.files import Files
+from trouped.storage.fs.gradual_removal import unlink_gradually
+from trouped.storage.maintenance.snapshot import (
     SPARE_BYTES,
     UNREADABLE,
     Announced,
@@ -45,7 +45,7 @@ from trouped.storage.snapshot import (
     read_facts,
     verify,
 )
-from trouped.storage.snapshot_purge import waiting
+from trouped.storage.maintenance.snapshot_purge import waiting
 
 SYNC_BYTES: Final = 16 << 20
 IDLE_SECONDS_MAX: Final = 60.0

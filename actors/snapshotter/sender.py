@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
-from trouped.actors.peer_codec import encode_peer
-from trouped.actors.snapshotter.transfer import (
+from trouped.actors.peering.codec import encode_peer
+from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
     RETRY_SECONDS,
     RETRY_SECONDS_MAX,
@@ -32,13 +32,13 @@ from trouped.actors.snapshotter.transfer import (
     Message,
     Offer,
 )
-from trouped.raft.message import slotted
+from trouped.base.records import slotted
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
-from trouped.storage.database import DiskFullError
-from trouped.storage.files import Files
-from trouped.storage.gradual_removal import unlink_gradually
-from trouped.storage.snapshot import SnapshotFile, make, recheck
+from trouped.storage.db.database import DiskFullError
+from trouped.storage.fs.files import Files
+from trouped.storage.fs.gradual_removal import unlink_gradually
+from trouped.storage.maintenance.snapshot import SnapshotFile, make, recheck
 
 TRANSFERS_MAX: Final = 16
 FILES_MAX: Final = 2

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import field
 
+from trouped.base.records import slotted
 from trouped.kv.v2.node import NEVER, Node
 from trouped.kv.v2.rows import EVENTS_KEPT, FIRST_INDEX
-from trouped.raft.message import slotted
 
 
 @slotted

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgpack
 
-from trouped.raft.message import frozen
+from trouped.base.records import frozen
 
 NEVER: Final = 0
 """Expiry of a node without a TTL."""

@@ -9,9 +9,9 @@ from typing import Any, Final, TypeAlias
 
 import msgpack
 
+from trouped.base.records import field_names, frozen
 from trouped.kv.v2.errors import V2Error
 from trouped.kv.v2.node import NEVER
-from trouped.raft.message import field_names, frozen
 
 
 class Verb(IntEnum):

@@ -34,12 +34,12 @@ from trouped.storage.bolt.records import (
     revision_key,
 )
 from trouped.storage.bolt.writer import write
-from trouped.storage.database import open_current
-from trouped.storage.history_hash import BLANKS
-from trouped.storage.leases import load_leases
-from trouped.storage.queries import Queries
-from trouped.storage.store import AUTH as STATE
-from trouped.storage.store import load_alarms, load_auth_rows, meta
+from trouped.storage.db.database import open_current
+from trouped.storage.db.leases import load_leases
+from trouped.storage.db.queries import Queries
+from trouped.storage.db.store import AUTH as STATE
+from trouped.storage.db.store import load_alarms, load_auth_rows, meta
+from trouped.storage.read.history_hash import BLANKS
 
 _CACHE_KIB: Final = 2048  # nearly every page is read once
 _CHANGES: Final = "SELECT id, key, create_revision, version, lease, value FROM history ORDER BY id"

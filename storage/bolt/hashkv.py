@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import google_crc32c
 
+from trouped.base.records import frozen
 from trouped.kv.errors import COMPACTED, FUTURE_REV
 from trouped.kv.store import row_id
-from trouped.raft.message import frozen
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import KEY, compact_revision, decode_change, decode_revision

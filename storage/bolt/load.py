@@ -35,8 +35,8 @@ from trouped.storage.bolt.records import (
     decode_leases,
     decode_revision,
 )
-from trouped.storage.history_hash import BLANKS
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.read.history_hash import BLANKS
 
 RESTORED_REVISION_MAX: Final = REVISION_MAX - (1 << 32)
 """Leaves room for writes: the state machine stops at REVISION_MAX."""

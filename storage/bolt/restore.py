@@ -15,16 +15,16 @@ from typing import Final
 import apsw
 import msgpack
 
+from trouped.base.records import frozen
 from trouped.kv.cluster import Member
 from trouped.kv.identity import cluster_id, member_id
-from trouped.raft.message import frozen
 from trouped.raft.state import ConfState, HardState, SnapshotMetadata
 from trouped.storage.bolt.load import load
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
-from trouped.storage.database import create, generation, open_writer
-from trouped.storage.files import Files, OsFiles, sync_ancestors
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.database import create, generation, open_writer
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.files import Files, OsFiles, sync_ancestors
 from trouped.storage.wal.log import Wal
 
 UNFINISHED: Final = "member.restoring"

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from trouped.storage.bolt.dump import dump
-from trouped.storage.snapshot import SPARE_BYTES
-from trouped.storage.write_behind import begin_writing
+from trouped.storage.fs.write_behind import begin_writing
+from trouped.storage.maintenance.snapshot import SPARE_BYTES
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

@@ -6,7 +6,7 @@ from itertools import chain
 
 import google_crc32c
 
-from trouped.raft.message import frozen
+from trouped.base.records import frozen
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import KEY, META, STORAGE_VERSION, decode_change, decode_revision

@@ -23,8 +23,8 @@ from time import monotonic_ns
 
 from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
-from trouped.storage.files import Files
-from trouped.storage.read_ahead import ReadAhead
+from trouped.storage.fs.files import Files
+from trouped.storage.fs.read_ahead import ReadAhead
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError, WalSyncError
 from trouped.storage.wal.index import to_word
 from trouped.storage.wal.record import (

@@ -40,7 +40,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from trouped.raft.state import ConfState, Entry, HardState, SnapshotMetadata
-from trouped.storage.files import Files
+from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalCorruptError
 
 MAGIC: Final = b"TRWL"

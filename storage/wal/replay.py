@@ -25,9 +25,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import field
 from pathlib import Path
 
-from trouped.raft.message import slotted
+from trouped.base.records import slotted
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
-from trouped.storage.files import Files
+from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalCorruptError, WalMissingError, WalSyncError, WalWriteError
 from trouped.storage.wal.index import from_word
 from trouped.storage.wal.record import (

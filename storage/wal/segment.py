@@ -20,8 +20,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from trouped.raft.message import slotted
-from trouped.storage.files import Files
+from trouped.base.records import slotted
+from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalSpaceError, WalSyncError, WalWriteError
 
 SEGMENT_NAME: Final = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")

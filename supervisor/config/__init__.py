@@ -1,1 +1,1 @@
-"""The configuration of a member: flags, environment and file, checked as etcd checks them."""
+"""A member's settings, from flags, environment variables and the configuration file."""

@@ -12,12 +12,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import field
 from typing import Final
 
-from trouped.api.go_syntax import quote
-from trouped.raft.message import slotted
+from trouped.base.records import slotted
+from trouped.base.redaction import HIDDEN, redact_flag
+from trouped.net.go_syntax import quote
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.flags import FLAGS, Flag, Kind, Value
 from trouped.supervisor.config.usage import help_text, version_text
-from trouped.transport.redaction import HIDDEN, redact_flag
 
 SUBCOMMANDS: Final = ("gateway", "grpc-proxy")
 """Their own arguments follow: they are no member (supervisor/proxy/)."""
@@ -110,7 +110,7 @@ def _read_flag(settings: Settings, argument: str, rest: list[str]) -> None:
 
 def _refusal(text: str, name: str) -> ConfigError:
     """Say what is wrong in etcd's words; below them, what is known of the flag, not all usage."""
-    from trouped.supervisor.config.advice import about_flag
+    from trouped.supervisor.config.hints import about_flag
 
     return ConfigError.plain(f"{text}\n\n{about_flag(name)}", 2)
 

@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.api.go_syntax import SECOND
-from trouped.api.urls import Url
-from trouped.raft.message import field_names, frozen
+from trouped.base.records import field_names, frozen
+from trouped.net.go_syntax import SECOND
+from trouped.net.urls import Url
 from trouped.supervisor.config.command_line import Settings, read_arguments, read_environment
 from trouped.supervisor.config.config_file import read_config_file
-from trouped.supervisor.config.derive import DEFAULT_CLUSTER, complete
+from trouped.supervisor.config.defaults import DEFAULT_CLUSTER, complete
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.feature_gates import resolve_gates
 from trouped.supervisor.config.flags import DEPRECATED, FLAGS, SETTINGS, Kind
@@ -170,7 +170,7 @@ class Config:
     unsafe_peer_plaintext: bool
     # Derived
     standby_gateways: int  # beside `gateways`; see actors/gateway/balance.py
-    cores: int  # that this member may keep busy; see supervisor/host.py
+    cores: int  # that this member may keep busy; see supervisor/config/host_limits.py
     initial_cluster_text: str  # the flag as given, or as made from the name
     auto_compaction_seconds: float  # history to keep in mode periodic, 0: all
     auto_compaction_revisions: int  # history to keep in mode revision, 0: all

@@ -12,8 +12,8 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from trouped.api.go_syntax import parse_duration, quote
-from trouped.api.urls import parse_urls
+from trouped.net.go_syntax import parse_duration, quote
+from trouped.net.urls import parse_urls
 from trouped.supervisor.config.command_line import Settings
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.flags import Flag, Kind, Value

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final
 
-from trouped.api.go_syntax import parse_bool, quote
+from trouped.net.go_syntax import parse_bool, quote
 
 
 class Stage(StrEnum):

@@ -11,15 +11,15 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final
 
-from trouped.api.go_syntax import (
+from trouped.base.records import frozen
+from trouped.net.go_syntax import (
     parse_bool,
     parse_duration,
     parse_int,
     parse_uint,
     quote,
 )
-from trouped.api.urls import Url, parse_urls
-from trouped.raft.message import frozen
+from trouped.net.urls import Url, parse_urls
 from trouped.supervisor.config.feature_gates import parse_gates
 
 Value = bool | int | str | tuple[str, ...] | tuple[Url, ...] | dict[str, bool]

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from trouped.supervisor.config.derive import GATES_WITH_EFFECT, WITHOUT_EFFECT
+from trouped.supervisor.config.defaults import GATES_WITH_EFFECT, WITHOUT_EFFECT
 from trouped.supervisor.config.feature_gates import GATES
 from trouped.supervisor.config.flags import SECTIONS, Flag, Kind
 

@@ -15,7 +15,7 @@ from dataclasses import field
 from decimal import Decimal
 from typing import Any, Final
 
-from trouped.raft.message import frozen, slotted
+from trouped.base.records import frozen, slotted
 from trouped.supervisor.config.go_yaml import Node
 
 _BOUNDS: Final = {

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, Union, cast
 
 import yaml
 
-from trouped.api.go_syntax import parse_int, parse_uint, quote
+from trouped.net.go_syntax import parse_int, parse_uint, quote
 
 Scalar = None | bool | int | float | str
 _TAG: Final = "tag:yaml.org,2002:"

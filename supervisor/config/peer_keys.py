@@ -6,7 +6,7 @@ from pathlib import Path
 
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
-from trouped.transport.peers.auth import Keys, PeerKeyError
+from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError
 
 
 def check_peer_keys(config: Config) -> None:

@@ -43,7 +43,7 @@ _MACHINES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 
 def help_text() -> str:
     """Return the usage and every flag with its default, by section."""
-    from trouped.supervisor.config.derive import WITHOUT_EFFECT
+    from trouped.supervisor.config.defaults import WITHOUT_EFFECT
 
     lines = [USAGE]
     for section, flags in SECTIONS.items():

@@ -10,10 +10,10 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from trouped.api.cipher_suites import openssl_ciphers
-from trouped.api.go_syntax import SECOND, format_duration, quote
-from trouped.api.tokens import tokens_of
-from trouped.api.urls import (
+from trouped.api.auth.tokens import tokens_of
+from trouped.net.go_syntax import SECOND, format_duration, quote
+from trouped.net.tls.cipher_suites import openssl_ciphers
+from trouped.net.urls import (
     Url,
     check_bind_urls,
     check_host_urls,
@@ -21,8 +21,8 @@ from trouped.api.urls import (
     parse_initial_cluster,
 )
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.config.same_urls import difference
-from trouped.supervisor.resolver import resolve_host
+from trouped.supervisor.config.resolver import resolve_host
+from trouped.supervisor.config.url_compare import difference
 
 if TYPE_CHECKING:
     from trouped.supervisor.config.config import Config

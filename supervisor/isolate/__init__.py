@@ -1,1 +1,1 @@
-"""One actor alone, between scripted neighbours."""
+"""Runs one actor alone, against stubs of the others."""

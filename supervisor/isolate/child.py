@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import sys
 
-from trouped.supervisor.process import run_child
+from trouped.supervisor.spawn.child import run_child
 
 if __name__ == "__main__":
     run_child(json.loads(sys.argv[1]))

@@ -22,24 +22,24 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from trouped.actors.json_form import to_json
-from trouped.actors.neighbours import Heard, Neighbours
+from trouped.actors.runtime.stub_actors import Heard, Neighbours
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.control.fault import DISK, inject
-from trouped.control.observe import BOARD_FILE, MemberView, exit_words
-from trouped.storage.files import FAULT_VARIABLE
+from trouped.observe.fault_client import DISK, inject
+from trouped.observe.member_view import BOARD_FILE, MemberView, exit_words
+from trouped.storage.fs.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.data_directory import lock_data_dir
-from trouped.supervisor.faults import DISK_FILE, RootFaults
+from trouped.supervisor.faults.injection import DISK_FILE, RootFaults
 from trouped.supervisor.isolate.running import Running
-from trouped.supervisor.listen import BoundSocket, bind_urls
-from trouped.supervisor.member import served_urls, told_config, write_info
-from trouped.supervisor.run_directory import remove_run_directory, run_directory
+from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.supervisor.spec import ChildSpec
-from trouped.supervisor.traces import take_trace
+from trouped.supervisor.startup.data_directory import lock_data_dir
+from trouped.supervisor.startup.listen import BoundSocket, bind_urls
+from trouped.supervisor.startup.member import served_urls, told_config, write_info
+from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
 from trouped.supervisor.tree import children
-from trouped.transport.control import ControlClient, ControlServer, ControlTimeoutError
-from trouped.transport.counters import Board, Cell, State
+from trouped.transport.local.control import ControlClient, ControlServer, ControlTimeoutError
+from trouped.transport.shm.table import Board, Cell, State
 
 START_SECONDS: Final = 60.0
 EXPECT_SECONDS: Final = 15.0
@@ -62,7 +62,7 @@ class IsolatedActor(Running):
 
     `folder` gets `data` (the data directory) and `log`. `source` is a data directory to copy.
     `flags` are trouped's, as a member would be given them. `have` and `info` are what neighbours
-    say of themselves (actors.neighbours). One thread uses it.
+    say of themselves (actors.runtime.stub_actors). One thread uses it.
     """
 
     def __init__(

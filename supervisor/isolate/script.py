@@ -22,7 +22,6 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from trouped.actors import metrics
 from trouped.actors.json_form import (
     CLASSES,
     MessageFormError,
@@ -30,14 +29,15 @@ from trouped.actors.json_form import (
     from_json,
     to_json,
 )
-from trouped.actors.neighbours import Heard, sender_of
+from trouped.actors.runtime.stub_actors import Heard, sender_of
+from trouped.actors.shared import layout
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import SharedState, Slot
 from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.wire import kind
-from trouped.control.observe import ObserveError
+from trouped.observe.member_view import ObserveError
 from trouped.supervisor.isolate.isolated_actor import EXPECT_SECONDS, IsolatedActor
 
 
@@ -46,12 +46,12 @@ def _slots(state: type[SharedState]) -> dict[str, Slot]:
 
 
 METRICS: Final[Mapping[str, Mapping[str, Slot | int]]] = {
-    "raft-node": {**_slots(RaftState), **metrics.RaftMetric.__members__},
-    "applier": {**_slots(ApplierState), **metrics.ApplierMetric.__members__},
-    "gateway": {**_slots(GatewayState), **metrics.GatewayMetric.__members__},
-    "transport": {**_slots(TransportState), **metrics.TransportMetric.__members__},
-    "lessor": metrics.LessorMetric.__members__,
-    "snapshotter": metrics.SnapshotterMetric.__members__,
+    "raft-node": {**_slots(RaftState), **layout.RaftMetric.__members__},
+    "applier": {**_slots(ApplierState), **layout.ApplierMetric.__members__},
+    "gateway": {**_slots(GatewayState), **layout.GatewayMetric.__members__},
+    "transport": {**_slots(TransportState), **layout.TransportMetric.__members__},
+    "lessor": layout.LessorMetric.__members__,
+    "snapshotter": layout.SnapshotterMetric.__members__,
 }
 """The coordination slots and counters that a script may set, by kind of actor."""
 RETIRED: Final = {("applier", "ROLLBACKS")}

@@ -10,8 +10,8 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
-from trouped.storage.failures import STORAGE_EXIT_CODE
-from trouped.supervisor.faults import SYNCING
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
+from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
 

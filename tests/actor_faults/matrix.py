@@ -30,7 +30,7 @@ from tests.actor_faults.matrix_table import table
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.storage.files import SCALE_VARIABLE
+from trouped.storage.fs.files import SCALE_VARIABLE
 
 RUNS: Final = 3
 CALM_SECONDS: Final = 0.3

@@ -20,7 +20,7 @@ from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.transport.counters import Board, Cell
+from trouped.transport.shm.table import Board, Cell
 
 pytestmark = pytest.mark.e2e
 

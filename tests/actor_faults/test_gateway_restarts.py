@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from tests.supervisor.toys import eventually
-from trouped.control.crash import crash_directory, names
+from trouped.observe.crash import crash_directory, names
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.supervisor.crash_report import REPORTS_MAX
+from trouped.supervisor.logs.crash_report import REPORTS_MAX
 from trouped.supervisor.tree import gateway
-from trouped.transport.counters import Board, Cell
+from trouped.transport.shm.table import Board, Cell
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 GATEWAY = gateway(0)

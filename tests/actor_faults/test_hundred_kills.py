@@ -22,7 +22,7 @@ from tests.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 GATEWAYS = 2

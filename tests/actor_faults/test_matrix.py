@@ -28,7 +28,7 @@ from tests.actor_faults.matrix_cell import Cell
 from tests.actor_faults.matrix_table import summary, table
 from tests.retry import retry_if_starved
 from tests.timing import timing_checks
-from trouped.supervisor.faults import SYNCING
+from trouped.supervisor.faults.injection import SYNCING
 from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import children
 

@@ -16,12 +16,12 @@ from tests.actor_faults.declared import STORM, exit_code_declared
 from tests.retry import detect_starvation, retry_if_starved
 from tests.supervisor.toys import eventually
 from tests.timing import TimingError, wait_in_time
-from trouped.actors.faults import HOG_BYTES_MAX, ActorFaults, hold_memory
-from trouped.control.fault import inject
-from trouped.control.observe import ObserveError
+from trouped.actors.runtime.faults import HOG_BYTES_MAX, ActorFaults, hold_memory
+from trouped.observe.fault_client import inject
+from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import CallError, Client
 from trouped.pytest_trouped.member import Member, MemberError
-from trouped.supervisor.faults import RootFaults
+from trouped.supervisor.faults.injection import RootFaults
 
 PAGE = os.sysconf("SC_PAGESIZE")
 MEBIBYTE = 1 << 20

@@ -13,7 +13,7 @@ import pytest
 
 from tests.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member, freeze_all, signal_all
-from trouped.transport.counters import Cell, State
+from trouped.transport.shm.table import Cell, State
 
 pytestmark = pytest.mark.e2e
 GATEWAY = "gateway-0"

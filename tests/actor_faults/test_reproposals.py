@@ -10,8 +10,8 @@ import pytest
 
 from tests.supervisor.toys import eventually
 from tests.timing import LONG_REQUEST_TIMEOUT
-from trouped.control.peek import ask_actor
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe.peek import ask_actor
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 

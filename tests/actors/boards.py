@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from trouped.actors.metrics import PEER_SLOTS, PeerMetric, TransportMetric
+from trouped.actors.shared.layout import PEER_SLOTS, PeerMetric, TransportMetric
 from trouped.actors.shared.transport_state import PEER_ROWS, PeerStatus
-from trouped.transport.context import ActorContext
-from trouped.transport.counters import Board, Cell, State
+from trouped.transport.local.context import ActorContext
+from trouped.transport.shm.table import Board, Cell, State
 
 NAMES = [
     "root", "transport", "applier", "raft-node", "lessor", "compactor", "snapshotter",

@@ -9,10 +9,8 @@ from typing import Any
 
 import pytest
 
-from trouped.actors import applier as applier_module
-from trouped.actors import log_restarts
-from trouped.actors.applier import Applier
-from trouped.actors.log_restarts import long_reads_rest
+from trouped.actors.applier import actor as applier_module
+from trouped.actors.applier.actor import Applier
 from trouped.actors.messages import (
     Applied,
     AppliedTo,
@@ -27,11 +25,13 @@ from trouped.actors.messages import (
     Vacuumed,
     Vacuuming,
 )
-from trouped.actors.metrics import ApplierMetric
+from trouped.actors.shared import sqlite_wal_reset
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayState
+from trouped.actors.shared.layout import ApplierMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
+from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.etcdpb.rpc_pb2 import (
     CompactionRequest,
     DeleteRangeRequest,
@@ -40,12 +40,12 @@ from trouped.etcdpb.rpc_pb2 import (
     RangeResponse,
 )
 from trouped.kv.batch import Op, encode_batch
-from trouped.storage.database import DiskFullError
-from trouped.storage.reader import Reader
-from trouped.transport.context import ActorContext
-from trouped.transport.counters import Board, Cell
-from trouped.transport.links import Welcome
-from trouped.transport.mailbox import Flush, Tick
+from trouped.storage.db.database import DiskFullError
+from trouped.storage.read.reader import Reader
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.local.streams import Welcome
+from trouped.transport.shm.table import Board, Cell
 
 SESSION = 9
 NAMES = [
@@ -65,7 +65,7 @@ class Bench:
         self.actor = Applier(
             ActorContext(
                 name="applier",
-                module="trouped.actors.applier",
+                module="trouped.actors.applier.actor",
                 incarnation=1,
                 run_dir=folder / "run",
                 data_dir=folder / "data",
@@ -448,7 +448,7 @@ def test_pages_move_on_after_a_checkpoint_of_a_log_that_is_too_long(
 ) -> None:
     emptied(bench)
     monkeypatch.setattr(bench.actor.links, "is_open", lambda name: True)
-    for module in (applier_module, log_restarts):
+    for module in (applier_module, sqlite_wal_reset):
         monkeypatch.setattr(module, "LOG_BYTES_MAX", 1)
     defragment(bench, shorten=False)
 
@@ -463,8 +463,8 @@ def test_pages_move_on_after_a_checkpoint_of_a_log_that_is_too_long(
 def test_long_reads_rest_until_a_log_that_has_outgrown_its_limit_has_begun_anew(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(log_restarts, "LOG_BYTES_MAX", 100_000)
-    monkeypatch.setattr(log_restarts, "REST_BYTES", 200_000)
+    monkeypatch.setattr(sqlite_wal_reset, "LOG_BYTES_MAX", 100_000)
+    monkeypatch.setattr(sqlite_wal_reset, "REST_BYTES", 200_000)
     monkeypatch.setattr(bench.actor.links, "is_open", lambda name: True)
     rest = long_reads_rest(bench.actor.board)
     reader = Reader(bench.actor._directory)

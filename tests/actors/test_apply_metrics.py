@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.actors.boards import make_board
-from trouped.actors.apply_metrics import ApplyTimes, apply_family
+from trouped.actors.metrics.apply import ApplyTimes, apply_family
 from trouped.kv.batch import Op
 
 

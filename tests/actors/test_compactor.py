@@ -9,17 +9,17 @@ from typing import Any
 import pytest
 
 from tests.actors.boards import context, make_board
-from trouped.actors.compactor import Compactor
-from trouped.actors.histograms import compaction_pause, compaction_total
+from trouped.actors.compactor.actor import Compactor
 from trouped.actors.messages import CompactionScheduled, Grant, Prune, Pruned
-from trouped.actors.metrics import CompactorMetric
+from trouped.actors.metrics.histograms import compaction_pause, compaction_total
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayStateWriter
+from trouped.actors.shared.layout import CompactorMetric
 from trouped.etcdpb.rpc_pb2 import CompactionRequest
 from trouped.kv.batch import decode_batch
-from trouped.transport.counters import Cell
-from trouped.transport.links import Welcome
-from trouped.transport.mailbox import Tick
+from trouped.transport.local.mailbox import Tick
+from trouped.transport.local.streams import Welcome
+from trouped.transport.shm.table import Cell
 
 CONFIG = {
     "auto_compaction_seconds": 0.0,

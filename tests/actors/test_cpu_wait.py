@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from trouped.actors import cpu_wait
-from trouped.actors.cpu_wait import LOOK_SECONDS, SPACING_MAX, CpuWait
+from trouped.actors.runtime import cpu_pressure
+from trouped.actors.runtime.cpu_pressure import LOOK_SECONDS, SPACING_MAX, CpuWait
 
 HUNGRY = "while True: pass"
 
@@ -45,7 +45,7 @@ def test_two_that_never_rest_on_one_cpu_wait_half_of_the_time() -> None:
 
 
 def test_it_is_nothing_without_figures_of_the_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cpu_wait, "_PATH", Path("/proc/none/schedstat"))
+    monkeypatch.setattr(cpu_pressure, "_PATH", Path("/proc/none/schedstat"))
 
     assert spent(3 * LOOK_SECONDS) == 0.0
 

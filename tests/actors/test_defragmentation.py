@@ -9,16 +9,16 @@ import pytest
 
 from tests.actors.boards import make_board
 from tests.api.backend import Caller
-from trouped.actors.defragmentation import (
+from trouped.actors.gateway.admin.defrag_calls import FAILED, REASONS, Defragments
+from trouped.actors.messages import Vacuum, Vacuuming
+from trouped.actors.metrics.histograms import defragmentations
+from trouped.actors.shared.compactor_state import CompactorState
+from trouped.actors.shared.defragmentation import (
     PIECE_SLICES,
     PIECE_WAITS_MAX,
     STANDING_SECONDS_MAX,
     Defragmentation,
 )
-from trouped.actors.gateway.defragments import FAILED, REASONS, Defragments
-from trouped.actors.histograms import defragmentations
-from trouped.actors.messages import Vacuum, Vacuuming
-from trouped.actors.shared.compactor_state import CompactorState
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.kv.errors import Code
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.actors.gathering import PASSED_MAX, WAIT_SECONDS_MAX, Gathering
+from trouped.actors.runtime.batch_window import PASSED_MAX, WAIT_SECONDS_MAX, Gathering
 
 TOOK = 1 / 256  # exact, as all times here
 WAIT = TOOK / 2

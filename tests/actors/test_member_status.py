@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.actors.boards import make_board
-from trouped.actors.member_status import STANDS_NS, MemberWords
+from trouped.actors.shared.member_status import STANDS_NS, MemberWords
 from trouped.actors.shared.raft_state import RaftState
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 NOW = 100 * STANDS_NS
 

@@ -8,7 +8,7 @@ import pytest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.parser import text_string_to_metric_families
 
-from trouped.actors.metrics_text import number, text
+from trouped.actors.metrics.text_format import number, text
 
 
 @pytest.mark.parametrize(

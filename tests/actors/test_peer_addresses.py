@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.proxy.names import Names, unavailable
-from trouped.actors import peer_addresses
-from trouped.actors.peer_addresses import AddressCheck
+from trouped.actors.peering import address_check
+from trouped.actors.peering.address_check import AddressCheck
 
 ADDRESS = "127.0.0.7"
 
@@ -46,7 +46,7 @@ class FakeDns:
 def test_ptr_records_come_first_and_then_each_name(
     hosts: list[str], *, expected: bool, forward: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peer_addresses, "HEAD_START_SECONDS", 60)
+    monkeypatch.setattr(address_check, "HEAD_START_SECONDS", 60)
     ptr = ["first.example.", "m1.peers.test."]
     dns = FakeDns({ADDRESS: ptr, "alias.test": [ADDRESS], "other.test": ["127.0.0.8"]})
 
@@ -55,7 +55,7 @@ def test_ptr_records_come_first_and_then_each_name(
 
 
 def test_hanging_lookups_do_not_delay_a_match_or_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_addresses, "HEAD_START_SECONDS", 0.001)
+    monkeypatch.setattr(address_check, "HEAD_START_SECONDS", 0.001)
     dns = FakeDns({"a.test": [ADDRESS], "b.test": [ADDRESS]}, hanging=[ADDRESS, "slow.test"])
 
     assert dns.check.matches(ADDRESS, ["slow.test", "a.test"])
@@ -82,7 +82,7 @@ def test_every_ptr_record_of_a_name_server_counts(tmp_path: Path) -> None:
     if reason := unavailable():
         pytest.skip(reason)
     script = (
-        "from trouped.actors.peer_addresses import AddressCheck\n"
+        "from trouped.actors.peering.address_check import AddressCheck\n"
         f"print(*(AddressCheck().matches('{ADDRESS}', [f'*.{{x}}.test']) for x in 'abc'))"
     )
     with Names(tmp_path, {"7.0.0.127.in-addr.arpa": ["m.a.test.", "m.b.test."]}) as names:

@@ -5,8 +5,14 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from trouped.actors.peer_codec import PeerMessageError, decode_peer, encode_peer, lane_of, read_peer
-from trouped.raft.change import ConfChange, ConfChangeType, encode
+from trouped.actors.peering.codec import (
+    PeerMessageError,
+    decode_peer,
+    encode_peer,
+    lane_of,
+    read_peer,
+)
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.messages import (
     PEER_MESSAGES,
     MsgApp,

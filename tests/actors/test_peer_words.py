@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.actors.boards import make_board, set_peer
-from trouped.actors.metrics import DirectMetric, PeerMetric, RaftMetric
-from trouped.actors.peer_words import DirectWords, PeerWords
-from trouped.transport.counters import Board, Cell
+from trouped.actors.shared.layout import DirectMetric, PeerMetric, RaftMetric
+from trouped.actors.shared.peer_status import DirectWords, PeerWords
+from trouped.transport.shm.table import Board, Cell
 
 
 def test_of_members_that_answer_the_longest_connected_is_found(tmp_path: Path) -> None:

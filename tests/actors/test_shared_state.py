@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 
 from tests.actors.boards import make_board
-from trouped.actors import metrics
-from trouped.actors.member_status import MemberWords
 from trouped.actors.messages import Vacuuming
+from trouped.actors.shared import layout
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.compactor_state import CompactorState, CompactorStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
+from trouped.actors.shared.member_status import MemberWords
 from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import HEARD_ROWS, RaftState, RaftStateWriter
 from trouped.actors.shared.slots import SharedState, Writer
@@ -30,41 +30,41 @@ from trouped.actors.shared.transport_state import (
     TransportStateWriter,
 )
 from trouped.supervisor.isolate.script import METRICS, RETIRED
-from trouped.transport.counters import BLOCK_WORDS, METRIC_WORDS, Cell
+from trouped.transport.shm.table import BLOCK_WORDS, METRIC_WORDS, Cell
 
 ROOT = Path(__file__).resolve().parents[2]
 STATES = (RaftState, ApplierState, GatewayState, TransportState, CompactorState)
 TABLES: dict[type[SharedState], range] = {RaftState: HEARD_ROWS, TransportState: PEER_ROWS}
 OWNERS = {
-    "Raft": ("actors/raft_node/", "actors/space.py"),
+    "Raft": ("actors/raft_node/", "actors/runtime/disk_reserve.py"),
     "Direct": ("actors/raft_node/",),
-    "Applier": ("actors/applier.py", "actors/log_restarts.py"),
+    "Applier": ("actors/applier/actor.py", "actors/shared/sqlite_wal_reset.py"),
     "Gateway": ("actors/gateway/",),
-    "Transport": ("actors/transport.py",),
-    "Peer": ("actors/transport.py",),
+    "Transport": ("actors/transport/actor.py",),
+    "Peer": ("actors/transport/actor.py",),
     "Lessor": ("actors/lessor/",),
-    "Compactor": ("actors/compactor.py", "actors/defragmentation.py"),
+    "Compactor": ("actors/compactor/actor.py", "actors/shared/defragmentation.py"),
     "Snapshotter": ("actors/snapshotter/",),
 }
 """The code that runs in each owner's process, by the prefix of its state and counter classes."""
 DISPLAY = (
-    "actors/metrics.py",
+    "actors/shared/layout.py",
     "actors/pages/",
-    "actors/histograms.py",
-    "actors/apply_metrics.py",
-    "actors/lease_metrics.py",
-    "actors/snapshot_metrics.py",
-    "actors/gateway/v2_stats.py",
-    "actors/neighbours.py",
-    "supervisor/member.py",
-    "supervisor/crash_file.py",
+    "actors/metrics/histograms.py",
+    "actors/metrics/apply.py",
+    "actors/metrics/lease.py",
+    "actors/metrics/snapshot.py",
+    "actors/gateway/v2/stats.py",
+    "actors/runtime/stub_actors.py",
+    "supervisor/startup/member.py",
+    "supervisor/logs/crash_file.py",
     "supervisor/isolate/",
 )
 """Code that only displays what it reads, or plays an actor's neighbours in a test."""
 FORWARDED = {
-    ("actors/peer_words.py", "Raft"),
-    ("actors/peer_words.py", "Direct"),
-    ("actors/transport.py", "Direct"),
+    ("actors/shared/peer_status.py", "Raft"),
+    ("actors/shared/peer_status.py", "Direct"),
+    ("actors/transport/actor.py", "Direct"),
 }
 """The transport adds the raft node's traffic counters to its own, for display."""
 
@@ -151,14 +151,14 @@ def test_deciding_code_addresses_no_other_block_directly() -> None:
                     found.add((path, block))
 
     assert found == {
-        ("actors/raft_node/direct.py", "'raft-node'"),  # its own counters
-        ("actors/peer_words.py", "'raft-node'"),  # see FORWARDED
+        ("actors/raft_node/peer_connections.py", "'raft-node'"),  # its own counters
+        ("actors/shared/peer_status.py", "'raft-node'"),  # see FORWARDED
     }
 
 
 def test_isolate_accepts_the_names_of_slots_and_counters() -> None:
     assert METRICS["raft-node"]["TERM"] is RaftState.term
-    assert METRICS["applier"]["PUTS"] is metrics.ApplierMetric.PUTS
+    assert METRICS["applier"]["PUTS"] is layout.ApplierMetric.PUTS
     assert ("applier", "ROLLBACKS") in RETIRED
 
 

@@ -8,9 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from trouped.actors.space import BALLAST_BYTES, ROOM_BYTES_MAX, SHARE_OF_DISK, Ballast
-from trouped.storage.database import DiskFullError
-from trouped.storage.failures import once_there_is_space
+from trouped.actors.runtime.disk_reserve import (
+    BALLAST_BYTES,
+    ROOM_BYTES_MAX,
+    SHARE_OF_DISK,
+    Ballast,
+)
+from trouped.storage.db.database import DiskFullError
+from trouped.storage.fs.failures import once_there_is_space
 from trouped.storage.wal.errors import WalSpaceError
 
 

@@ -15,26 +15,26 @@ import pytest
 from tests.actors.boards import context, make_board
 from tests.storage.database_driver import Filled, filled
 from tests.transport.peers.world import free_ports, url
-from trouped.actors import transport as transport_module
-from trouped.actors.histograms import round_trips
-from trouped.actors.joining import invite
 from trouped.actors.messages import PeerLinks, PeerMessages, PeerReceived, PeersChanged
-from trouped.actors.metrics import PeerMetric, TransportMetric
+from trouped.actors.metrics.histograms import round_trips
+from trouped.actors.peering.joining import invite
+from trouped.actors.shared.layout import PeerMetric, TransportMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.shared.transport_state import TransportState
-from trouped.actors.transport import Transport
+from trouped.actors.transport import actor as transport_module
+from trouped.actors.transport.actor import Transport
 from trouped.actors.wire import codec
 from trouped.kv.cluster import Member, MemberChange
 from trouped.kv.version import VERSION
 from trouped.raft.state import ConfState
-from trouped.transport.control import ControlClient
-from trouped.transport.counters import Board
-from trouped.transport.links import Links
-from trouped.transport.peers.invitation import Invitation
+from trouped.transport.local.control import ControlClient
+from trouped.transport.local.streams import Links
+from trouped.transport.peers.frame import Reason, pack_version
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.link import PeerMember
-from trouped.transport.peers.wire import Reason, pack_version
+from trouped.transport.peers.membership.announce import Invitation
+from trouped.transport.peers.peer import PeerMember
+from trouped.transport.shm.table import Board
 
 pytestmark = pytest.mark.thorough
 
@@ -321,7 +321,7 @@ def test_links_are_cut_and_mended_by_request_where_faults_are_enabled(
 def test_a_cut_ends_by_itself_and_none_is_longer_than_an_hour(
     pair: Pair, members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.actors.faults.FOR_SECONDS", 1.6)
+    monkeypatch.setattr("trouped.actors.runtime.faults.FOR_SECONDS", 1.6)
     connect(pair, members)
     first, second = pair
     lost = TransportMetric.PEERS + PeerMetric.DISCONNECTED

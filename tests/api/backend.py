@@ -6,9 +6,9 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from trouped.api.guard import Guard
+from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.tokens import SimpleTokens
 from trouped.api.header import HeaderWriter
-from trouped.api.tokens import SimpleTokens
 from trouped.kv.errors import EtcdError, Status
 
 CLUSTER_ID, MEMBER_ID, TERM = 0xCAFE, 0xBEEF, 3

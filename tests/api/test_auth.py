@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from tests.api.backend import Backend, Caller
-from trouped.api.auth import AN_OLD_ONE, OLD_MEMBERS, AuthService
-from trouped.api.guard import Identity
-from trouped.api.tokens import KEEP_ALL, digest
+from trouped.api.auth.authenticator import Identity
+from trouped.api.auth.tokens import KEEP_ALL, digest
+from trouped.api.v3.auth import AN_OLD_ONE, OLD_MEMBERS, AuthService
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import User, UserAddOptions
 from trouped.kv.auth.management import AuthOp, encode_token
@@ -101,7 +101,7 @@ def test_a_change_waits_for_a_new_cluster_to_record_its_release() -> None:
 
 
 def test_a_change_is_refused_if_a_member_stays_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trouped.api.auth.AGREEMENT_SECONDS", 0.0)
+    monkeypatch.setattr("trouped.api.v3.auth.AGREEMENT_SECONDS", 0.0)
 
     answer = Asked(able=False).ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
 

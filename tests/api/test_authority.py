@@ -10,7 +10,8 @@ from hpack import Decoder, Encoder
 
 from tests.api.test_http2 import last_goaway
 from tests.api.wire import ECHO, Wire, frame, http2_frame
-from trouped.api.authority import (
+from trouped.net.grpc.connection import Limits
+from trouped.net.http.header_sanitizer import (
     CAUTION_REQUESTS,
     CAUTION_SECONDS,
     FRAME_BYTES_MAX,
@@ -18,8 +19,7 @@ from trouped.api.authority import (
     Caution,
     acceptable,
 )
-from trouped.api.grpc import Limits
-from trouped.api.http2 import PREFACE
+from trouped.net.http.http2 import PREFACE
 
 SETTINGS = http2_frame(4, 0, 0)
 ODD = (

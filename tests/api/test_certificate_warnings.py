@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from tests.api.test_verification import handshake, needs_callbacks
 from tests.certificate_chains import CA, CERT_SIGN, ENCIPHERMENT, Certificate, Chain, chains, leaf
-from trouped.api import verification
-from trouped.api.certificate_warnings import warnings_for
-from trouped.api.certificates import (
+from trouped.net.tls import verification
+from trouped.net.tls.certificate_warnings import warnings_for
+from trouped.net.tls.certificates import (
     CertificateError,
     TlsSettings,
     make_client_context,

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.certificates import Authority, Pair
-from trouped.api.certificates import (
+from trouped.net.tls.certificates import (
     CertificateError,
     Certificates,
     TlsSettings,
@@ -256,7 +256,9 @@ def test_a_revocation_list_is_its_numbers(tmp_path: Path, pem: bool) -> None:
 
 def test_low_security_level_of_the_system_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
     default = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    monkeypatch.setattr("trouped.api.certificates.SECURITY_LEVEL_MIN", default.security_level + 1)
+    monkeypatch.setattr(
+        "trouped.net.tls.certificates.SECURITY_LEVEL_MIN", default.security_level + 1
+    )
 
     context = new_context(ssl.PROTOCOL_TLS_SERVER)
 

@@ -7,8 +7,8 @@ import subprocess
 import pytest
 
 from tests.certificates import Authority
-from trouped.api import client_ca_list
-from trouped.api.certificates import TlsSettings, make_context
+from trouped.net.tls import client_ca_list
+from trouped.net.tls.certificates import TlsSettings, make_context
 
 pytestmark = [
     pytest.mark.e2e,

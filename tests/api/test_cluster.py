@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from tests.api.backend import Backend, Caller
-from trouped.api.cluster import ClusterService
+from trouped.api.v3.cluster import ClusterService
 from trouped.etcdpb.rpc_pb2 import MemberAddRequest, MemberUpdateRequest
 from trouped.kv.errors import MEMBER_BAD_URLS
 

@@ -10,12 +10,12 @@ import pytest
 
 from tests.api.wire import ECHO, Clock, Recorder, Wire
 from trouped.actors.gateway.request_errors import is_fatal
-from trouped.api import containment
-from trouped.api.containment import INTERNAL_ERROR, LOG_INTERVAL_SECONDS, Containment, guarded
-from trouped.api.grpc import Limits, Method
-from trouped.api.http1 import Http1Connection, HttpRoutes, Request, Response
 from trouped.kv import errors
 from trouped.kv.errors import EMPTY_KEY, Code, EtcdError
+from trouped.net import containment
+from trouped.net.containment import INTERNAL_ERROR, LOG_INTERVAL_SECONDS, Containment, guarded
+from trouped.net.grpc.connection import Limits, Method
+from trouped.net.http.http1 import Http1Connection, HttpRoutes, Request, Response
 
 BROKEN = b"/test.Echo/Broken"
 

@@ -9,7 +9,7 @@ import pytest
 from ngh2 import Configuration, Connection, Role
 
 from tests.api.wire import ECHO, frame
-from trouped.api.grpc import GrpcConnection, Limits, Method
+from trouped.net.grpc.connection import GrpcConnection, Limits, Method
 
 HEADERS = (
     (b":method", b"POST"),

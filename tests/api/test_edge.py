@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from tests.api.wire import Service, http2_frame
-from trouped.api.grpc import Limits
-from trouped.api.http1 import HttpRoutes, Response
-from trouped.api.http2 import PREFACE
-from trouped.api.server import ClientProtocol, ClientServer
+from trouped.net.grpc.connection import Limits
+from trouped.net.http.http1 import HttpRoutes, Response
+from trouped.net.http.http2 import PREFACE
+from trouped.net.server import ClientProtocol, ClientServer
 
 PATIENCE = 10.0
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.api.wire import LATER, Wire
-from trouped.api.grpc import DEADLINE_SLACK
-from trouped.api.grpc_call import Call
 from trouped.kv.errors import NO_LEADER, TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL, Status
+from trouped.net.grpc.call import Call
+from trouped.net.grpc.connection import DEADLINE_SLACK
 
 
 def opened(wire: Wire, timeout: bytes = b"5S") -> tuple[int, Call]:

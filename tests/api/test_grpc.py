@@ -8,9 +8,9 @@ import tracemalloc
 import pytest
 
 from tests.api.wire import ECHO, LATER, LIST, STREAM, Clock, Recorder, Wire, frame
-from trouped.api.grpc import Call, GrpcConnection, Limits, Method
-from trouped.api.grpc_call import status_trailers
 from trouped.kv.errors import EMPTY_KEY, NO_SPACE, Code, EtcdError
+from trouped.net.grpc.call import status_trailers
+from trouped.net.grpc.connection import Call, GrpcConnection, Limits, Method
 
 
 def test_a_unary_call_is_answered_with_message_and_status() -> None:

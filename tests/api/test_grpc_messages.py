@@ -9,8 +9,8 @@ from itertools import pairwise
 import pytest
 
 from tests.api.wire import ECHO, Wire, frame
-from trouped.api.grpc import Limits
-from trouped.api.grpc_frames import FrameReader
+from trouped.net.grpc.connection import Limits
+from trouped.net.grpc.frames import FrameReader
 
 
 def test_a_message_over_the_limit_is_refused_with_etcds_text() -> None:

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from trouped.api import guard as guard_module
-from trouped.api.guard import Guard
+from trouped.api.auth import authenticator as guard_module
+from trouped.api.auth.authenticator import Guard
 from trouped.etcdpb.auth_pb2 import User
 from trouped.kv.auth.state import USER_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError

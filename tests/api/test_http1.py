@@ -5,8 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.api.wire import Clock
-from trouped.api.grpc import Limits
-from trouped.api.http1 import Http1Connection, HttpRoutes, Request, Response, method_not_allowed
+from trouped.net.grpc.connection import Limits
+from trouped.net.http.http1 import (
+    Http1Connection,
+    HttpRoutes,
+    Request,
+    Response,
+    method_not_allowed,
+)
 
 
 class Site:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.api.http1 import Http1Connection, HttpRoutes, Request
-from trouped.api.http1_heads import HEADS_MAX, KnownHeads
-from trouped.api.http2 import Limits
+from trouped.net.http.header_cache import HEADS_MAX, KnownHeads
+from trouped.net.http.http1 import Http1Connection, HttpRoutes, Request
+from trouped.net.http.http2 import Limits
 
 HOST = b"Host: x:1\r\n"
 FORM = HOST + b"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"

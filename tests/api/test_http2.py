@@ -8,8 +8,8 @@ import resource
 import pytest
 
 from tests.api.wire import ECHO, LATER, STREAM, Clock, Wire, http2_frame
-from trouped.api.grpc import GrpcConnection, Limits
-from trouped.api.http2 import DRAIN_NOTICE_TIMEOUT, PREFACE, Bucket, Http2Connection
+from trouped.net.grpc.connection import GrpcConnection, Limits
+from trouped.net.http.http2 import DRAIN_NOTICE_TIMEOUT, PREFACE, Bucket, Http2Connection
 
 ENHANCE_YOUR_CALM = 11
 

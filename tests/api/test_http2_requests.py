@@ -6,8 +6,8 @@ import pytest
 from ngh2 import ErrorCode
 
 from tests.api.wire import ECHO, Answer, Wire
-from trouped.api.grpc import Limits
-from trouped.api.http1 import HttpRoutes, Request, Response
+from trouped.net.grpc.connection import Limits
+from trouped.net.http.http1 import HttpRoutes, Request, Response
 
 
 class Site(Wire):

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from trouped.api.interceptors import Interceptor
 from trouped.kv.errors import (
     INVALID_CLIENT_API_VERSION,
     NO_LEADER,
     NOT_SUPPORTED_FOR_LEARNER,
     Status,
 )
+from trouped.net.grpc.interceptors import Interceptor
 
 PUT, RANGE = b"/etcdserverpb.KV/Put", b"/etcdserverpb.KV/Range"
 

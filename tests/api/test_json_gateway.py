@@ -15,15 +15,15 @@ import pytest
 
 from tests.api.json_answers import Exchange, recorded
 from tests.api.wire import Clock
-from trouped.actors.gateway.json_door import JsonDoor
-from trouped.api.grpc import Call, Limits, Method
-from trouped.api.grpc_call import PREFIX
-from trouped.api.http1 import Http1Connection, HttpRoutes
-from trouped.api.json_gateway import JsonGateway
-from trouped.api.json_messages import pieces, to_json
-from trouped.api.json_syntax import reason
+from trouped.actors.gateway.json_routes import JsonDoor
+from trouped.api.json.codec import pieces, to_json
+from trouped.api.json.gateway import JsonGateway
+from trouped.api.json.go_errors import reason
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import LEASE_NOT_FOUND, NO_LEADER, Code, Status
+from trouped.net.grpc.call import PREFIX
+from trouped.net.grpc.connection import Call, Limits, Method
+from trouped.net.http.http1 import Http1Connection, HttpRoutes
 
 RANGE, WATCH = b"/etcdserverpb.KV/Range", b"/etcdserverpb.Watch/Watch"
 
@@ -477,7 +477,7 @@ def test_a_stream_that_fails_at_once_has_the_status_of_its_error() -> None:
 def test_a_gateway_without_json_clients_loads_nothing_for_them() -> None:
     program = (
         "import sys, trouped.actors.gateway.actor\n"
-        "assert not {'trouped.api.json_gateway', 'google.protobuf.json_format'} & set(sys.modules)"
+        "assert not {'trouped.api.json.gateway', 'google.protobuf.json_format'} & set(sys.modules)"
     )
 
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.message import Message
 
 from tests.api.backend import CLUSTER_ID, MEMBER_ID, TERM, Backend, Caller
-from trouped.api.kv import ROOMLESS_BYTES, KvService, refused
+from trouped.api.v3.kv import ROOMLESS_BYTES, KvService, refused
 from trouped.etcdpb.rpc_pb2 import (
     AlarmType,
     CompactionRequest,

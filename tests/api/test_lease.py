@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from tests.api.backend import MEMBER_ID, Backend, Caller
-from trouped.api import lease as lease_module
-from trouped.api.lease import REMAINING, RENEW, LeaseService, min_ttl_seconds
+from trouped.api.v3 import lease as lease_module
+from trouped.api.v3.lease import REMAINING, RENEW, LeaseService, min_ttl_seconds
 from trouped.etcdpb.auth_pb2 import Permission, Role, User
 from trouped.etcdpb.rpc_pb2 import (
     LeaseGrantRequest,

@@ -8,11 +8,10 @@ from typing import Any
 import pytest
 
 from tests.api.backend import CLUSTER_ID, MEMBER_ID, TERM, Backend, Caller
-from trouped.api.cluster import ClusterService
-from trouped.api.grpc import Method
 from trouped.api.header import HeaderWriter
-from trouped.api.health import HealthService
-from trouped.api.maintenance import OLD_MEMBERS, MaintenanceService
+from trouped.api.v3.cluster import ClusterService
+from trouped.api.v3.health import HealthService
+from trouped.api.v3.maintenance import OLD_MEMBERS, MaintenanceService
 from trouped.etcdpb.health_pb2 import HealthCheckRequest, HealthCheckResponse, HealthListResponse
 from trouped.etcdpb.rpc_pb2 import (
     AlarmRequest,
@@ -44,6 +43,7 @@ from trouped.kv.errors import (
     Code,
 )
 from trouped.kv.version import CLUSTER_VERSION, VERSION
+from trouped.net.grpc.connection import Method
 from trouped.raft.varint import varint
 
 SERVING, NOT_SERVING = HealthCheckResponse.SERVING, HealthCheckResponse.NOT_SERVING

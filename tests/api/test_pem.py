@@ -9,8 +9,8 @@ import pytest
 
 from tests.api.test_verification import handshake, refusal
 from tests.certificates import Authority
-from trouped.api import pem
-from trouped.api.certificates import (
+from trouped.net.tls import pem
+from trouped.net.tls.certificates import (
     CertificateError,
     TlsSettings,
     common_name,

@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority, Pair
-from trouped.api import jwt_tokens
-from trouped.control import health
+from trouped.api.auth import jwt_tokens
+from trouped.cli import health
+from trouped.proxy import endpoints
+from trouped.proxy.grpc import server
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.proxy import endpoints, grpc_proxy
 
 
 @pytest.fixture
@@ -41,4 +42,4 @@ def test_ca_file_of_srv_discovery(pair: Pair) -> None:
 
 
 def test_client_certificate_of_the_grpc_proxy(pair: Pair) -> None:
-    assert grpc_proxy.common_name_in(str(pair.cert)) == "alice"
+    assert server.common_name_in(str(pair.cert)) == "alice"

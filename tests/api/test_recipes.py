@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from tests.actors.gateway.watch_bench import Bench
-from trouped.api.election import ElectionService
-from trouped.api.guard import Guard, Identity
+from trouped.api.auth.authenticator import Guard, Identity
+from trouped.api.auth.tokens import SimpleTokens
 from trouped.api.header import HeaderWriter
-from trouped.api.lock import LockService
-from trouped.api.recipes import ROOM, CallEndedError, Cook, Recipe, Wait, Write, prefix_end
-from trouped.api.tokens import SimpleTokens
+from trouped.api.v3.concurrency import ROOM, CallEndedError, Cook, Recipe, Wait, Write, prefix_end
+from trouped.api.v3.election import ElectionService
+from trouped.api.v3.lock import LockService
 from trouped.etcdpb import election_pb2 as epb
 from trouped.etcdpb import lock_pb2 as lpb
 from trouped.etcdpb import rpc_pb2 as pb

@@ -16,10 +16,10 @@ from ngh2 import ErrorCode
 
 from tests.api.test_http2 import last_goaway
 from tests.api.wire import ECHO, LATER, LIST, STREAM, Service, http2_frame
-from trouped.api.grpc import Call, Limits, Method
-from trouped.api.http1 import HttpRoutes, Response
-from trouped.api.http2 import PREFACE
-from trouped.api.server import ClientServer
+from trouped.net.grpc.connection import Call, Limits, Method
+from trouped.net.http.http1 import HttpRoutes, Response
+from trouped.net.http.http2 import PREFACE
+from trouped.net.server import ClientServer
 
 T = TypeVar("T")
 PATIENCE = 10.0

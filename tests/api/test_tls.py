@@ -16,10 +16,10 @@ import pytest
 from tests.api.test_edge import PATIENCE, serve, until
 from tests.api.wire import ECHO
 from tests.certificates import Authority, Pair
-from trouped.api.certificates import Certificates, TlsSettings
-from trouped.api.http2 import PREFACE
-from trouped.api.server import ClientServer
-from trouped.api.tls import Handshakes, TlsProtocol
+from trouped.net.http.http2 import PREFACE
+from trouped.net.server import ClientServer
+from trouped.net.tls.certificates import Certificates, TlsSettings
+from trouped.net.tls.protocol import Handshakes, TlsProtocol
 
 GET = b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from trouped.api.certificates import TlsSettings, make_context, make_dialling_context
+from trouped.net.tls.certificates import TlsSettings, make_context, make_dialling_context
 
 
 def connected(settings: TlsSettings, stack: ExitStack) -> tuple[ssl.SSLSocket, ssl.SSLSocket]:

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from trouped.api.jwt_tokens import (
+from trouped.api.auth.jwt_tokens import (
     INVALID_OPTIONS,
     MISMATCH,
     MISSING_KEY,
@@ -28,7 +28,7 @@ from trouped.api.jwt_tokens import (
     VERIFY_ONLY,
     JwtTokens,
 )
-from trouped.api.tokens import SimpleTokens, TokenAheadError, digest, new_letters, tokens_of
+from trouped.api.auth.tokens import SimpleTokens, TokenAheadError, digest, new_letters, tokens_of
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 

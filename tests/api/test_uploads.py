@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.api.wire import ECHO, LATER, Wire
-from trouped.api.grpc import Limits
-from trouped.api.uploads import RETRY_SECONDS
+from trouped.net.grpc.connection import Limits
+from trouped.net.http.uploads import RETRY_SECONDS
 
 MESSAGE = bytes(1_000_000)
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from trouped.api.v2_form import Parameters, read_parameters
+from trouped.api.v2.form import Parameters, read_parameters
 from trouped.kv.v2.errors import V2Error
 
 FORM = {"content-type": "application/x-www-form-urlencoded; charset=utf-8"}

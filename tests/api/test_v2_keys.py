@@ -10,12 +10,12 @@ import pytest
 
 from tests.api.backend import Backend
 from tests.kv.v2.driver import TreeDriver
-from trouped.api import v2_keys
-from trouped.api.v2_keys import KeysService
+from trouped.api.v2 import keys
+from trouped.api.v2.keys import KeysService
 from trouped.kv.batch import Op
 from trouped.kv.v2.node import Node
 from trouped.kv.v2.rows import FIRST_INDEX
-from trouped.storage.v2_tree import LOOK_UP_BYTES
+from trouped.storage.db.v2_tree import LOOK_UP_BYTES
 
 READY = {"asks_for_users": False, "no_space": False, "lowest_release": 3}
 
@@ -77,7 +77,7 @@ def test_who_serves_everybody_asks_no_user() -> None:
 
 
 def test_a_value_too_large_for_an_event_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(v2_keys, "VALUE_BYTES_MAX", 3)
+    monkeypatch.setattr(keys, "VALUE_BYTES_MAX", 3)
     monkeypatch.setattr(Post, "headers", {"content-type": "application/x-www-form-urlencoded"})
     monkeypatch.setattr(Post, "body", b"value=four")
 

@@ -8,9 +8,9 @@ from typing import Any, cast
 import pytest
 
 from tests.api.backend import Backend
-from trouped.api.http1 import Request, Response
-from trouped.api.v2_members import MembersService
+from trouped.api.v2.members import MembersService
 from trouped.kv.cluster import Member
+from trouped.net.http.http1 import Request, Response
 
 
 class Get(Request):

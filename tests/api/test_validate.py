@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from trouped.api.validate import (
+from trouped.api.v3.validate import (
     check_compact_request,
     check_delete_request,
     check_put_request,

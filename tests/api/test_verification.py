@@ -14,16 +14,16 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from tests.certificate_chains import CA, HOST_NAMES, Certificate, Chain, chains, leaf
 from tests.certificates import Authority, alternative_names
-from trouped.api import verification
-from trouped.api.certificates import (
+from trouped.net.tls import verification
+from trouped.net.tls.certificates import (
     Certificates,
     TlsSettings,
     common_name,
     make_client_context,
     make_context,
 )
-from trouped.api.handshake_errors import reason_of
-from trouped.api.host_names import matches
+from trouped.net.tls.handshake_errors import reason_of
+from trouped.net.tls.host_names import matches
 
 needs_callbacks = pytest.mark.skipif(
     verification.go_policy() is None, reason="this Python's OpenSSL cannot be called"

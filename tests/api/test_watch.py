@@ -11,13 +11,13 @@ import pytest
 
 from tests.actors.gateway.watch_bench import Bench
 from tests.api.backend import CLUSTER_ID, MEMBER_ID, TERM, Backend
-from trouped.api.grpc_frames import MALFORMED_MESSAGE
-from trouped.api.watch import WatchService, WatchStream
+from trouped.api.v3.watch import WatchService, WatchStream
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission, Role, User
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS as TOO_MANY
 from trouped.kv.errors import TIMEOUT
+from trouped.net.grpc.frames import MALFORMED_MESSAGE
 
 PROGRESS_SECONDS = 60.0
 FRAGMENT_BYTES = 2000
@@ -450,7 +450,7 @@ def test_who_has_gone_when_he_is_known_gets_no_watcher(desk: Desk) -> None:
 def test_what_waits_for_its_sender_to_be_known_has_a_bound(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.api.watch.HELD_BYTES_MAX", 5000)
+    monkeypatch.setattr("trouped.api.v3.watch.HELD_BYTES_MAX", 5000)
     know_anna(desk)
 
     for _ in range(5):

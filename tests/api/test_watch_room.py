@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.api.wire import LATER, STREAM, Wire
-from trouped.api.http2 import Limits
+from trouped.net.http.http2 import Limits
 
 PIECE = 50_000
 

@@ -16,8 +16,8 @@ from wsproto.events import (
 )
 
 from tests.api.test_json_gateway import Site
-from trouped.api.grpc import Limits
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.grpc.connection import Limits
 
 CREATE = '{"create_request":{"key":"YQ=="}}'
 

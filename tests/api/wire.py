@@ -8,7 +8,7 @@ from typing import Any
 
 from ngh2 import Configuration, Connection, Role, events
 
-from trouped.api.grpc import Call, GrpcConnection, Limits, Method
+from trouped.net.grpc.connection import Call, GrpcConnection, Limits, Method
 
 ECHO = b"/test.Echo/Echo"
 LATER = b"/test.Echo/Later"

@@ -14,10 +14,10 @@ from typing import Final
 
 import zmq
 
-from trouped.actors.snapshotter.transfer import Chunk, TransferError, decode, encode
+from trouped.actors.snapshotter.peer_messages import Chunk, TransferError, decode, encode
 from trouped.pytest_trouped.cluster import ClusterMember
+from trouped.transport.peers.frame import HEADER, Header, decode_payloads, encode_frame
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.wire import HEADER, Header, decode_payloads, encode_frame
 
 SESSION: Final = 1  # a transport draws 64 bits
 _GREETING_BYTES: Final = 64

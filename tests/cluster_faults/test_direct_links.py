@@ -17,8 +17,8 @@ from tests.cluster_faults.history import History
 from tests.cluster_faults.test_kill import CHECK_EVERY, judge, under_load
 from tests.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.stopwatch import Stopwatch
-from trouped.control.observe import MemberView
-from trouped.control.peek import ask_actor
+from trouped.observe.member_view import MemberView
+from trouped.observe.peek import ask_actor
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.faults import Faults
 

@@ -14,10 +14,10 @@ import pytest
 from tests.certificates import Authority, Pair
 from tests.cluster_faults.test_direct_links import wait_joined
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.transport.peers.direct import GREETING, TAKEN
+from trouped.transport.peers.frame import encode_frame
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.refusal_log import GUEST_REFUSED
-from trouped.transport.peers.wire import encode_frame
+from trouped.transport.peers.reject_log import GUEST_REFUSED
+from trouped.transport.peers.tcp.connection import GREETING, TAKEN
 
 pytestmark = pytest.mark.e2e
 

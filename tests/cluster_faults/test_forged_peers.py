@@ -18,11 +18,11 @@ from tests.cluster_faults.snapshots import fill, installed
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.retry import detect_starvation, retry_if_starved
 from tests.timing import check_no_errors, checked_afterwards, timing_checks, wait_in_time
-from trouped.actors.peer_codec import encode_peer
+from trouped.actors.peering.codec import encode_peer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.raft.change import ConfChange, ConfChangeType, encode
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.messages import MsgProp
 from trouped.raft.state import Entry
 from trouped.transport.peers.lanes import Lane

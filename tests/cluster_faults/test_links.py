@@ -19,13 +19,13 @@ from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
 from tests.retry import detect_starvation, retry_if_starved
 from tests.timing import timing_checks
-from trouped.control.fault import inject
-from trouped.control.observe import MemberView, ObserveError
-from trouped.control.run_directory import find_run_directory
+from trouped.observe.fault_client import inject
+from trouped.observe.member_view import MemberView, ObserveError
+from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import MemberError
-from trouped.transport.control import ControlClient
-from trouped.transport.peers.keygen import generate_keys
+from trouped.transport.local.control import ControlClient
+from trouped.transport.peers.zeromq.keygen import generate_keys
 
 pytestmark = pytest.mark.e2e
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from trouped.actors.peer_plaintext import NO_FALLBACK, is_marked, may_fall_back
+from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, is_marked, may_fall_back
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 

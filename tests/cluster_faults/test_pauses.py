@@ -75,7 +75,7 @@ def cluster(faulty: Cluster) -> Iterator[Cluster]:
 
 
 def order(cluster: Cluster, member: ClusterMember, **orders: float) -> None:
-    """Tell a member's disk how to behave (see storage/faults.py); nothing: healthy."""
+    """Tell a member's disk how to behave (see storage/fs/faults.py); nothing: healthy."""
     path = cluster.folder / f"orders-{cluster.members.index(member)}"
     written = path.with_suffix(".new")
     written.write_text(json.dumps(orders))

@@ -17,8 +17,8 @@ from tests.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.retry import detect_starvation, retry_if_starved
 from tests.stopwatch import Stopwatch
 from tests.timing import timing_checks
-from trouped.api import client_ca_list
 from trouped.kv.version import CLUSTER_VERSION, VERSION
+from trouped.net.tls import client_ca_list
 from trouped.pytest_trouped.client import CallError
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 

@@ -19,12 +19,12 @@ from rich.text import Text
 
 from tests import datadriven
 from tests.control import samples
-from trouped import control
-from trouped.control import events
-from trouped.control.draw import crash, edges, explain, peek, recorder, state, top, tree
-from trouped.control.draw.keys import quits
-from trouped.control.draw.paper import PIPE_WIDTH, show
-from trouped.control.units import duration, size
+from trouped import cli
+from trouped.cli.render import crash, edges, explain, peek, recorder, state, top, tree
+from trouped.cli.render.console import PIPE_WIDTH, show
+from trouped.cli.render.keyboard import quits
+from trouped.observe import events
+from trouped.observe.units import duration, size
 
 pytestmark = pytest.mark.thorough
 
@@ -181,17 +181,17 @@ def test_a_waterfall_shows_when_each_span_was() -> None:
 
 
 def test_only_drawings_load_rich() -> None:
-    root = Path(control.__file__).parent.resolve().parent
+    root = Path(cli.__file__).parent.resolve().parent
     loads = re.compile(r"^\s*(from|import) rich", re.MULTILINE)
 
     found = {
         path.parent.name
-        for name in ("control", "actors", "supervisor")
+        for name in ("cli", "observe", "actors", "supervisor")
         for path in (root / name).rglob("*.py")
         if loads.search(path.read_text())
     }
 
-    assert found == {"draw"}  # a gateway and `troupectl health` are to start at once
+    assert found == {"render"}  # a gateway and `troupectl health` are to start at once
 
 
 def test_q_ends_what_goes_on_and_the_terminal_is_as_it_was(monkeypatch: pytest.MonkeyPatch) -> None:

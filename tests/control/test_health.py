@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from trouped.control.health import health
+from trouped.cli.health import health
 
 Serve = Callable[[socket.socket, bytes], list[bytes]]
 HEALTHY = b'{"health":"true","reason":""}'

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from trouped.pytest_trouped.member import Member
-from trouped.transport import run_directory
+from trouped.transport.local import run_directory
 
 OWNER, STRANGER = 65534, 65533
 TROUPECTL = str(Path(sys.executable).parent / "troupectl")
@@ -31,7 +31,7 @@ class UnprivilegedMember(Member):
     def command(self) -> list[str]:
         user = [f"--reuid={OWNER}", f"--regid={OWNER}", "--clear-groups"]
         reads = ["--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"]
-        program = [sys.executable, "-B", "-m", "trouped.supervisor"]
+        program = [sys.executable, "-B", "-m", "trouped.cli.server"]
         flags = [*super().command()[1:], f"--run-dir={self.folder / 'run'}"]
         return ["setpriv", *user, *reads, *program, *flags]
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.control.draw import edges, state
-from trouped.control.draw.paper import show
-from trouped.transport.page_address import page_url
+from trouped.base.page_address import page_url
+from trouped.cli.render import edges, state
+from trouped.cli.render.console import show
 
 HOSTILE = "\x1b[2J\x9b\u202e\n[/red]"
 ESCAPED = r"\x1b[2J\x9b\u202e\n[/red]"

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from tests.supervisor.toys import ToyMember, eventually
-from trouped.control import edges, peek, top, tree
-from trouped.control.__main__ import parser, run
-from trouped.control.draw.top import follow
-from trouped.control.isolate import other_program
-from trouped.control.observe import MemberView, ObserveError, exit_words, pss_bytes
+from trouped.cli.render.top import follow
+from trouped.cli.tools.dispatch import other_program
+from trouped.cli.troupectl import parser, run
+from trouped.observe import edges, peek, top, tree
+from trouped.observe.member_view import MemberView, ObserveError, exit_words, pss_bytes
 from trouped.pytest_trouped.member import freeze_all
-from trouped.transport.counters import Cell, Edge, State
+from trouped.transport.shm.table import Cell, Edge, State
 
 pytestmark = [pytest.mark.e2e, pytest.mark.usefixtures("patient")]
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 import pytest
 
 from tests.api.json_answers import Exchange, ask_all, plain, record, recorded
-from trouped.api.json_gateway import PATHS
+from trouped.api.json.gateway import PATHS
 from trouped.pytest_trouped.member import Member, distro_binary
 
 ETCD: Final = os.environ.get("ETCD_3_7", "")

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from trouped.proxy.grpc.flags import OPTIONS as GRPC_PROXY
+from trouped.proxy.tcp_command import OPTIONS as GATEWAY
 from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.flags_page import page
-from trouped.supervisor.proxy.gateway import OPTIONS as GATEWAY
-from trouped.supervisor.proxy.grpc_options import OPTIONS as GRPC_PROXY
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), ROOT / "storage" / "DESIGN.md"])
@@ -74,7 +74,7 @@ def test_commands_and_options_that_are_named_exist() -> None:
     targets = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob("*/targets.mk")))
     source = "".join(
         path.read_text()
-        for folder in ("control", "supervisor", "benchmarks", "tests")
+        for folder in ("cli", "supervisor", "benchmarks", "tests")
         for path in (ROOT / folder).rglob("*.py")
     )
     options = set(re.findall(r'"--([a-z0-9-]+)"', source)) | set(FLAGS) | FOREIGN

@@ -23,10 +23,10 @@ from trouped.kv.store import SUB_BITS
 from trouped.raft.conf_change import decode, next_conf_state
 from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import EntryType
-from trouped.storage.database import open_or_create
-from trouped.storage.store import SqliteStore
-from trouped.transport.context import ActorContext
-from trouped.transport.log import Logger
+from trouped.storage.db.database import open_or_create
+from trouped.storage.db.store import SqliteStore
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.log import Logger
 
 CONFIG: Final[Mapping[str, Any]] = {
     "name": "m1",

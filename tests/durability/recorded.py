@@ -27,8 +27,8 @@ from tests.timing import check_no_errors
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member
-from trouped.storage.files import RECORD_VARIABLE, SCALE_VARIABLE
-from trouped.storage.recording import JOURNAL_NAME, Journal, Kind, open_journal, read_journal
+from trouped.storage.fs.files import RECORD_VARIABLE, SCALE_VARIABLE
+from trouped.storage.fs.recording import JOURNAL_NAME, Journal, Kind, open_journal, read_journal
 
 SCALE: Final = "256"  # segments of 16 KiB; a checkpoint for 32 pages, a new database log after 256
 FLAGS: Final = ("--snapshot-count=100", "--snapshot-catchup-entries=50", "--max-wals=2")

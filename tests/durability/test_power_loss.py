@@ -28,9 +28,9 @@ from tests.storage.power import Disk
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client, paged
 from trouped.pytest_trouped.member import Member
-from trouped.storage.checkpoint import Checkpointer
-from trouped.storage.files import RECORD_VARIABLE, SCALE_VARIABLE
-from trouped.storage.recording import JOURNAL_NAME, Kind, read_journal
+from trouped.storage.fs.files import RECORD_VARIABLE, SCALE_VARIABLE
+from trouped.storage.fs.recording import JOURNAL_NAME, Kind, read_journal
+from trouped.storage.maintenance.checkpoint import Checkpointer
 
 pytestmark = pytest.mark.e2e
 

@@ -169,7 +169,7 @@ def test_a_log_without_what_was_applied_is_refused(tmp_path: Path) -> None:
 
 @contextmanager
 def faulty(folder: Path) -> Iterator[tuple[Member, Path]]:
-    """Start a member whose log obeys a control file (storage/faults.py)."""
+    """Start a member whose log obeys a control file (storage/fs/faults.py)."""
     control = folder / "faults.json"
     control.write_text("{}")
     with Member(folder, environ={"TROUPED_FAULT_IO": str(control)}) as member:

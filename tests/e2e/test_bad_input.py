@@ -31,8 +31,8 @@ from tests.e2e.frames import (
 from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
 from tests.timing import timing_checks
-from trouped.api.http2 import RESERVED_DESCRIPTORS
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.http.http2 import RESERVED_DESCRIPTORS
 from trouped.pytest_trouped.client import METHODS, Client
 from trouped.pytest_trouped.member import Member
 

@@ -24,7 +24,7 @@ from trouped.kv.version import CLUSTER_VERSION
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import Member
-from trouped.storage.failures import STORAGE_EXIT_CODE
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 
 pytestmark = pytest.mark.e2e
 

@@ -11,8 +11,8 @@ from typing import Final
 import pytest
 
 from tests.contained_exceptions import new_reports
-from trouped.api.containment import INTERNAL_ERROR
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.containment import INTERNAL_ERROR
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 
@@ -20,10 +20,10 @@ pytestmark = [pytest.mark.e2e, pytest.mark.provokes_exception]
 
 DEFECTIVE: Final = """\
 from trouped.api import json_call, kv
-from trouped.api.http1 import Http1Connection
-from trouped.storage.reader import Reader, View
-from trouped.storage.scan import Scan
-from trouped.supervisor.__main__ import main
+from trouped.net.http.http1 import Http1Connection
+from trouped.storage.read.reader import Reader, View
+from trouped.storage.read.scan import Scan
+from trouped.cli.server import main
 
 def break_when(owner, name, condition):
     sound = getattr(owner, name)

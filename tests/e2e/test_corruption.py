@@ -12,7 +12,7 @@ import pytest
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.storage.database import generation
+from trouped.storage.db.database import generation
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 FLAGS = (

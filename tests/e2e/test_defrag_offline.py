@@ -13,7 +13,7 @@ from tests.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.storage.vacuum import sizes
+from trouped.storage.maintenance.vacuum import sizes
 
 pytestmark = pytest.mark.e2e
 VALUE = b"x" * 100_000

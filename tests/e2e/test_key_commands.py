@@ -23,12 +23,12 @@ import pytest
 
 from tests.certificates import Authority
 from tests.e2e.test_backup import TROUPECTL, tool
+from trouped.cli.etcdctl.__main__ import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import Event, KeyValue
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, free_port
-from trouped.supervisor.etcdctl.__main__ import run
 
 pytestmark = pytest.mark.e2e
 PATIENT = "--command-timeout=60s"
@@ -165,7 +165,7 @@ def test_output_errors_and_effects_are_etcdctls(
 def test_a_range_is_deleted_after_a_warning_unless_confirmed(
     member: Member, client: Client, troupectl: Troupectl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.supervisor.etcdctl.keys.RANGE_DELETE_DELAY_SECONDS", 0)
+    monkeypatch.setattr("trouped.cli.etcdctl.keys.RANGE_DELETE_DELAY_SECONDS", 0)
     reset(client)
 
     confirmed = troupectl(member.endpoint, "del", "a", "a/2", "--range")

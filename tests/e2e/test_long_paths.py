@@ -13,9 +13,9 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, MemberError
-from trouped.storage import database
-from trouped.storage.long_paths import PATH_BYTES_MAX
-from trouped.supervisor.data_directory import FOLDER_BYTES_MAX
+from trouped.storage.db import database
+from trouped.storage.fs.long_paths import PATH_BYTES_MAX
+from trouped.supervisor.startup.data_directory import FOLDER_BYTES_MAX
 
 
 def folder_of_length(base: Path, length: int) -> Path:

@@ -11,7 +11,7 @@ from tests.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.storage.files import SCALE_VARIABLE
+from trouped.storage.fs.files import SCALE_VARIABLE
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.usefixtures("patient")]
 

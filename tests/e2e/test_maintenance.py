@@ -10,7 +10,7 @@ import pytest
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.storage.files import SCALE_VARIABLE
+from trouped.storage.fs.files import SCALE_VARIABLE
 
 pytestmark = pytest.mark.e2e
 VALIDATE, ENABLE, CANCEL = range(3)

@@ -18,7 +18,7 @@ from trouped.kv.errors import NOT_SUPPORTED_FOR_LEARNER
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import distro_binary, free_port
-from trouped.storage.failures import STORAGE_EXIT_CODE
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 
 pytestmark = pytest.mark.e2e
 

@@ -26,7 +26,7 @@ Ciphersuites = {suite}
 LAUNCHERS = {
     "script": [str(Path(sys.executable).parent / "trouped")],
     "entry point": [str(Path(sys.executable).parent / "trouped-python"), "trouped"],
-    "module": [sys.executable, "-m", "trouped.supervisor"],
+    "module": [sys.executable, "-m", "trouped.cli.server"],
 }
 
 

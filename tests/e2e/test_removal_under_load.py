@@ -9,9 +9,9 @@ import pytest
 from google.protobuf.message import Message
 
 from tests.supervisor.toys import eventually
-from trouped.control.crash import crash_directory, names
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import STOPPED
+from trouped.observe.crash import crash_directory, names
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.cluster import Cluster
 

@@ -20,11 +20,11 @@ from google.protobuf.message import Message
 from tests.certificates import Authority, Pair
 from tests.e2e.etcdctl import PATIENT, binaries
 from tests.supervisor.toys import eventually
-from trouped.api.tls_socket import TlsSocket
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
+from trouped.net.tls.tls_socket import TlsSocket
 from trouped.pytest_trouped.member import Member, MemberError, distro_binary, free_port
-from trouped.transport.run_directory import INFO_FILE
+from trouped.transport.local.run_directory import INFO_FILE
 
 pytestmark = pytest.mark.e2e
 

@@ -14,7 +14,7 @@ from tests.e2e.v2_client import V2Client
 from tests.supervisor.toys import eventually
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.storage.files import SCALE_VARIABLE
+from trouped.storage.fs.files import SCALE_VARIABLE
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 FILES = 3000

@@ -7,7 +7,7 @@ import json
 from typing import Any, Self
 from urllib.parse import quote, urlencode
 
-from trouped.raft.message import frozen
+from trouped.base.records import frozen
 
 
 @frozen

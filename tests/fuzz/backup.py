@@ -16,7 +16,7 @@ from typing import Final
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
 from tests.kv.driver import SqliteDriver
-from trouped.actors.lease_clocks import ClockFile
+from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.etcdpb import auth_pb2, kv_pb2, lease_pb2
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.lease import SECOND_NS, Lessor
@@ -28,7 +28,7 @@ from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import Founding, restore
 from trouped.storage.bolt.status import status_of
 from trouped.storage.bolt.writer import PAGE_BYTES, write
-from trouped.storage.leases import load_leases
+from trouped.storage.db.leases import load_leases
 
 FOUNDING: Final = Founding("a", {"a": ["http://a:1"]}, "token")
 VALUES: Final = (b"", b"1", b"v" * 1500, b"w" * 9000)

@@ -20,12 +20,12 @@ from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
 from tests.fuzz.state_machine import services
 from tests.fuzz.v2_forms import v2_router
-from trouped.actors.gateway.json_door import VERBS, JsonDoor
-from trouped.api.grpc import Call, Limits, Method
-from trouped.api.http1 import HttpRoutes, Request, Response
-from trouped.api.json_gateway import PATHS, _Target
-from trouped.api.server import ClientProtocol, ClientServer
+from trouped.actors.gateway.json_routes import VERBS, JsonDoor
+from trouped.api.json.gateway import PATHS, _Target
 from trouped.kv.errors import KEY_NOT_FOUND
+from trouped.net.grpc.connection import Call, Limits, Method
+from trouped.net.http.http1 import HttpRoutes, Request, Response
+from trouped.net.server import ClientProtocol, ClientServer
 
 TARGETS: Final = {path: _Target.of(name) for path, name in PATHS.items()}
 """The JSON gateway's methods by what follows /v3/."""

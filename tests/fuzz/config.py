@@ -17,13 +17,12 @@ from tests.fuzz.choices import Choices
 from tests.fuzz.harness import other_files_hidden
 from trouped.kv.auto_compaction import policy
 from trouped.kv.identity import member_id
-from trouped.supervisor import host
-from trouped.supervisor.config import derive
-from trouped.supervisor.config.advice import advice
+from trouped.supervisor.config import defaults, host_limits
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.file_keys import FLAGS_BY_KEY
 from trouped.supervisor.config.flags import FLAGS, Flag, Kind
+from trouped.supervisor.config.hints import advice
 from trouped.supervisor.config.validation import check_bootstrap
 
 NUMBERS: Final = ("1", "0", "100", "5000", "-1", "0x1f", "1_0", str(2**63 - 1), str(2**64 - 1))
@@ -109,8 +108,8 @@ def run(choices: Choices, folder: Path) -> None:
     argv, environ = _arguments(choices, folder)
     machine: dict[str, Any] = {"usable_cores": lambda: 2, "usable_memory_bytes": lambda: 1 << 32}
     with (
-        patch.object(derive, "_default_host", lambda: "192.0.2.1"),
-        patch.multiple(host, **machine),
+        patch.object(defaults, "_default_host", lambda: "192.0.2.1"),
+        patch.multiple(host_limits, **machine),
         other_files_hidden(),
     ):
         try:

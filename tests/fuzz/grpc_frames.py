@@ -16,8 +16,8 @@ from tests.api.wire import frame, http2_frame
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
 from tests.fuzz.client_port import TARGETS, ClientPort, connect
-from trouped.api.grpc import Limits
-from trouped.api.http2 import PREFACE
+from trouped.net.grpc.connection import Limits
+from trouped.net.http.http2 import PREFACE
 
 Header = tuple[bytes, bytes]
 

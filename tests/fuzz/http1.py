@@ -13,7 +13,7 @@ import httptools
 
 from tests.fuzz.choices import Choices
 from tests.fuzz.client_port import ClientPort, connect
-from trouped.api.grpc import Limits
+from trouped.net.grpc.connection import Limits
 
 METHODS: Final = (b"GET", b"POST", b"PUT", b"PUT", b"DELETE", b"OPTIONS", b"CONNECT", b"PRI")
 TARGETS: Final = (

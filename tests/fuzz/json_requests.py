@@ -17,7 +17,7 @@ from tests.fuzz import protobufs
 from tests.fuzz.choices import BOUNDARIES, Choices
 from tests.fuzz.client_port import TARGETS, ClientPort, connect
 from tests.fuzz.http1 import Responses
-from trouped.api.grpc import Limits
+from trouped.net.grpc.connection import Limits
 
 PATHS: Final = (*sorted(TARGETS), *["kv/txn", "kv/range", "kv/put", "watch"] * 8)
 ODD_VALUES: Final = (

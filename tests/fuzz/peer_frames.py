@@ -21,18 +21,21 @@ import zmq
 
 from tests.fuzz.choices import Choices
 from tests.storage.snapshot_bench import CONF, TERM, Database
-from trouped.actors import peer_codec
-from trouped.actors.corruption import words
-from trouped.actors.lessor import peers as lessors
-from trouped.actors.peer_pages import PeerPages
-from trouped.actors.snapshotter import transfer
+from trouped.actors.compactor import hash_messages
+from trouped.actors.lessor import peer_messages as lessors
+from trouped.actors.peering import codec
+from trouped.actors.peering.http import PeerPages
+from trouped.actors.snapshotter import peer_messages
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
-from trouped.storage.database import generation
-from trouped.storage.files import OsFiles
-from trouped.transport.peers import address, direct, inquiry, wire
-from trouped.transport.peers.links import PeerMember, Peers, PeerSettings
+from trouped.storage.db.database import generation
+from trouped.storage.fs.files import OsFiles
+from trouped.transport.peers import address
+from trouped.transport.peers import frame as wire
+from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings
+from trouped.transport.peers.membership import query
+from trouped.transport.peers.tcp import connection as direct
 
 CLUSTER, OWN, PEER, STRANGER, REMOVED = 7, 1, 2, 3, 4
 URLS: Final = (
@@ -121,11 +124,11 @@ def _links(choices: Choices, folder: Path) -> None:
     inert: Any = Inert()
     settings = PeerSettings(OWN, CLUSTER)
     members = [PeerMember(one, "name", tuple(_urls(choices))) for one in (OWN, PEER)]
-    others, patience = {"name": URLS[:1]}, inquiry.Patience(1, 1, 1)
+    others, patience = {"name": URLS[:1]}, query.Patience(1, 1, 1)
     with (
         without_network(),
         closing(Peers(settings, inert, inert)) as peers,
-        closing(inquiry.Inquiry(settings, others, (), patience, inert, inert)) as asking,
+        closing(query.Inquiry(settings, others, (), patience, inert, inert)) as asking,
     ):
         for counter in choices.repeat(8, least=1):
             strangers = [stranger.member for stranger in peers.strangers({OWN, PEER})]
@@ -163,16 +166,16 @@ def _direct(choices: Choices, folder: Path) -> None:
 
 def _payloads(choices: Choices, folder: Path) -> None:
     """Messages between raft nodes, lessors and compactors."""
-    message = peer_codec.read_peer(PEER, OWN, _packed(choices, choices.pick(RAFT_MESSAGES)))
+    message = codec.read_peer(PEER, OWN, _packed(choices, choices.pick(RAFT_MESSAGES)))
     if message is not None:
         assert message.to == OWN
-        assert peer_codec.decode_peer(peer_codec.encode_peer(message)) == message
+        assert codec.decode_peer(codec.encode_peer(message)) == message
     with suppress(lessors.LeasePeerError):
         fields = [choices.pick((1, 2)), "gateway-0", [1, 2], [3, 4], b"\1\2"]
         assert len(lessors.decode_lease_peer(_packed(choices, fields)).ids) <= 5000
-    with suppress(words.HashWordError):
-        word = words.decode(_packed(choices, [choices.pick((1, 2)), 1, 0, 3, 4, 5, 6, 7]))
-        assert words.decode(word.encode()) == word
+    with suppress(hash_messages.HashWordError):
+        word = hash_messages.decode(_packed(choices, [choices.pick((1, 2)), 1, 0, 3, 4, 5, 6, 7]))
+        assert hash_messages.decode(word.encode()) == word
 
 
 def _pages(choices: Choices, folder: Path) -> None:
@@ -196,7 +199,7 @@ def _snapshot(choices: Choices, folder: Path) -> None:
         content[page_start + offset] = choices.below(256)  # SQLite fills a page from both ends
     announcement = MsgSnap(OWN, PEER, TERM, Snapshot(b"", SnapshotMetadata(4, TERM, CONF)))
     checksum = hashlib.sha256(content).digest()
-    messages = [[1, 7, len(content), checksum, peer_codec.encode_peer(announcement)]]
+    messages = [[1, 7, len(content), checksum, codec.encode_peer(announcement)]]
     for offset in range(0, len(content), 32 << 10):
         chunk = bytes(content[offset : offset + (32 << 10)])
         messages.append([3, 7, offset, crc32(chunk), chunk])
@@ -206,7 +209,7 @@ def _snapshot(choices: Choices, folder: Path) -> None:
     receiver = SnapshotReceiver(
         directory,
         OsFiles(),
-        lambda to, answer: bool(transfer.encode(answer)),
+        lambda to, answer: bool(peer_messages.encode(answer)),
         lambda payload: delivered.append(payload) is None,
         own_id=lambda: OWN,
         applied_index=lambda: 0,
@@ -214,8 +217,8 @@ def _snapshot(choices: Choices, folder: Path) -> None:
     with closing(receiver):
         for fields in messages * choices.pick((1, 2)):
             payload = _packed(choices, fields) if choices.one_in(4) else msgpack.packb(fields)
-            with suppress(transfer.TransferError):
-                receiver.received(PEER, transfer.decode(payload), 0.0)
+            with suppress(peer_messages.TransferError):
+                receiver.received(PEER, peer_messages.decode(payload), 0.0)
             while receiver.tick(0.0) == 0.0:
                 pass
     if delivered:

@@ -15,7 +15,8 @@ import msgpack
 
 from tests.api.backend import Backend
 from tests.kv.driver import MemoryDriver, SqliteDriver, finish
-from trouped.api.kv import refused
+from trouped.api.v3.kv import refused
+from trouped.base.records import replaced
 from trouped.kv.batch import Caller, Op, encode_batch
 from trouped.kv.cluster import (
     Member,
@@ -29,7 +30,6 @@ from trouped.kv.identity import member_id
 from trouped.kv.store import Result
 from trouped.kv.version import CLUSTER_VERSION, RELEASE
 from trouped.raft.conf_change import ConfChange, ConfChangeType, next_conf_state
-from trouped.raft.message import replaced
 
 SESSION: Final = (1 << 64) - 1
 MEMBER_ID: Final = 1

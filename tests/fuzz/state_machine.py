@@ -15,22 +15,22 @@ from tests.api.backend import Caller
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
-from trouped.actors.lease_clocks import ClockFile
-from trouped.api.auth import AuthService
-from trouped.api.cluster import ClusterService
-from trouped.api.grpc import Method
-from trouped.api.guard import Guard
-from trouped.api.kv import KvService
-from trouped.api.lease import LeaseService
-from trouped.api.maintenance import MaintenanceService
-from trouped.api.tokens import SimpleTokens
+from trouped.actors.shared.lease_clocks import ClockFile
+from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.tokens import SimpleTokens
+from trouped.api.v3.auth import AuthService
+from trouped.api.v3.cluster import ClusterService
+from trouped.api.v3.kv import KvService
+from trouped.api.v3.lease import LeaseService
+from trouped.api.v3.maintenance import MaintenanceService
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import ROLE_ROW, USER_ROW, USERS_AND_ROLES
 from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.lease import SECOND_NS, Lessor
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
-from trouped.kv.recall import LOST
-from trouped.storage.leases import load_leases
+from trouped.kv.result_replay import LOST
+from trouped.net.grpc.connection import Method
+from trouped.storage.db.leases import load_leases
 
 LEFT_OUT: Final = {"Snapshot", "Defragment", "Hash", "HashKV", "MoveLeader"}
 METHODS: Final = {
@@ -65,7 +65,7 @@ SETUP: Final = (
 
 
 class PlainPasswords:
-    """Implements api.auth.Hasher without bcrypt's cost."""
+    """Implements api.v3.auth.Hasher without bcrypt's cost."""
 
     def hash(self, password: str, done: Any, asker: Any) -> None:
         done(password.encode())

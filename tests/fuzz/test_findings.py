@@ -14,7 +14,7 @@ import pytest
 from tests.fuzz import peer_frames
 from tests.fuzz.backup import FOUNDING
 from tests.kv.driver import SqliteDriver
-from trouped.actors.lease_metrics import LeaseCounts
+from trouped.actors.metrics.lease import LeaseCounts
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.lease_pb2 import Lease
@@ -29,19 +29,19 @@ from trouped.kv.lease_ops import TTL_MAX, LeaseEvent
 from trouped.kv.machine import Machine
 from trouped.kv.store import REVISION_MAX
 from trouped.kv.v2.request import V2Request, Verb, encode_request
-from trouped.storage import v2_tree
 from trouped.storage.bolt import records
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import restore
 from trouped.storage.bolt.writer import write
+from trouped.storage.db import v2_tree
 from trouped.supervisor.config.config import parse
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.validation import check_bootstrap
-from trouped.transport.peers import wire
-from trouped.transport.peers.invitation import Question
-from trouped.transport.peers.links import PeerMember, Peers, PeerSettings
+from trouped.transport.peers import frame as wire
+from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings
+from trouped.transport.peers.membership.announce import Question
 
 
 @pytest.fixture

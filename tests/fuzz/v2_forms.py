@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
-from trouped.actors.gateway.v2_door import V2Door
-from trouped.api.http1 import Request, Response
-from trouped.api.v2_form import FORM
+from trouped.actors.gateway.v2.routes import V2Door
+from trouped.api.v2.form import FORM
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.v2.request import V2Request, Verb, encode_request
+from trouped.net.http.http1 import Request, Response
 
 METHODS: Final = ("PUT", "PUT", "PUT", "GET", "POST", "DELETE", "HEAD", "PATCH")
 NAMES: Final = (

@@ -15,8 +15,8 @@ from wsproto.events import CloseConnection, TextMessage
 
 from tests.fuzz.choices import Choices
 from tests.fuzz.client_port import ClientPort, connect
-from trouped.api.grpc import Limits
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.grpc.connection import Limits
 
 PATHS: Final = (b"watch", b"lease/keepalive", b"kv/put", b"election/observe", b"none")
 HANDSHAKE: Final = (

@@ -15,18 +15,18 @@ import pytest
 from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
 from tests.timing import TimingError, check_ok, wait_in_time
-from trouped.actors.space import Ballast
-from trouped.control.fault import inject
-from trouped.control.observe import ObserveError
+from trouped.actors.runtime.disk_reserve import Ballast
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe.fault_client import inject
+from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.storage.database import DiskFullError, open_or_create, open_writer
-from trouped.storage.failed_sync import MARKER
-from trouped.storage.failures import STORAGE_EXIT_CODE
-from trouped.storage.faults import FaultyFiles
-from trouped.storage.files import ACTOR_VARIABLE, FAULT_VARIABLE, default_files
-from trouped.supervisor.faults import SYNCING, RootFaults
+from trouped.storage.db.database import DiskFullError, open_or_create, open_writer
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE
+from trouped.storage.fs.faults import FaultyFiles
+from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE, default_files
+from trouped.storage.maintenance.failed_sync import MARKER
+from trouped.supervisor.faults.injection import SYNCING, RootFaults
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.supervisor.toys import eventually
-from trouped.actors import failpoints
-from trouped.actors.failpoints import (
+from trouped.actors.runtime import failpoints
+from trouped.actors.runtime.failpoints import (
     POINTS,
     FailpointPanicError,
     Failpoints,
@@ -20,7 +20,7 @@ from trouped.actors.failpoints import (
     Term,
     parse_terms,
 )
-from trouped.supervisor.gofail import FailpointRefusedError, FailpointTable, parse_failpoints
+from trouped.supervisor.faults.gofail import FailpointRefusedError, FailpointTable, parse_failpoints
 
 ROOT = Path(__file__).parents[2]
 POINT = "beforeCommit"

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from tests.supervisor.toys import eventually
-from trouped.actors.failpoints import POINTS
+from trouped.actors.runtime.failpoints import POINTS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, MemberError, free_port
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.gofail import Gofail
-from trouped.supervisor.logs import LogSink
+from trouped.supervisor.faults.gofail import Gofail
+from trouped.supervisor.logs.sink import LogSink
 
 pytestmark = pytest.mark.e2e
 

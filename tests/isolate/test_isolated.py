@@ -24,16 +24,16 @@ from trouped.actors.messages import (
     ReadStates,
 )
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.control.__main__ import run
-from trouped.control.observe import ObserveError
+from trouped.cli.troupectl import run
 from trouped.kv.batch import decode_batch
+from trouped.observe.member_view import ObserveError
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.data_directory import lock_data_dir
 from trouped.supervisor.isolate.isolated_actor import (
     ExpectationError,
     IsolatedActor,
     IsolatedActorError,
 )
+from trouped.supervisor.startup.data_directory import lock_data_dir
 
 pytestmark = [pytest.mark.e2e, pytest.mark.usefixtures("patient")]
 SESSION = 9

@@ -20,7 +20,7 @@ from trouped.actors.json_form import (
     shown_bytes,
     to_json,
 )
-from trouped.actors.neighbours import sender_of, senders
+from trouped.actors.runtime.stub_actors import sender_of, senders
 from trouped.actors.wire import NEIGHBOURS
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, encode_batch

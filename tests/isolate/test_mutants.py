@@ -20,9 +20,9 @@ from trouped.etcdpb.rpc_pb2 import PutResponse, ResponseHeader
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.session import Sessions
 from trouped.kv.store import Kept, Session
-from trouped.transport.counters import Board
-from trouped.transport.edge_faults import EdgeFaults, Rule
-from trouped.transport.links import Links
+from trouped.transport.local.edge_faults import EdgeFaults, Rule
+from trouped.transport.local.streams import Links
+from trouped.transport.shm.table import Board
 
 SENT = 60
 MEMBERS = (0x8E9E05C52164694D, 0x91BC3C398FB3C146)

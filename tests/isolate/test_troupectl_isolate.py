@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from tests.isolate.test_isolated import OPEN, PUT, SESSION, entries
-from trouped.actors.tap import Taps
-from trouped.supervisor.data_directory import lock_data_dir
+from trouped.actors.runtime.tap import Taps
+from trouped.supervisor.startup.data_directory import lock_data_dir
 
 pytestmark = pytest.mark.e2e
 TROUPECTL = Path(sys.executable).parent / "troupectl"

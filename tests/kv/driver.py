@@ -17,12 +17,12 @@ from trouped.kv.memory import MemoryStore
 from trouped.kv.range import range_response
 from trouped.kv.store import Result
 from trouped.kv.txn import read_txn
-from trouped.storage.compaction import prune_slice
-from trouped.storage.database import open_or_create
-from trouped.storage.reader import Reader
-from trouped.storage.scan import Scan
-from trouped.storage.store import SqliteStore
-from trouped.storage.txn_scan import TxnScan
+from trouped.storage.db.database import open_or_create
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.read.reader import Reader
+from trouped.storage.read.scan import Scan
+from trouped.storage.read.txn_scan import TxnScan
 
 OPS = {
     "PutRequest": Op.PUT,

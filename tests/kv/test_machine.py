@@ -39,8 +39,8 @@ from trouped.kv.errors import (
 )
 from trouped.kv.machine import Machine
 from trouped.kv.memory import MemoryStore
+from trouped.kv.response_size import ROW_BYTES
 from trouped.kv.store import REVISION_MAX, SUB_MAX, Progress
-from trouped.kv.tally import ROW_BYTES
 from trouped.kv.txn import is_read_only, is_serializable
 from trouped.kv.writer import HistoryWriter
 from trouped.raft.state import ConfState

@@ -19,7 +19,7 @@ from trouped.etcdpb.rpc_pb2 import (
 )
 from trouped.kv.batch import encode_batch
 from trouped.kv.errors import ANSWERED_ALREADY
-from trouped.kv.recall import BODY_BYTES_MAX
+from trouped.kv.result_replay import BODY_BYTES_MAX
 
 pytestmark = pytest.mark.thorough
 

@@ -12,7 +12,7 @@ from tests.kv.driver import MemoryDriver, SqliteDriver
 from tests.kv.random_requests import LEASES, RandomRequests
 from tests.seeds import some
 from trouped.kv.errors import EtcdError
-from trouped.storage.compaction import prune_slice
+from trouped.storage.maintenance.compaction import prune_slice
 
 pytestmark = pytest.mark.thorough
 

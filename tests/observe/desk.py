@@ -6,12 +6,12 @@ import json
 from pathlib import Path
 from typing import Any
 
-from trouped.actors.observing import CORRELATIONS, MESSAGE_NAMES, Observer
+from trouped.actors.runtime.instrumentation import CORRELATIONS, MESSAGE_NAMES, Observer
 from trouped.actors.wire import codec
-from trouped.control.observe import MemberView
-from trouped.transport.counters import Board, Cell, State
-from trouped.transport.links import Links
-from trouped.transport.log import Logger
+from trouped.observe.member_view import MemberView
+from trouped.transport.local.log import Logger
+from trouped.transport.local.streams import Links
+from trouped.transport.shm.table import Board, Cell, State
 
 NAMES = ("root", "applier", "raft-node", "gateway-0")
 

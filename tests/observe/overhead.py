@@ -23,13 +23,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from trouped.actors.metrics import ApplierMetric
-from trouped.control.observe import MemberView
-from trouped.control.peek import ask_actor
-from trouped.control.run_directory import find_run_directory
-from trouped.control.tap import POLL_SECONDS, TapReader
+from trouped.actors.shared.layout import ApplierMetric
+from trouped.observe.member_view import MemberView
+from trouped.observe.peek import ask_actor
+from trouped.observe.run_directory import find_run_directory
+from trouped.observe.tap import POLL_SECONDS, TapReader
 from trouped.pytest_trouped.member import Member
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 IN_FLIGHT = 100
 TRIES = 20

@@ -16,15 +16,15 @@ import pytest
 
 from tests.observe.desk import Paper
 from tests.supervisor.toys import ToyMember, eventually
-from trouped.control import crash
-from trouped.control.__main__ import run
-from trouped.control.observe import MemberView, ObserveError
-from trouped.supervisor.crash_report import REPORTS_MAX, CrashReporter, Ended, in_words
+from trouped.cli.troupectl import run
+from trouped.observe import crash
+from trouped.observe.member_view import MemberView, ObserveError
+from trouped.supervisor.logs.crash_report import REPORTS_MAX, CrashReporter, Ended, in_words
+from trouped.supervisor.logs.tracebacks import TraceFile, redacted, take_trace, trace_path
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.strategy import Escalate, Restart
-from trouped.supervisor.traces import TraceFile, redacted, take_trace, trace_path
-from trouped.transport.counters import Cell
-from trouped.transport.recorder import Kind, Recorder
+from trouped.transport.shm.recorder import Kind, Recorder
+from trouped.transport.shm.table import Cell
 
 
 def reports_of(member: ToyMember, count: int = 1) -> list[dict[str, Any]]:

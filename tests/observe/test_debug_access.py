@@ -19,8 +19,8 @@ import pytest
 from tests.certificates import Authority, Pair
 from tests.observe.chromium import Browser, chromium
 from trouped import __version__
-from trouped.actors.tap import TAPS_MAX
-from trouped.control import fault, tap
+from trouped.actors.runtime.tap import TAPS_MAX
+from trouped.observe import fault_client, tap
 from trouped.pytest_trouped.member import Member, free_port
 
 pytestmark = pytest.mark.e2e
@@ -177,7 +177,7 @@ def test_metrics_listener_serves_only_metrics_and_health(site: Site) -> None:
 
 
 def test_faults_need_an_administrator_and_the_key(site: Site) -> None:
-    key = {"Fault-Key": fault.key(site.view.run_dir)}
+    key = {"Fault-Key": fault_client.key(site.view.run_dir)}
     order = {"verb": "slow", "target": "compactor", "ms": 1, "for": 0.1}
     ways = (key, ROOT, ROOT | key)
 
@@ -188,11 +188,11 @@ def test_faults_need_an_administrator_and_the_key(site: Site) -> None:
 
 def test_password_is_checked_without_the_raft_node(site: Site) -> None:
     site.add_user("oncall")
-    fault.inject(site.view, "freeze", "raft-node")
+    fault_client.inject(site.view, "freeze", "raft-node")
     try:
         assert status(site.client_port, TREE, basic("oncall:secret")) == 200
     finally:
-        fault.inject(site.view, "resume", "raft-node")
+        fault_client.inject(site.view, "resume", "raft-node")
 
 
 @pytest.mark.parametrize("by_token", [False, True])

@@ -10,7 +10,7 @@ import pytest
 from tests.observe.desk import Paper, Player, introduce
 from trouped.actors.messages import CommittedTo
 from trouped.actors.wire import WIRE
-from trouped.transport.edge_faults import EdgeFaults, Rule, Verb
+from trouped.transport.local.edge_faults import EdgeFaults, Rule, Verb
 
 TAG = next(tag for tag, cls in WIRE.items() if cls is CommittedTo)
 

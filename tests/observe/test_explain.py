@@ -10,12 +10,12 @@ import pytest
 
 from tests.observe.desk import Paper
 from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates
-from trouped.actors.observing import SYNC_TAG
+from trouped.actors.runtime.instrumentation import SYNC_TAG
 from trouped.actors.wire import WIRE
-from trouped.control.explain import explain
 from trouped.kv.operations import Operation
-from trouped.transport.counters import Cell, Edge
-from trouped.transport.recorder import Kind, Recorder
+from trouped.observe.explain import explain
+from trouped.transport.shm.recorder import Kind, Recorder
+from trouped.transport.shm.table import Cell, Edge
 
 MS = 1_000_000
 KINDS: tuple[type, ...] = (Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates)

@@ -12,10 +12,10 @@ import pytest
 from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
 from tests.timing import LONG_REQUEST_TIMEOUT, timing_checks, wait_in_time
-from trouped.control import explain, fault
-from trouped.control.observe import MemberView
-from trouped.control.recorder import recorder
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe import explain, fault_client
+from trouped.observe.member_view import MemberView
+from trouped.observe.recorder import recorder
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import Member
@@ -39,11 +39,11 @@ def slow_disks(cluster: Cluster) -> Iterator[Callable[..., None]]:
     def slow(*members: ClusterMember) -> None:
         eventually(lambda: is_quick(cluster), "what was slow before is over")
         for member in members:
-            fault.inject(member.view, "fsync-slow", "", ms=SLOW_MS, **{"for": 20.0})
+            fault_client.inject(member.view, "fsync-slow", "", ms=SLOW_MS, **{"for": 20.0})
 
     yield slow
     for member in cluster.members:
-        fault.inject(member.view, "heal", "")
+        fault_client.inject(member.view, "heal", "")
 
 
 def is_quick(cluster: Cluster) -> bool:

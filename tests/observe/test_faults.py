@@ -18,19 +18,19 @@ import pytest
 from tests.retry import run_with_retries
 from tests.supervisor.toys import eventually
 from tests.timing import check_ok, timing_checks, wait_in_time
-from trouped.actors.faults import ActorFaults, Fault, InjectedFaultError
 from trouped.actors.messages import Apply
-from trouped.actors.observing import FLUSH_TAG
+from trouped.actors.runtime.faults import ActorFaults, Fault, InjectedFaultError
+from trouped.actors.runtime.instrumentation import FLUSH_TAG
 from trouped.actors.wire import WIRE
-from trouped.control import explain, fault, top
-from trouped.control.__main__ import run
-from trouped.control.observe import MemberView, ObserveError, is_stopped
-from trouped.control.run_directory import find_run_directory
+from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe import explain, fault_client, top
+from trouped.observe.member_view import MemberView, ObserveError, is_stopped
+from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.supervisor.faults import RootFaults
-from trouped.transport.counters import Cell
+from trouped.supervisor.faults.injection import RootFaults
+from trouped.transport.shm.table import Cell
 
 APPLY = next(tag for tag, cls in WIRE.items() if cls is Apply)
 CHILDREN = ("transport", "applier", "raft-node", "lessor", "compactor", "snapshotter", "gateway-0")
@@ -51,7 +51,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 def view(member: Member) -> Iterator[MemberView]:
     found = MemberView(find_run_directory(str(member.data_dir), os.environ, ""))
     yield found
-    fault.inject(found, "heal", "")
+    fault_client.inject(found, "heal", "")
 
 
 @pytest.fixture
@@ -78,7 +78,7 @@ def slow_put(
     took = [0.0]
 
     def is_slow() -> bool:
-        fault.inject(view, verb, target, **arguments)
+        fault_client.inject(view, verb, target, **arguments)
         took[0] = put(client)
         return took[0] > over
 
@@ -110,7 +110,7 @@ def test_an_actor_that_was_killed_or_crashed_comes_back(
 ) -> None:
     before = incarnation(view, name)
 
-    fault.inject(view, verb, name)
+    fault_client.inject(view, verb, name)
     until_again(view, name, before, verb)
 
     eventually(lambda: client.answer(pb.PutRequest(key=b"a")).ok, "a put succeeds")
@@ -121,7 +121,7 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
     before = incarnation(view, "applier")
 
     def is_seen() -> bool:
-        fault.inject(view, "freeze", "applier", **{"for": 1.0})
+        fault_client.inject(view, "freeze", "applier", **{"for": 1.0})
         return view.sample("applier").state == "frozen"
 
     eventually(is_seen, "it is seen frozen")
@@ -145,7 +145,7 @@ def test_a_put_survives_a_broken_edge(
     member: Member, view: MemberView, client: Client, verb: str, edge: str
 ) -> None:
     def attempt() -> None:
-        fault.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
+        fault_client.inject(view, verb, edge, ratio=0.5, ms=50, **{"for": 0.4})
 
         for _ in range(3):
             with timing_checks():
@@ -162,7 +162,7 @@ def test_an_answer_whose_message_is_lost_is_found_and_explained_so(
 
     def is_found_in_time() -> bool:
         """Before anything is sent on that edge again, if the machine did not stand still."""
-        fault.inject(view, "drop", "applier:gateway-0", ratio=1.0, **{"for": 5.0})
+        fault_client.inject(view, "drop", "applier:gateway-0", ratio=1.0, **{"for": 5.0})
         since = time.monotonic_ns()
         took = put(client)
         time.sleep(0.05)  # the client may know of its end before the record of it is there
@@ -186,7 +186,7 @@ def test_a_p99_that_was_ordered_is_seen_and_the_median_stays(
     member: Member, view: MemberView, client: Client
 ) -> None:
     def attempt() -> None:
-        fault.inject(view, "slow", "raft-node", p99_ms=100.0, **{"for": 60.0})
+        fault_client.inject(view, "slow", "raft-node", p99_ms=100.0, **{"for": 60.0})
         before = view.sample("raft-node").work
 
         for _ in range(200):
@@ -209,16 +209,16 @@ def test_what_a_client_gave_up_waiting_for_is_shown_as_expired(
     member: Member, view: MemberView, client: Client
 ) -> None:
     def attempt() -> None:
-        fault.inject(view, "heal", "")
+        fault_client.inject(view, "heal", "")
         before = view.sample("gateway-0").expired
-        fault.inject(view, "suspend", "applier", **{"for": 60.0})
+        fault_client.inject(view, "suspend", "applier", **{"for": 60.0})
         eventually(lambda: view.sample("applier").doing == "local message", "it is suspended")
 
         for _ in range(3):  # one that comes in too late was never waited for
             assert not client.answer(pb.PutRequest(key=b"a"), timeout=1.0).ok
 
         wait_in_time(lambda: view.sample("gateway-0").expired >= before + 3, "three expired", 10.0)
-        fault.inject(view, "resume", "applier")
+        fault_client.inject(view, "resume", "applier")
         put(client)
         rows = {row["name"]: row["expired"] for row in top.once(view, 0.01)}
         assert rows["gateway-0"] == before + 3
@@ -287,7 +287,9 @@ def test_what_makes_no_sense_is_refused(
     view: MemberView, verb: str, target: str, words: str
 ) -> None:
     with pytest.raises(ObserveError, match=words):
-        fault.inject(view, verb, target, type="Nonsense", **{"for": -1.0 if verb == "slow" else 1})
+        fault_client.inject(
+            view, verb, target, type="Nonsense", **{"for": -1.0 if verb == "slow" else 1}
+        )
 
 
 class Victim:
@@ -320,7 +322,7 @@ def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
     actor = ActorFaults(victim, enabled=False)
     root = RootFaults(tmp_path, lambda _: os.getpid(), enabled=False)
 
-    for verb in fault.VERBS:
+    for verb in fault_client.VERBS:
         assert "--enable-faults" in actor.order({"verb": verb})["error"]
         assert "--enable-faults" in root.order({"verb": verb, "actor": "x"})["error"]
 
@@ -330,7 +332,7 @@ def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
 
 def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
-    monkeypatch.setattr("trouped.actors.faults.time.sleep", slept.append)
+    monkeypatch.setattr("trouped.actors.runtime.faults.time.sleep", slept.append)
     victim = Victim()
     faults = ActorFaults(victim, enabled=True)
 
@@ -358,13 +360,13 @@ def test_a_p99_that_root_would_take_for_stuck_is_refused(p99: float) -> None:
     ("text", "found"), [("200ms", 200.0), ("0.5s", 500.0), ("250us", 0.25), ("7", 7.0)]
 )
 def test_durations_are_read_as_troupectl_writes_them(text: str, found: float) -> None:
-    assert fault.milliseconds(text) == found
+    assert fault_client.milliseconds(text) == found
 
 
 @pytest.mark.parametrize("text", ["", "fast", "1m", "-1ms", "1 s"])
 def test_what_is_no_duration_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="no duration"):
-        fault.milliseconds(text)
+        fault_client.milliseconds(text)
 
 
 def test_a_crash_is_an_exception_on_the_actors_own_thread() -> None:
@@ -484,8 +486,8 @@ def test_heal_goes_on_behind_an_actor_that_does_not_answer(
         def actors(self) -> list[str]:
             return ["applier", "transport", "lessor"]
 
-    monkeypatch.setattr(fault, "ask_actor", ask)
-    found = fault.inject(View(), "heal", "")  # type: ignore[arg-type]
+    monkeypatch.setattr(fault_client, "ask_actor", ask)
+    found = fault_client.inject(View(), "heal", "")  # type: ignore[arg-type]
 
     assert asked == [
         ("root", "heal"),

@@ -15,13 +15,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.retry import retry_if_starved, run_with_retries
 from tests.supervisor.toys import eventually
 from tests.timing import check_ok, timing_checks, wait_in_time
-from trouped.control import crash, edges, fault, top
-from trouped.control.__main__ import run
-from trouped.control.observe import MemberView
+from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe import crash, edges, fault_client, top
+from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
-from trouped.transport.counters import Cell, Edge, State
+from trouped.transport.shm.table import Cell, Edge, State
 
 pytestmark = pytest.mark.e2e
 FLOOD = 700
@@ -39,7 +39,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 @pytest.fixture
 def view(member: Member) -> Iterator[MemberView]:
     yield member.view
-    fault.inject(member.view, "heal", "")
+    fault_client.inject(member.view, "heal", "")
 
 
 @pytest.fixture
@@ -140,7 +140,7 @@ def is_idle(view: MemberView) -> bool:
 
 
 def suspend(view: MemberView, name: str) -> None:
-    fault.inject(view, "suspend", name, **{"for": 120.0})
+    fault_client.inject(view, "suspend", name, **{"for": 120.0})
     eventually(lambda: view.sample(name).doing == "local message", f"{name} is suspended")
 
 
@@ -154,7 +154,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
     before, others = view.edge(SENDER, RECEIVER), waits(view)
     dropped, lost = view.sample(RECEIVER).dropped, view.sample(RECEIVER).lost
 
-    fault.inject(view, "flood", f"{SENDER}:{RECEIVER}", count=FLOOD)
+    fault_client.inject(view, "flood", f"{SENDER}:{RECEIVER}", count=FLOOD)
     eventually(lambda: view.edge(SENDER, RECEIVER).sent == before.sent + FLOOD, "all is sent")
     flooded = view.edge(SENDER, RECEIVER)
     assert edges.row(flooded, before, WINDOW_SECONDS)["per_second"] == FLOOD / WINDOW_SECONDS
@@ -190,7 +190,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
     )
 
     samples = top.samples(view)
-    fault.inject(view, "resume", RECEIVER)
+    fault_client.inject(view, "resume", RECEIVER)
     eventually(lambda: view.sample(RECEIVER).depth == 0, "it has handled all")
     handled = view.edge(SENDER, RECEIVER).handled
     shown = named(top.rates(view, samples, WINDOW_SECONDS), RECEIVER)
@@ -205,7 +205,7 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
 ) -> None:
     eventually(lambda: client.answer(pb.PutRequest(key=b"a")).ok, "a put succeeds")
     incarnation = view.board.get("applier", Cell.INCARNATION)
-    fault.inject(view, "hang", "applier", type="Apply", **{"for": 120.0})
+    fault_client.inject(view, "hang", "applier", type="Apply", **{"for": 120.0})
     answers = [client.begin(pb.PutRequest(key=b"b%d" % n), timeout=60.0) for n in range(2)]
     eventually(lambda: view.sample("applier").doing_seconds > 0.05, "it hangs")
 

@@ -14,9 +14,9 @@ import pytest
 from tests.lease.leases import keep_alives
 from tests.supervisor.toys import eventually
 from tests.watch.streams import Watches
-from trouped.control.__main__ import run
-from trouped.control.state import state
+from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe.state import state
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 

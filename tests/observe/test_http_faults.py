@@ -16,15 +16,15 @@ import pytest
 from tests.observe.chromium import Browser, chromium
 from tests.retry import retry_if_starved
 from tests.supervisor.toys import eventually
-from trouped.actors.pages.debug_faults import (
+from trouped.actors.gateway.http.debug_faults import (
     FaultOrderError,
     FaultRefusedError,
     check_owner,
     parse_order,
 )
-from trouped.control import fault
-from trouped.control.__main__ import run
-from trouped.control.observe import MemberView
+from trouped.cli.troupectl import run
+from trouped.observe import fault_client
+from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.member import Member
 
 browser_needed = pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
@@ -39,7 +39,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 @pytest.fixture
 def view(member: Member) -> Iterator[MemberView]:
     yield member.view
-    fault.inject(member.view, "heal", "")
+    fault_client.inject(member.view, "heal", "")
 
 
 def post(member: Member, order: Any, key: str | None) -> tuple[int, dict[str, Any]]:
@@ -59,9 +59,9 @@ def post(member: Member, order: Any, key: str | None) -> tuple[int, dict[str, An
 def test_the_owner_suspends_an_actor(member: Member, view: MemberView) -> None:
     order = {"verb": "suspend", "target": "compactor", "for": 30}
 
-    assert post(member, order, fault.key(view.run_dir)) == (200, {"for": 30})
+    assert post(member, order, fault_client.key(view.run_dir)) == (200, {"for": 30})
     eventually(lambda: view.sample("compactor").doing == "local message", "it is suspended")
-    assert post(member, order | {"verb": "resume"}, fault.key(view.run_dir))[0] == 200
+    assert post(member, order | {"verb": "resume"}, fault_client.key(view.run_dir))[0] == 200
     eventually(lambda: not view.sample("compactor").doing, "it goes on")
 
 
@@ -89,7 +89,7 @@ def test_nobody_else_may(member: Member, view: MemberView, key: str | None) -> N
 def test_what_makes_no_sense_is_refused_in_words(
     member: Member, view: MemberView, order: Any, code: int, words: str
 ) -> None:
-    found, answer = post(member, order, fault.key(view.run_dir))
+    found, answer = post(member, order, fault_client.key(view.run_dir))
 
     assert (found, words in answer["error"]) == (code, True), answer
 
@@ -98,12 +98,12 @@ def test_what_makes_no_sense_is_refused_in_words(
 def test_the_key_is_the_owners_and_is_told_by_troupectl_alone(
     member: Member, view: MemberView, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    key = fault.key(view.run_dir)
+    key = fault_client.key(view.run_dir)
     with urllib.request.urlopen(f"{member.url}/debug/actors/faults", timeout=10) as answer:
         offered = answer.read().decode()
 
     assert len(key) >= 32
-    assert stat.S_IMODE((view.run_dir / fault.KEY_FILE).stat().st_mode) == 0o600
+    assert stat.S_IMODE((view.run_dir / fault_client.KEY_FILE).stat().st_mode) == 0o600
     assert json.loads(offered)["enabled"]
     assert key not in offered
     assert key not in Path(member.log_path).read_text()
@@ -127,7 +127,7 @@ def test_an_actor_is_killed_from_the_page_by_keyboard(
 ) -> None:
     browser.begin()
     pid = member.actors()["compactor"]
-    browser.open(f"{member.url}/debug/actors#key={fault.key(view.run_dir)}")
+    browser.open(f"{member.url}/debug/actors#key={fault_client.key(view.run_dir)}")
     browser.until("document.querySelectorAll('#rows tr').length >= 7")
     press_until(browser, "j", "chosen === 'compactor'")
     browser.press("Enter")
@@ -148,7 +148,7 @@ def test_without_the_flag_there_is_no_key_and_every_order_is_refused(tmp_path: P
         code, answer = post(plain, {"verb": "kill", "target": "applier"}, "")
         with urllib.request.urlopen(f"{plain.url}/debug/actors/faults", timeout=10) as offered:
             enabled = json.load(offered)["enabled"]
-        leftover = (plain.view.run_dir / fault.KEY_FILE).exists()
+        leftover = (plain.view.run_dir / fault_client.KEY_FILE).exists()
 
     assert code == 403
     assert answer == {"error": "start the member with --enable-faults"}
@@ -164,14 +164,14 @@ class Asked:
 
 
 def test_only_the_whole_key_as_a_bearer_token_will_do(tmp_path: Path) -> None:
-    (tmp_path / fault.KEY_FILE).write_text("abc")
+    (tmp_path / fault_client.KEY_FILE).write_text("abc")
 
     check_owner(tmp_path, Asked(authorization="Bearer abc"))  # type: ignore[arg-type]
     for given in ("abc", "Basic abc", "Bearer ab", "Bearer abcd", "Bearer ä", ""):
         with pytest.raises(FaultRefusedError):
             check_owner(tmp_path, Asked(authorization=given))  # type: ignore[arg-type]
 
-    os.truncate(tmp_path / fault.KEY_FILE, 0)
+    os.truncate(tmp_path / fault_client.KEY_FILE, 0)
     with pytest.raises(FaultRefusedError, match="--enable-faults"):
         check_owner(tmp_path, Asked(authorization="Bearer "))  # type: ignore[arg-type]
 

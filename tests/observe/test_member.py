@@ -15,11 +15,11 @@ import pytest
 from tests.retry import run_with_retries
 from tests.supervisor.toys import eventually
 from tests.timing import timing_checks, wait_in_time
-from trouped.control import explain, peek, tap
-from trouped.control.__main__ import run
-from trouped.control.observe import MemberView
-from trouped.control.run_directory import find_run_directory
+from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe import explain, peek, tap
+from trouped.observe.member_view import MemberView
+from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
 

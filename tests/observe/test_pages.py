@@ -24,14 +24,14 @@ from tests.supervisor.toys import eventually
 from tests.timing import (
     timing_checks,
 )
-from trouped.actors.pages import debug_actors
-from trouped.actors.pages.actor_metrics import BUCKET_BITS, buckets
-from trouped.actors.pages.debug_actors import Rates
-from trouped.control.__main__ import run
+from trouped.actors.gateway.http import debug_actors
+from trouped.actors.gateway.http.debug_actors import Rates
+from trouped.actors.metrics.actor import BUCKET_BITS, buckets
+from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
-from trouped.transport.latency import BUCKETS, Durations
+from trouped.transport.shm.latency import BUCKETS, Durations
 
 SECRET = b"pa55word"
 IMAGES = Path(__file__).parents[2] / "docs" / "images"

@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.e2e.scrapes import scrape
 from tests.observe.chromium import Browser, chromium
 from tests.supervisor.toys import eventually
-from trouped.control.__main__ import run
+from trouped.cli.troupectl import run
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 
 pytestmark = pytest.mark.e2e

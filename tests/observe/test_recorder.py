@@ -10,11 +10,11 @@ import pytest
 
 from tests.observe.desk import Paper, Player, introduce
 from trouped.actors.messages import CommittedTo, Propose
-from trouped.actors.observing import FLUSH_TAG, NOTED_NS, TICK_TAG
-from trouped.control.recorder import recorder
-from trouped.transport.counters import RECORDS, Board
-from trouped.transport.latency import BUCKETS, Durations, Latency, quantile, read
-from trouped.transport.recorder import Kind, Recorder, records
+from trouped.actors.runtime.instrumentation import FLUSH_TAG, NOTED_NS, TICK_TAG
+from trouped.observe.recorder import recorder
+from trouped.transport.shm.latency import BUCKETS, Durations, Latency, quantile, read
+from trouped.transport.shm.recorder import Kind, Recorder, records
+from trouped.transport.shm.table import RECORDS, Board
 
 
 @pytest.fixture

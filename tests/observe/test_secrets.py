@@ -13,7 +13,7 @@ import pytest
 
 from tests.supervisor.toys import eventually
 from trouped import __version__
-from trouped.control.__main__ import run
+from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member

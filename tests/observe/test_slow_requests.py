@@ -11,17 +11,17 @@ import pytest
 from tests.observe.desk import Paper
 from tests.observe.test_explain import Story, put
 from tests.supervisor.toys import eventually
-from trouped.actors.gateway.slow_requests import KEPT_MAX, SlowRequests
+from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.messages import Applied, Propose
-from trouped.control import explain, fault
-from trouped.control.observe import MemberView
-from trouped.control.run_directory import find_run_directory
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe import explain, fault_client
+from trouped.observe.member_view import MemberView
+from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.transport.context import ActorContext
-from trouped.transport.log import Logger
-from trouped.transport.recorder import Record
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.log import Logger
+from trouped.transport.shm.recorder import Record
 
 
 @pytest.fixture
@@ -111,7 +111,7 @@ def test_where_everything_is_slow_only_some_of_it_is_explained(
         clock[0] += 0.02
         return explain_one(sent)
 
-    monkeypatch.setattr("trouped.actors.gateway.slow_requests.monotonic", lambda: clock[0])
+    monkeypatch.setattr("trouped.actors.gateway.http.slow_requests.monotonic", lambda: clock[0])
     monkeypatch.setattr(watching, "_explained", takes_20_ms)
     told = []
     for turn in range(20):
@@ -133,7 +133,7 @@ def test_a_slow_put_is_kept_and_logged(tmp_path: Path) -> None:
         view = MemberView(find_run_directory(str(member.data_dir), os.environ, ""))
 
         def is_kept() -> bool:
-            fault.inject(view, "slow", "applier", ms=400, **{"for": 1.0})
+            fault_client.inject(view, "slow", "applier", ms=400, **{"for": 1.0})
             assert client.answer(pb.PutRequest(key=b"colour", value=b"pa55word"), timeout=9.0).ok
             found = explain.kept(view)
             return found["slow"] > 0 and "applier" in str(found["slowest"])

@@ -24,12 +24,12 @@ from tests.supervisor.toys import eventually
 from tests.timing import check_ok, timing_checks, wait_in_time
 from trouped.actors.gateway.balance import TOGETHER_CONNECTIONS
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.control import fault
-from trouped.control.observe import MemberView
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe import fault_client
+from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.client import Answer, Client
 from trouped.pytest_trouped.member import Member, free_port, freeze_all
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 pytestmark = pytest.mark.e2e
 GATEWAY, STANDBY = "gateway-0", "gateway-1"
@@ -84,7 +84,7 @@ def member(metrics: str) -> Iterator[Member]:
 def view(member: Member) -> Iterator[MemberView]:
     """Nobody is stuck for longer than the test."""
     yield member.view
-    fault.inject(member.view, "heal", "")
+    fault_client.inject(member.view, "heal", "")
 
 
 def settled(test: Callable[..., None]) -> Callable[..., None]:
@@ -93,7 +93,7 @@ def settled(test: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(test)
     def run(member: Member, view: MemberView, **fixtures: Any) -> None:
         def attempt() -> None:
-            fault.inject(view, "heal", "")
+            fault_client.inject(view, "heal", "")
             eventually(lambda: all_serve(view), "both serve")
             time.sleep(SETTLED_SECONDS)
             test(member=member, view=view, **fixtures)
@@ -116,7 +116,7 @@ def stop(view: MemberView, name: str) -> None:
 
 
 def hang(view: MemberView, name: str) -> None:
-    fault.inject(view, "hang", name, **{"for": 120.0})
+    fault_client.inject(view, "hang", name, **{"for": 120.0})
 
 
 def got(view: MemberView, url: str) -> tuple[bytes, float]:
@@ -174,7 +174,7 @@ def test_a_suspended_gateway_says_that_it_lives_and_is_not_waited_for(
     member: Member, view: MemberView, metrics: str
 ) -> None:
     incarnation = view.board.get(GATEWAY, Cell.INCARNATION)
-    fault.inject(view, "suspend", GATEWAY, **{"for": 120.0})
+    fault_client.inject(view, "suspend", GATEWAY, **{"for": 120.0})
     began = time.monotonic()
     took = []
     while time.monotonic() - began < 5.0:  # longer than root waits for who shows no progress

@@ -22,15 +22,15 @@ from tests.supervisor.toys import eventually
 from tests.timing import (
     timing_checks,
 )
-from trouped.actors.pages.debug_actors import ActorPages
-from trouped.actors.pages.debug_streams import ALIVE_SECONDS, STREAMS_MAX, EventStreams, told
-from trouped.api.http1 import Http1Connection, HttpRoutes, Response
-from trouped.api.http2 import Limits
-from trouped.control.events import EventReader, event_id
+from trouped.actors.gateway.http.debug_actors import ActorPages
+from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, STREAMS_MAX, EventStreams, told
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.http.http1 import Http1Connection, HttpRoutes, Response
+from trouped.net.http.http2 import Limits
+from trouped.observe.events import EventReader, event_id
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.transport.control import ControlServer
+from trouped.transport.local.control import ControlServer
 
 SECRET = b"pa55word"
 

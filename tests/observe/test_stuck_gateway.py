@@ -15,10 +15,10 @@ from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch
 from tests.supervisor.toys import eventually
 from tests.timing import timing_checks
-from trouped.control.__main__ import run
-from trouped.control.observe import MemberView
+from trouped.cli.troupectl import run
+from trouped.observe.member_view import MemberView
 from trouped.pytest_trouped.member import Member, alive, freeze_all
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 pytestmark = pytest.mark.e2e
 AWAY_SECONDS_MAX = 8.0

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from trouped.actors import tap as taps_module
 from trouped.actors.messages import Applied, Apply, Propose, ReadIndex
-from trouped.actors.tap import TAP_BYTES, TAP_MESSAGES, TAPS_MAX, Taps, described
+from trouped.actors.runtime import tap as taps_module
+from trouped.actors.runtime.tap import TAP_BYTES, TAP_MESSAGES, TAPS_MAX, Taps, described
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import Op, encode_batch
 

@@ -14,14 +14,14 @@ import grpc
 import pytest
 
 from tests.supervisor.toys import eventually
-from trouped.actors.pages.tracing import MILLION, WAITING_MAX, Sampler, TraceExporter
+from trouped.actors.gateway.http.tracing import MILLION, WAITING_MAX, Sampler, TraceExporter
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.config import extras
 from trouped.supervisor.config.config import parse
 from trouped.supervisor.config.errors import StartError
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 
 EXPORT = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
 CONFIG = {

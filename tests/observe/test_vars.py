@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from tests.observe.desk import Paper
-from trouped.actors.pages.debug_vars import expvars
-from trouped.control.observe import ObserveError
-from trouped.transport.control import ControlServer
-from trouped.transport.counters import Cell
+from trouped.actors.gateway.http.debug_vars import expvars
+from trouped.observe.member_view import ObserveError
+from trouped.transport.local.control import ControlServer
+from trouped.transport.shm.table import Cell
 
 
 @pytest.mark.thorough

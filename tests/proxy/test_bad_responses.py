@@ -13,10 +13,10 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from tests.proxy.process import Proxy
-from trouped.api.containment import LOG_MESSAGE
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.containment import LOG_MESSAGE
+from trouped.proxy.grpc.namespace import Namespace
 from trouped.raft.varint import varint
-from trouped.supervisor.proxy.namespace import Namespace
 
 GARBAGE = b"\x0a\xff"
 

@@ -20,10 +20,10 @@ from tests.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
+from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
+from trouped.supervisor.bootstrap.srv_records import LookupFailedError, SrvRecord
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.srv_cluster import found_in_dns
-from trouped.supervisor.srv_records import LookupFailedError, SrvRecord
 
 Found = Callable[..., Member]
 

@@ -11,16 +11,16 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 
-from trouped.api import grpc_client
 from trouped.etcdpb.rpc_pb2 import LeaseKeepAliveRequest
 from trouped.kv.errors import Code
-from trouped.supervisor.proxy import renewals
-from trouped.supervisor.proxy.pages import Pages
-from trouped.supervisor.proxy.renewals import Line
-from trouped.supervisor.proxy.tcp_proxy import TcpProxy
-from trouped.supervisor.proxy.upstream import Endpoint, Upstream
-from trouped.supervisor.proxy.watch_source import Source
-from trouped.supervisor.srv_records import SrvRecord
+from trouped.net.grpc import client as grpc_client
+from trouped.net.grpc.failover_client import Endpoint, Upstream
+from trouped.proxy.grpc import keepalive
+from trouped.proxy.grpc.http import Pages
+from trouped.proxy.grpc.keepalive import Line
+from trouped.proxy.grpc.watch_upstream import Source
+from trouped.proxy.tcp_proxy import TcpProxy
+from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
 
 class Client:
@@ -85,14 +85,14 @@ def test_all_who_wait_for_a_lease_hear_that_it_is_refused():
 
 
 def test_who_does_not_read_gets_no_more_renewals(monkeypatch):
-    monkeypatch.setattr(renewals, "OWED_MAX", 5)
+    monkeypatch.setattr(keepalive, "OWED_MAX", 5)
     member, ends = SilentMember(), []
     call = SimpleNamespace(
         identity=(), writable=True, finish=lambda *end: ends.append(end), send=lambda _: None
     )
     line = Line(member, ())
     line.clients = 1
-    stream = renewals.ClientStream(call, line, SimpleNamespace(left=lambda line: None))
+    stream = keepalive.ClientStream(call, line, SimpleNamespace(left=lambda line: None))
     asked = [LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in range(1, 7)]
 
     for message in asked[:2]:

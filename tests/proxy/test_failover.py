@@ -17,11 +17,11 @@ from tests.proxy.test_grpc_proxy import watchers
 from tests.supervisor.toys import eventually
 from tests.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.proxy import tcp_proxy
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, free_port
-from trouped.supervisor.proxy import tcp_proxy
-from trouped.supervisor.srv_records import SrvRecord
+from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
 
 @pytest.mark.e2e

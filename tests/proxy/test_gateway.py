@@ -14,10 +14,10 @@ import pytest
 from tests.e2e.etcdctl import Etcdctl
 from tests.proxy.process import ETCDCTL, Proxy
 from tests.supervisor.toys import eventually
+from trouped.proxy.tcp_proxy import Choice, Remote
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port, trouped_binary
-from trouped.supervisor.proxy.tcp_proxy import Choice, Remote
-from trouped.supervisor.srv_records import SrvRecord
+from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
 
 @pytest.fixture(scope="module")

@@ -21,8 +21,8 @@ from tests.proxy.process import ETCDCTL, Proxy
 from tests.proxy.test_bad_responses import field
 from tests.supervisor.toys import eventually
 from tests.watch.streams import Stream, Watches, plain
-from trouped.api.grpc_call import PREFIX
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.grpc.call import PREFIX
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, distro_binary, free_port, trouped_binary

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.supervisor.config.errors import HelpRequested
-from trouped.supervisor.proxy.gateway import OPTIONS
-from trouped.supervisor.proxy.grpc_proxy import pages_url
-from trouped.supervisor.proxy.options import (
+from trouped.proxy.grpc.server import pages_url
+from trouped.proxy.options import (
     Option,
     OptionError,
     describe,
     read_options,
 )
+from trouped.proxy.tcp_command import OPTIONS
+from trouped.supervisor.config.errors import HelpRequested
 
 ALL = (*OPTIONS, Option("ttl", "int", 0, "seconds"), Option("streams", "uint32", 7, "a number"))
 

@@ -11,8 +11,8 @@ import pytest
 
 from tests.proxy.names import Names, unavailable
 from tests.supervisor.toys import ROOT_OF_SOURCES
+from trouped.supervisor.bootstrap.srv_records import LookupFailedError, SrvRecord, client_records
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.srv_records import LookupFailedError, SrvRecord, client_records
 
 RECORDS = {
     "_etcd-client._tcp.example.test": ["5 0 2379 m3.example.test.", "0 0 2379 m1.example.test."],
@@ -20,11 +20,11 @@ RECORDS = {
     "m1.example.test": ["127.0.0.1"],
 }
 ASK = """
-from trouped.supervisor.srv_records import client_records
+from trouped.supervisor.bootstrap.srv_records import client_records
 for url, record in client_records("example.test", {!r}): print(url, *record)
 """
 NOBODY = """
-from trouped.supervisor.srv_records import lookup_srv, LookupFailedError
+from trouped.supervisor.bootstrap.srv_records import lookup_srv, LookupFailedError
 try: lookup_srv("etcd-client", "nobody.test")
 except LookupFailedError as error: print(error)
 """
@@ -78,7 +78,7 @@ def test_it_is_an_error_only_if_nobody_serves_in_either_way() -> None:
 
 @pytest.mark.e2e
 def test_a_gateway_looks_for_members_there(names: Names, tmp_path: Path) -> None:
-    command = [*names.inside, "timeout", "60", sys.executable, "-m", "trouped.supervisor"]
+    command = [*names.inside, "timeout", "60", sys.executable, "-m", "trouped.cli.server"]
     command += ["gateway", "start", "--discovery-srv=example.test", "--insecure-discovery"]
 
     refused = subprocess.run(command, capture_output=True, text=True, check=False, cwd=tmp_path)

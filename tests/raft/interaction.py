@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from tests.datadriven import Command
-from trouped.raft.change import (
+from trouped.raft.conf_change_codec import (
     ConfChange,
     ConfChangeTransition,
     ConfChangeV2,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from trouped.raft.change import decode
+from trouped.raft.conf_change_codec import decode
 from trouped.raft.config import Config
 from trouped.raft.errors import RaftError
 from trouped.raft.messages import Message

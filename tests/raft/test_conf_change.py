@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from tests import datadriven
 from tests.raft.testdata import ours, upstream
-from trouped.raft.change import describe_changes, parse_changes
 from trouped.raft.conf_change import (
     Change,
     Changer,
@@ -28,6 +27,7 @@ from trouped.raft.conf_change import (
     next_conf_state,
     restore,
 )
+from trouped.raft.conf_change_codec import describe_changes, parse_changes
 from trouped.raft.state import ConfState, EntryType
 from trouped.raft.tracker import TrackerConfig
 

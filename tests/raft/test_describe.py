@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.raft.change import ConfChange, ConfChangeType, ConfChangeV2, encode, parse_changes
+from trouped.raft.conf_change_codec import (
+    ConfChange,
+    ConfChangeType,
+    ConfChangeV2,
+    encode,
+    parse_changes,
+)
 from trouped.raft.describe import (
     describe_conf_change,
     describe_entry,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.raft.network import ELECTION_TICK, Network
-from trouped.raft.change import (
+from trouped.raft.conf_change_codec import (
     ConfChange,
     ConfChangeTransition,
     ConfChangeType,

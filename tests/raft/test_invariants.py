@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from trouped.raft.change import ConfChange, ConfChangeType
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType
 from trouped.raft.config import Config
 from trouped.raft.errors import InvariantError, ProposalDroppedError
 from trouped.raft.messages import MsgAppResp, MsgHeartbeat, MsgVoteResp

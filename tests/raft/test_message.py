@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from trouped.raft.message import field_names, frozen, message, replaced, slotted
+from trouped.base.records import field_names, frozen, message, replaced, slotted
 
 
 @message

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.raft.network import Network, Server
-from trouped.raft.change import (
+from trouped.raft.conf_change_codec import (
     ConfChange,
     ConfChangeType,
     ConfChangeV2,

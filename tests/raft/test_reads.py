@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.raft.network import ELECTION_TICK, Network, Server
-from trouped.raft.change import ConfChange, ConfChangeType
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType
 from trouped.raft.config import ReadOnlyOption
 from trouped.raft.messages import Message, MsgHeartbeat, MsgHeartbeatResp, MsgReadIndexResp, MsgVote
 from trouped.raft.state import HardState

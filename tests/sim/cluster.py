@@ -29,7 +29,7 @@ from tests.sim.node import SimRaftNode
 from tests.sim.process import installed, set_sizes
 from tests.sim.verdict import Operation, UndecidedError
 from tests.sim.world import World
-from trouped.actors.applier import Applier
+from trouped.actors.applier.actor import Applier
 from trouped.actors.messages import PeerLinks
 from trouped.kv.store import Session
 from trouped.raft.errors import RaftError

@@ -1,6 +1,6 @@
 """TCP between raft nodes: bytes in order, late or never, cut anywhere.
 
-What speaks over it is real (actors.raft_node.direct, transport.peers.direct). A packet that the
+What speaks over it is real (actors.raft_node.peer_connections, transport.peers.tcp.connection). A packet that the
 network loses is sent again; a connection on which nothing gets through for long ends for its
 sender, and its receiver is not told.
 """
@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final, Self
 
 import zmq
 
-from trouped.transport.peers.connection import CHANNELS, Timing
-from trouped.transport.peers.direct import TAKEN, Inbound, Outbound, Place
-from trouped.transport.peers.handshakes import Dialled
-from trouped.transport.peers.refusal_log import RefusalLog
+from trouped.transport.peers.reject_log import RefusalLog
+from trouped.transport.peers.tcp.connection import TAKEN, Inbound, Outbound, Place
+from trouped.transport.peers.tcp.dialer import Dialled
+from trouped.transport.peers.zeromq.connection import CHANNELS, Timing
 
 if TYPE_CHECKING:
     from tests.sim.process import Process
@@ -165,7 +165,7 @@ class _Queue(list):
 
 
 class SimHandshakes:
-    """Stands in for transport.peers.handshakes.Handshakes, of one incarnation of a raft node."""
+    """Stands in for transport.peers.tcp.dialer.Handshakes, of one incarnation of a raft node."""
 
     def __init__(self, process: Process, identity: tuple[int, int]) -> None:
         self._process = process

@@ -17,7 +17,7 @@ from tests.sim.world import World
 from trouped.kv.cluster import Member, Past
 from trouped.kv.memory import MemoryStore, _Data
 from trouped.kv.store import HistoryRow, Latest, Result, State
-from trouped.storage.database import snapshot_name
+from trouped.storage.db.database import snapshot_name
 
 FIRST = snapshot_name(0, 0)
 
@@ -86,7 +86,7 @@ class SimStore(MemoryStore):
         return -1
 
     def session_results(self, session_id: int, ids: range) -> dict[int, Result]:
-        """See storage.reader.View."""
+        """See storage.read.reader.View."""
         found: dict[int, Result] = {}
         for request_id, kept in self.results(session_id, ids.start, ids.stop - 1).items():
             if isinstance(kept, int):
@@ -115,7 +115,7 @@ def _fork(data: _Data) -> _Data:
 
 
 class View:
-    """One read transaction: implements what Reads and kv.range ask of storage.reader.View."""
+    """One read transaction: implements what Reads and kv.range ask of storage.read.reader.View."""
 
     def __init__(self, store: SimStore) -> None:
         self.store = SimStore(store.committed)
@@ -126,11 +126,11 @@ class View:
         self.compact_revision = progress.compact_revision
 
     def members(self) -> list[Member]:
-        """See storage.reader.View."""
+        """See storage.read.reader.View."""
         return list(self.store.committed.state.members.values())
 
     def past(self) -> Past:
-        """See storage.reader.View."""
+        """See storage.read.reader.View."""
         return self.store.committed.state.past
 
 
@@ -147,7 +147,7 @@ class SimReader:
         self._store = self._database.store
 
     def close(self) -> None:
-        """See storage.reader.Reader."""
+        """See storage.read.reader.Reader."""
 
     @contextmanager
     def view(self) -> Iterator[View]:

@@ -34,7 +34,7 @@ class CachedFile(File):
 
 
 class SimFiles:
-    """Implements storage.files.Files for one member."""
+    """Implements storage.fs.files.Files for one member."""
 
     def __init__(self, chance: random.Random, before: Callable[[str], None]) -> None:
         """`before(operation)` is called before each change; it may raise, as a kill does."""

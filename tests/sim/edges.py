@@ -1,4 +1,4 @@
-"""Streams between the processes of one member, as transport.links promises them.
+"""Streams between the processes of one member, as transport.local.streams promises them.
 
 In order, without gaps; a stream begins when its receiver has said Hello, with a Welcome. What is
 under way when either end is replaced is lost, and so is everything when a gap breaks the stream:
@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from trouped.transport.links import Welcome
+from trouped.transport.local.streams import Welcome
 
 if TYPE_CHECKING:
     from tests.sim.member import Member

@@ -14,15 +14,15 @@ from tests.sim.database import SimReader, View
 from tests.sim.model import Delete, Put, Range, Txn
 from tests.sim.translate import range_request, to_message
 from trouped.actors.gateway.actor import OPENING_SECONDS
-from trouped.actors.gateway.proposals import Proposals
-from trouped.actors.gateway.reads import Reads
+from trouped.actors.gateway.kv.proposals import Proposals
+from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.messages import Applied, LeaderIs, Propose, ReadIndex, ReadStates
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.batch import Op
 from trouped.kv.range import range_response
-from trouped.transport.links import Welcome
-from trouped.transport.mailbox import Flush, Tick
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.local.streams import Welcome
 
 if TYPE_CHECKING:
     from tests.sim.clients import Call

@@ -14,15 +14,15 @@ from tests.sim.gateway import SimGateway
 from tests.sim.node import SimRaftNode
 from tests.sim.process import MACHINE, Process, ProcessKilledError, SimBoard, context_of
 from tests.sim.snapshotter import SimSnapshotter, SimTransport
-from trouped.actors.gateway.proposals import SessionClosedError
+from trouped.actors.gateway.kv.proposals import SessionClosedError
 from trouped.actors.raft_node.recovery import Recovered
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.cluster import Member as MemberFacts
 from trouped.kv.cluster import MemberChange, encode_member_change
-from trouped.raft.change import ConfChange, ConfChangeType, encode
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot
 from trouped.raft.storage import MemoryStorage
-from trouped.storage.database import snapshot_name
+from trouped.storage.db.database import snapshot_name
 from trouped.storage.wal.errors import WalDiskError
 from trouped.storage.wal.log import Wal
 

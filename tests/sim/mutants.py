@@ -22,10 +22,10 @@ import trouped.storage.wal.log
 from tests.sim.member import Member
 from tests.sim.node import SimRaftNode
 from tests.sim.process import MACHINE
-from trouped.actors.gateway.reads import Reads
+from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node.actor import RaftNode
-from trouped.actors.raft_node.changes import ChangesTaken
-from trouped.actors.raft_node.feed import Feed
+from trouped.actors.raft_node.apply_queue import Feed
+from trouped.actors.raft_node.conf_changes import ChangesTaken
 from trouped.kv.batch import Batch
 from trouped.kv.session import Sessions
 from trouped.kv.store import Session

@@ -10,11 +10,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tests.sim.clients import Compacting
-from trouped.actors.gateway.member_changes import order_of
+from trouped.actors.gateway.admin.member_changes import order_of
 from trouped.actors.messages import TransferLeader
 from trouped.kv.cluster import Kind, MemberChange, decode_member_change, encode_member_change
 from trouped.kv.cluster import Member as MemberFacts
-from trouped.raft.change import (
+from trouped.raft.conf_change import next_conf_state
+from trouped.raft.conf_change_codec import (
     Change,
     ConfChange,
     ConfChangeSingle,
@@ -22,7 +23,6 @@ from trouped.raft.change import (
     ConfChangeType,
     ConfChangeV2,
 )
-from trouped.raft.conf_change import next_conf_state
 from trouped.raft.errors import RaftError
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from trouped.actors.messages import PeerLinks, PeerReceived
-from trouped.actors.peer_codec import decode_peer
+from trouped.actors.peering.codec import decode_peer
 from trouped.raft.messages import MsgProp
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 The actors are the real ones, raft node and applier: only their base class's constructor, their
 clock, their chance, the sync thread, sockets and the database file are replaced, by name, while
-`installed` lasts. A process takes turns as transport.mailbox does: a Tick if one is due, what it
+`installed` lasts. A process takes turns as transport.local.mailbox does: a Tick if one is due, what it
 was sent, what it watches, then a Flush.
 
 A process may be killed at any moment it shows itself to others: before each change of a file,
@@ -23,13 +23,23 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from tests.sim.connections import SimHandshakes
 from tests.sim.database import SimReader
 from tests.sim.world import InvariantBrokenError
-from trouped.actors import admission, applier, boottime
-from trouped.actors.base import Actor
-from trouped.actors.cpu_wait import SPACING_MAX
-from trouped.actors.peer_words import PeerWords
+from trouped.actors.applier import actor as applier
+from trouped.actors.peering import admission
 from trouped.actors.raft_node import actor as raft_node
-from trouped.actors.raft_node import changes, core, direct, elections, feed, reads, ready
+from trouped.actors.raft_node import (
+    apply_queue,
+    conf_changes,
+    core,
+    elections,
+    peer_connections,
+    ready,
+)
 from trouped.actors.raft_node import log as raft_log
+from trouped.actors.raft_node.batching import reads
+from trouped.actors.runtime import boottime
+from trouped.actors.runtime.base import Actor
+from trouped.actors.runtime.cpu_pressure import SPACING_MAX
+from trouped.actors.shared.peer_status import PeerWords
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
@@ -38,8 +48,8 @@ from trouped.kv.errors import EtcdError
 from trouped.storage.wal import log as wal_log
 from trouped.storage.wal import replay
 from trouped.storage.wal.errors import WalDiskError
-from trouped.transport.counters import BLOCK_WORDS, Cell
-from trouped.transport.mailbox import Flush, Tick
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.shm.table import BLOCK_WORDS, Cell
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
@@ -62,11 +72,11 @@ class SimBoard:
         self.words = memoryview(bytearray(8 * BLOCK_WORDS * len(NAMES))).cast("Q")
 
     def block(self, name: str) -> int:
-        """See transport.counters.Board."""
+        """See transport.shm.table.Board."""
         return NAMES.index(name) * BLOCK_WORDS
 
     def get(self, name: str, cell: int) -> int:
-        """See transport.counters.Board."""
+        """See transport.shm.table.Board."""
         return self.words[self.block(name) + cell]
 
     def word(self, name: str, metric: Slot | int) -> int:
@@ -97,19 +107,19 @@ class Inbox:
         """Of the raft node's own connections, with what they are watched for."""
 
     def wake_at(self, when: float) -> None:
-        """See transport.mailbox.Mailbox."""
+        """See transport.local.mailbox.Mailbox."""
         self.next_tick = min(self.next_tick, when)
         self._process.plan_tick()
 
     def watch(self, source: int | Source, callback: Callable[[], None], events: int = 0) -> None:
-        """See transport.mailbox.Mailbox."""
+        """See transport.local.mailbox.Mailbox."""
         if isinstance(source, int):
             self.watched = callback
         else:
             self.sources[source] = callback, events
 
     def unwatch(self, source: Source) -> None:
-        """See transport.mailbox.Mailbox."""
+        """See transport.local.mailbox.Mailbox."""
         del self.sources[source]
 
     def ready(self) -> list[Source]:
@@ -126,15 +136,15 @@ class SimLinks:
         self._process = process
 
     def is_open(self, receiver: str) -> bool:
-        """See transport.links.Links."""
+        """See transport.local.streams.Links."""
         return self._process.member.edges.is_open(self._process.name, receiver)
 
     def reopen(self, sender: str) -> None:
-        """See transport.links.Links."""
+        """See transport.local.streams.Links."""
         self._process.member.edges.open_later(sender, self._process.name)
 
     def send(self, receiver: str, body: object, items: int = 1) -> bool:
-        """See transport.links.Links."""
+        """See transport.local.streams.Links."""
         self._process.moment()
         return self._process.member.edges.send(self._process.name, receiver, body)
 
@@ -355,7 +365,7 @@ class _DiskTime(Machine):
 
 
 class SimSyncer:
-    """Stands in for actors.raft_node.sync.SyncThread: a sync takes a while, then a turn follows."""
+    """Stands in for actors.raft_node.sync_thread.SyncThread: a sync takes a while, then a turn follows."""
 
     descriptor = 0
 
@@ -418,7 +428,7 @@ class SimSyncer:
 
 
 class SimCpuWait:
-    """Stands in for actors.cpu_wait.CpuWait: the CPUs of a process are idle, or busy by chance."""
+    """Stands in for actors.runtime.cpu_pressure.CpuWait: the CPUs of a process are idle, or busy by chance."""
 
     def __init__(self) -> None:
         chance = MACHINE.process.world.chance
@@ -534,14 +544,18 @@ def installed() -> Iterator[None]:
         (ready, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
         (admission, "LEAVE_SECONDS", inf),  # who was removed goes on being a nuisance
         (PeerWords, "longest_active", lambda _, members: min(members, default=0)),
-        (changes, "Reader", lambda directory: SimReader(_database())),
+        (conf_changes, "Reader", lambda directory: SimReader(_database())),
         (machine, "remember", _remember),
         (ready, "random", chance),
         (ready, "CpuWait", SimCpuWait),
         (elections, "random", chance),
         (reads, "random", chance),
         (raft_log, "SyncThread", SimSyncer),
-        (direct, "Handshakes", lambda identity, *_: SimHandshakes(MACHINE.process, identity)),
+        (
+            peer_connections,
+            "Handshakes",
+            lambda identity, *_: SimHandshakes(MACHINE.process, identity),
+        ),
         (wal_log, "os", elsewhere),
         (replay, "os", elsewhere),
         (replay.Opening, "_read_tail", _read_tail),
@@ -565,7 +579,7 @@ def installed() -> Iterator[None]:
     replaced += [(core, name, getattr(core, name)) for name in sizes]
     replaced.append((applier, "APPLY_SECONDS_MAX", inf))  # of a real clock
     replaced.append((raft_log, "time", _DiskTime()))
-    timed = (raft_node, ready, direct, elections, feed, boottime)
+    timed = (raft_node, ready, peer_connections, elections, apply_queue, boottime)
     replaced += [(module, "time", MACHINE) for module in timed]
     before = [(where, name, getattr(where, name)) for where, name, _ in replaced]
     for where, name, value in replaced:

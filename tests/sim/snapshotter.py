@@ -19,11 +19,11 @@ from trouped.actors.messages import (
     SnapshotReceived,
     SnapshotStatus,
 )
-from trouped.actors.peer_codec import decode_peer, encode_peer
+from trouped.actors.peering.codec import decode_peer, encode_peer
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
-from trouped.storage.database import snapshot_name
-from trouped.transport.mailbox import Tick
+from trouped.storage.db.database import snapshot_name
+from trouped.transport.local.mailbox import Tick
 
 if TYPE_CHECKING:
     from tests.sim.process import Process

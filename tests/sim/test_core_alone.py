@@ -18,8 +18,8 @@ from contextlib import suppress
 
 import pytest
 
-from trouped.raft.change import ConfChangeV2, as_v2, decode, parse_changes
 from trouped.raft.conf_change import next_conf_state
+from trouped.raft.conf_change_codec import ConfChangeV2, as_v2, decode, parse_changes
 from trouped.raft.config import Config
 from trouped.raft.errors import ConfChangeError, RaftError, SnapshotTemporarilyUnavailableError
 from trouped.raft.messages import (

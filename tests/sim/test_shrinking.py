@@ -8,7 +8,7 @@ import pytest
 
 from tests.sim.cluster import Cluster
 from tests.sim.process import installed
-from trouped.actors.gateway.member_changes import order_of
+from trouped.actors.gateway.admin.member_changes import order_of
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange
 

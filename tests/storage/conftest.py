@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from trouped.storage.files import OsFiles
+from trouped.storage.fs.files import OsFiles
 
 
 @pytest.fixture(autouse=True)

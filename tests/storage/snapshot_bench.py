@@ -10,11 +10,11 @@ from trouped.etcdpb.rpc_pb2 import PutRequest, RangeRequest, RangeResponse
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.machine import Machine
 from trouped.raft.state import ConfState
-from trouped.storage.database import open_or_create
-from trouped.storage.files import Files, OsFiles
-from trouped.storage.reader import Reader
-from trouped.storage.snapshot import Announced, SnapshotFile, make
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.database import open_or_create
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.files import Files, OsFiles
+from trouped.storage.maintenance.snapshot import Announced, SnapshotFile, make
+from trouped.storage.read.reader import Reader
 
 T = TypeVar("T")
 TERM = 3

@@ -2,9 +2,9 @@
 
 import apsw
 
-from trouped.storage.bulk_insert import BulkInsert
-from trouped.storage.database import open_or_create
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.bulk_insert import BulkInsert
+from trouped.storage.db.database import open_or_create
+from trouped.storage.db.store import SqliteStore
 
 
 def test_any_number_of_rows_arrives_whole_and_in_order():

@@ -9,8 +9,8 @@ import pytest
 from tests.storage.database_driver import Filled, filled
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.errors import COMPACTED, EtcdError
-from trouped.storage.compaction import prune_slice
-from trouped.storage.scan import HashScan
+from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.read.scan import HashScan
 
 
 def prune_all(driver: Filled, rows: int) -> int:

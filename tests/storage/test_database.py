@@ -8,7 +8,7 @@ from pathlib import Path
 import apsw
 import pytest
 
-from trouped.storage.database import (
+from trouped.storage.db.database import (
     PAGE_BYTES,
     DatabaseError,
     SqliteVersionError,
@@ -22,8 +22,8 @@ from trouped.storage.database import (
     open_writer,
     set_current,
 )
-from trouped.storage.files import OsFiles
-from trouped.storage.scan import ScanPool
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.read.scan import ScanPool
 
 
 def test_a_new_database_has_its_pragmas(tmp_path: Path) -> None:

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from trouped.kv.store import HistoryRow, Progress, row_id
-from trouped.storage.compaction import prune_slice
-from trouped.storage.database import CURRENT, create, generation, open_writer
-from trouped.storage.events import EventReader
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.database import CURRENT, create, generation, open_writer
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.read.events import EventReader
 
 
 class Desk:

@@ -10,10 +10,15 @@ import apsw
 import pytest
 
 from tests.storage.power import Disk
-from trouped.storage.failed_sync import MARKER, PIECE_BYTES, note_failed_sync, write_again
-from trouped.storage.failures import is_failed_sync, is_for_space
-from trouped.storage.files import OsFiles
-from trouped.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
+from trouped.storage.fs.failures import is_failed_sync, is_for_space
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
+from trouped.storage.maintenance.failed_sync import (
+    MARKER,
+    PIECE_BYTES,
+    note_failed_sync,
+    write_again,
+)
 
 
 def test_without_a_failure_nothing_is_written(tmp_path: Path) -> None:

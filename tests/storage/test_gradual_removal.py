@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from trouped.storage import gradual_removal
-from trouped.storage.files import OsFiles
-from trouped.storage.gradual_removal import FREED_AT_ONCE, free_gradually, unlink_gradually
+from trouped.storage.fs import gradual_removal
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.gradual_removal import FREED_AT_ONCE, free_gradually, unlink_gradually
 
 
 def other_descriptor_of(descriptor: int) -> int:

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.storage.database_driver import Filled, filled
-from trouped.storage import key_count
-from trouped.storage.key_count import KeyCount
+from trouped.storage.read import key_count
+from trouped.storage.read.key_count import KeyCount
 
 
 @pytest.fixture

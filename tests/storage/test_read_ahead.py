@@ -7,16 +7,16 @@ import pytest
 
 from tests.actors.test_applier import Bench, opening, put
 from trouped.raft.state import Entry
-from trouped.storage.files import OsFiles
-from trouped.storage.read_ahead import (
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.read_ahead import (
     AHEAD_BYTES,
     AHEAD_BYTES_MAX,
     PIECE_BYTES,
     ReadAhead,
     begin_reading_at,
 )
+from trouped.storage.fs.write_behind import write_in_pieces
 from trouped.storage.wal.log import Wal
-from trouped.storage.write_behind import write_in_pieces
 
 
 def hints(offsets):

@@ -21,13 +21,13 @@ from trouped.etcdpb.rpc_pb2 import (
 )
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
-from trouped.storage import history_hash
-from trouped.storage import scan as scan_module
-from trouped.storage.compaction import prune_slice
-from trouped.storage.database import set_current
-from trouped.storage.queries import Queries
-from trouped.storage.reader import Reader, is_small
-from trouped.storage.scan import POOL_MAX, RESTARTS_MAX, Scan
+from trouped.storage.db.database import set_current
+from trouped.storage.db.queries import Queries
+from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.read import history_hash
+from trouped.storage.read import scan as scan_module
+from trouped.storage.read.reader import Reader, is_small
+from trouped.storage.read.scan import POOL_MAX, RESTARTS_MAX, Scan
 
 pytestmark = pytest.mark.thorough
 

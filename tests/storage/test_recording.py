@@ -13,15 +13,15 @@ import apsw
 import pytest
 
 from tests.storage.power import Disk
-from trouped.storage.faults import FaultyFiles
-from trouped.storage.files import (
+from trouped.storage.fs.faults import FaultyFiles
+from trouped.storage.fs.files import (
     FAULT_VARIABLE,
     RECORD_VARIABLE,
     OsFiles,
     default_files,
     default_vfs,
 )
-from trouped.storage.recording import (
+from trouped.storage.fs.recording import (
     JOURNAL_NAME,
     Journal,
     Kind,
@@ -35,7 +35,7 @@ LOGGER = """
 import sys
 from pathlib import Path
 from trouped.raft.state import Entry
-from trouped.storage.files import default_files
+from trouped.storage.fs.files import default_files
 from trouped.storage.wal.log import Wal
 
 files = default_files()

@@ -13,9 +13,9 @@ from tests.seeds import some
 from trouped.kv.memory import MemoryStore
 from trouped.kv.session import Sessions
 from trouped.kv.store import Kept, KeptResults, Session
-from trouped.storage.database import DatabaseError, open_or_create, open_writer
-from trouped.storage.sessions import ROW_BYTES_KEPT, ROWS_KEPT
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.database import DatabaseError, open_or_create, open_writer
+from trouped.storage.db.sessions import ROW_BYTES_KEPT, ROWS_KEPT
+from trouped.storage.db.store import SqliteStore
 
 pytestmark = pytest.mark.thorough
 

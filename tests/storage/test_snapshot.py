@@ -8,11 +8,10 @@ from pathlib import Path
 import apsw
 import pytest
 
-import trouped.storage.snapshot
+import trouped.storage.maintenance.snapshot
 from tests.storage.snapshot_bench import CONF, TERM, Database, announced, finish, made, value
 from trouped.raft.state import ConfState
-from trouped.storage.checkpoint import Checkpointer
-from trouped.storage.database import (
+from trouped.storage.db.database import (
     PAGE_BYTES,
     DatabaseError,
     open_installed,
@@ -20,9 +19,9 @@ from trouped.storage.database import (
     set_current,
     snapshot_name,
 )
-from trouped.storage.files import OsFiles
-from trouped.storage.reader import Reader
-from trouped.storage.snapshot import (
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.maintenance.checkpoint import Checkpointer
+from trouped.storage.maintenance.snapshot import (
     MAKING,
     Announced,
     SnapshotError,
@@ -33,6 +32,7 @@ from trouped.storage.snapshot import (
     sort_leftovers,
     verify,
 )
+from trouped.storage.read.reader import Reader
 
 pytestmark = pytest.mark.thorough
 
@@ -56,7 +56,7 @@ def check(what: Announced, directory: Path, conf_state: ConfState = CONF) -> Non
 def test_whoever_waits_is_told_that_a_long_check_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(trouped.storage.snapshot, "PROGRESS_STEPS", 100)
+    monkeypatch.setattr(trouped.storage.maintenance.snapshot, "PROGRESS_STEPS", 100)
     database = Database(tmp_path / "db")
     database.put(500)
     what = arrive(made(database), tmp_path / "other")
@@ -124,11 +124,11 @@ def test_a_copy_goes_to_the_disk_while_it_is_made(
 ) -> None:
     begun: list[int] = []
     monkeypatch.setattr(
-        trouped.storage.snapshot,
+        trouped.storage.maintenance.snapshot,
         "begin_writing",
         lambda descriptor: begun.append(os.fstat(descriptor).st_size),
     )
-    monkeypatch.setattr(trouped.storage.snapshot, "STEP_BYTES", 8 * PAGE_BYTES)
+    monkeypatch.setattr(trouped.storage.maintenance.snapshot, "STEP_BYTES", 8 * PAGE_BYTES)
     database = Database(tmp_path / "db")
     database.put(500)
 

@@ -11,12 +11,18 @@ import pytest
 from tests.storage.power import Disk
 from tests.storage.snapshot_bench import CONF, TERM, Database, announced, finish, made, value
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
-from trouped.storage.database import generation, open_installed, set_current
-from trouped.storage.files import RECORD_VARIABLE, OsFiles, default_files
-from trouped.storage.reader import Reader
-from trouped.storage.recording import JOURNAL_NAME, open_journal, read_journal
-from trouped.storage.snapshot import Announced, publish, read_facts, sort_leftovers, verify
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.database import generation, open_installed, set_current
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.files import RECORD_VARIABLE, OsFiles, default_files
+from trouped.storage.fs.recording import JOURNAL_NAME, open_journal, read_journal
+from trouped.storage.maintenance.snapshot import (
+    Announced,
+    publish,
+    read_facts,
+    sort_leftovers,
+    verify,
+)
+from trouped.storage.read.reader import Reader
 
 FILES = OsFiles()
 

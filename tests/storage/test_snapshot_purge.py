@@ -9,18 +9,18 @@ from pathlib import Path
 import pytest
 
 from tests.storage.snapshot_bench import TERM, Database, announced, made
-from trouped.storage.checkpoint import Checkpointer
-from trouped.storage.database import open_installed, set_current, snapshot_name
-from trouped.storage.files import OsFiles
-from trouped.storage.reader import Reader
-from trouped.storage.snapshot import publish
-from trouped.storage.snapshot_purge import purge, replaced, waiting
+from trouped.storage.db.database import open_installed, set_current, snapshot_name
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.maintenance.checkpoint import Checkpointer
+from trouped.storage.maintenance.snapshot import publish
+from trouped.storage.maintenance.snapshot_purge import purge, replaced, waiting
+from trouped.storage.read.reader import Reader
 
 FILES = OsFiles()
 READER = """
 import sys
 from pathlib import Path
-from trouped.storage.reader import Reader
+from trouped.storage.read.reader import Reader
 
 reader = Reader(Path(sys.argv[1]))
 print("open", flush=True)

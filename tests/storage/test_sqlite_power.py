@@ -9,7 +9,7 @@ import apsw
 import pytest
 
 from tests.storage.power import Disk
-from trouped.storage.recording import (
+from trouped.storage.fs.recording import (
     JOURNAL_NAME,
     Journal,
     open_journal,

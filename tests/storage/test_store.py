@@ -14,12 +14,14 @@ from tests.storage.database_driver import filled
 from trouped.etcdpb.rpc_pb2 import PutRequest, RangeRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.machine import Machine
-from trouped.storage import checkpoint, database, write_behind
-from trouped.storage.checkpoint import WRITE_OUT_BYTES, Checkpointer
-from trouped.storage.database import PAGE_BYTES, DiskFullError
-from trouped.storage.reader import Reader
-from trouped.storage.schema import signed, unsigned
-from trouped.storage.write_behind import begin_writing_at, descriptor_of
+from trouped.storage.db import database
+from trouped.storage.db.database import PAGE_BYTES, DiskFullError
+from trouped.storage.db.schema import signed, unsigned
+from trouped.storage.fs import write_behind
+from trouped.storage.fs.write_behind import begin_writing_at, descriptor_of
+from trouped.storage.maintenance import checkpoint
+from trouped.storage.maintenance.checkpoint import WRITE_OUT_BYTES, Checkpointer
+from trouped.storage.read.reader import Reader
 
 
 @pytest.mark.parametrize("value", [0, 1, (1 << 63) - 1, 1 << 63, (1 << 64) - 1])

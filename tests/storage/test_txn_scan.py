@@ -10,7 +10,7 @@ from tests.kv.driver import finish
 from tests.storage.database_driver import Filled, filled
 from trouped.etcdpb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest, TxnResponse
 from trouped.kv.errors import COMPACTED, EtcdError
-from trouped.storage import scan as scan_module
+from trouped.storage.read import scan as scan_module
 
 KEYS = [f"key{i:03}" for i in range(60)]
 EVERYTHING = RequestOp(request_range=RangeRequest(key=b"\0", range_end=b"\0"))

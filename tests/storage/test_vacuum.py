@@ -11,10 +11,10 @@ import pytest
 
 from tests.storage.database_driver import Filled, filled
 from tests.storage.test_compaction import prune_all
-from trouped.storage import vacuum
-from trouped.storage.database import PAGE_BYTES
-from trouped.storage.files import FAULT_VARIABLE
-from trouped.storage.vacuum import FAILURES, vacuum_slice
+from trouped.storage.db.database import PAGE_BYTES
+from trouped.storage.fs.files import FAULT_VARIABLE
+from trouped.storage.maintenance import vacuum
+from trouped.storage.maintenance.vacuum import FAILURES, vacuum_slice
 
 KEYS = 200
 

@@ -13,15 +13,15 @@ import pytest
 from trouped.pytest_trouped.member import trouped_binary
 from trouped.supervisor.root import _reason
 
-OWN_END = "import trouped.supervisor.at_start, os, sys; os.kill(os.getpid(), int(sys.argv[1]))"
+OWN_END = "import trouped.supervisor.spawn.pid1, os, sys; os.kill(os.getpid(), int(sys.argv[1]))"
 SURVIVOR = """
-import trouped.supervisor.at_start, os, signal
-for number in trouped.supervisor.at_start.IGNORED:
+import trouped.supervisor.spawn.pid1, os, signal
+for number in trouped.supervisor.spawn.pid1.IGNORED:
     os.kill(os.getpid(), number)
 os.execvp("sh", ["sh", "-c", "kill -USR1 $$; kill -PWR $$; kill -40 $$; exit 7"])
 """
 FIRST_FREE = """
-import trouped.supervisor.at_start, os, sys
+import trouped.supervisor.spawn.pid1, os, sys
 open(sys.argv[1], "w").write(str(os.open(os.devnull, os.O_RDONLY)))
 """
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.storage.bolt.test_file import rows, written
+from trouped.cli.tools.snapshot import in_units, run, shown
 from trouped.storage.bolt.records import KEY, META
 from trouped.storage.bolt.status import Status
-from trouped.supervisor.backup import in_units, run, shown
 
 STATUS = Status(683211579, 139, 96, 65536, "3.7.0")
 

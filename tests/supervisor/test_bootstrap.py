@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.joining import is_invited, read_invitation
+from trouped.actors.peering.joining import is_invited, read_invitation
 from trouped.kv.identity import member_id
-from trouped.supervisor import bootstrap as bootstrap_module
-from trouped.supervisor.bootstrap import bootstrap
+from trouped.supervisor.bootstrap import join as bootstrap_module
+from trouped.supervisor.bootstrap.join import bootstrap
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
-from trouped.transport.peers.inquiry import Heard, Outcome
-from trouped.transport.peers.invitation import Introduction, Invitation
-from trouped.transport.peers.link import PeerMember
+from trouped.transport.peers.membership.announce import Introduction, Invitation
+from trouped.transport.peers.membership.query import Heard, Outcome
+from trouped.transport.peers.peer import PeerMember
 
 M1, M2 = "http://127.0.0.1:34001", "http://127.0.0.1:34002"
 OWN = member_id([M2], "etcd-cluster")

@@ -11,11 +11,11 @@ import pytest
 
 from tests.certificate_chains import chains
 from tests.certificates import Authority
-from trouped.supervisor.client_tls import with_certificates
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.logs import LogSink
-from trouped.supervisor.member import own_certificate
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.startup.client_tls import with_certificates
+from trouped.supervisor.startup.member import own_certificate
 
 URL = "https://127.0.0.1:1"
 

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from trouped.control.run_directory import RunDirectoryError, bases, check_private, clean, is_living
-from trouped.storage.files import OsFiles
+from trouped.observe.run_directory import RunDirectoryError, bases, check_private, clean, is_living
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.data_directory import (
+from trouped.supervisor.startup.data_directory import (
     check_data_dir,
     check_log_is_here,
     data_dir_warnings,
@@ -28,14 +28,18 @@ from trouped.supervisor.data_directory import (
     lock_wal_dir,
     when_free,
 )
-from trouped.supervisor.run_directory import find_run_directory, remove_run_directory, run_directory
-from trouped.transport.address import PATH_BYTES_MAX
+from trouped.supervisor.startup.run_directory import (
+    find_run_directory,
+    remove_run_directory,
+    run_directory,
+)
+from trouped.transport.local.address import PATH_BYTES_MAX
 
 Start = Callable[..., Path]
 
 LOCKER = """
 import sys
-from trouped.supervisor.data_directory import lock_data_dir
+from trouped.supervisor.startup.data_directory import lock_data_dir
 lock_data_dir(sys.argv[1])
 print("locked", flush=True)
 sys.stdin.read()
@@ -256,8 +260,8 @@ def test_the_folder_of_a_member_that_was_killed_is_a_leftover_and_cleaned(
 ) -> None:
     script = (
         "import os, sys; from trouped.supervisor.config.config import parse\n"
-        "from trouped.supervisor.data_directory import lock_data_dir\n"
-        "from trouped.supervisor.run_directory import run_directory\n"
+        "from trouped.supervisor.startup.data_directory import lock_data_dir\n"
+        "from trouped.supervisor.startup.run_directory import run_directory\n"
         "config = parse(sys.argv[1:], {}); lock_data_dir(config.data_dir)\n"
         "print(run_directory(config, {}), flush=True); sys.stdin.read()\n"
     )
@@ -339,7 +343,7 @@ def test_an_unusable_place_is_passed_over(
 ) -> None:
     blocked = tmp_path / "file"
     blocked.write_text("")
-    monkeypatch.setattr("trouped.transport.run_directory.SYSTEM_BASE", blocked / "trouped")
+    monkeypatch.setattr("trouped.transport.local.run_directory.SYSTEM_BASE", blocked / "trouped")
 
     folder = start(environ={"XDG_RUNTIME_DIR": str(blocked), "TMPDIR": str(base)})
 

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import pytest
 
+from trouped.supervisor.bootstrap.existing_cluster import identify
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.config.same_urls import difference
-from trouped.supervisor.existing_cluster import identify
-from trouped.transport.peers.inquiry import Heard
-from trouped.transport.peers.invitation import Introduction
-from trouped.transport.peers.link import PeerMember
-from trouped.transport.peers.wire import pack_version
+from trouped.supervisor.config.url_compare import difference
+from trouped.transport.peers.frame import pack_version
+from trouped.transport.peers.membership.announce import Introduction
+from trouped.transport.peers.membership.query import Heard
+from trouped.transport.peers.peer import PeerMember
 
 M1, M2 = "http://127.0.0.1:34001", "http://127.0.0.1:34002"
 FIRST = PeerMember(

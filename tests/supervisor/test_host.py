@@ -6,7 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from trouped.supervisor.host import default_gateways, usable_cores, usable_memory_bytes
+from trouped.supervisor.config.host_limits import (
+    default_gateways,
+    usable_cores,
+    usable_memory_bytes,
+)
 
 GIB = 1 << 30
 V2 = "30 23 0:26 {top} /sys/fs/cgroup rw,nosuid - cgroup2 cgroup rw,nsdelegate\n"

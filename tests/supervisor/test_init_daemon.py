@@ -10,9 +10,9 @@ import pytest
 
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.pytest_trouped.member import Member
-from trouped.supervisor.init_daemon import InitDaemon
-from trouped.supervisor.logs import LogSink
-from trouped.transport.counters import Board
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.startup.sd_notify import InitDaemon
+from trouped.transport.shm.table import Board
 
 
 @pytest.fixture(params=["path", "abstract"])

@@ -17,11 +17,11 @@ NOT_AT_A_START = {
     *("bcrypt", "cryptography", "jwt", "yaml", "grpc", "opentelemetry", "zmq.asyncio"),
     *("email", "importlib.metadata", "importlib.resources", "logging.config", "multiprocessing"),
     *("google.protobuf.internal.python_message", "google.protobuf.descriptor_pb2"),
-    *("trouped.api.json_gateway", "trouped.actors.pages.exposition"),
-    *("trouped.kv.v2", "trouped.storage.v2_tree", "trouped.api.v2_keys"),
-    *("trouped.supervisor.proxy", "trouped.api.grpc_client", "dns"),
+    *("trouped.api.json.gateway", "trouped.actors.metrics.collector"),
+    *("trouped.kv.v2", "trouped.storage.db.v2_tree", "trouped.api.v2.keys"),
+    *("trouped.proxy", "trouped.net.grpc.client", "dns"),
 }
-MEMBER = """trouped.supervisor.start, trouped.supervisor.tree as tree, importlib
+MEMBER = """trouped.supervisor.startup.start, trouped.supervisor.tree as tree, importlib
 for spec in tree.children(1, 1): importlib.import_module(spec.module)
 import trouped"""
 
@@ -29,10 +29,13 @@ import trouped"""
 @pytest.mark.parametrize(
     ("modules", "unused"),
     [
-        ("trouped.supervisor.start", {*LIBRARIES, "trouped.control", "subprocess", "shutil"}),
+        (
+            "trouped.supervisor.startup.start",
+            {*LIBRARIES, "trouped.observe", "subprocess", "shutil"},
+        ),
         (MEMBER, NOT_AT_A_START),
-        ("trouped.supervisor.__main__", {*LIBRARIES, "zmq", "socket", "google", "pykka"}),
-        ("trouped.control.__main__, trouped.control.health", {*LIBRARIES, "zmq", "ssl"}),
+        ("trouped.cli.server", {*LIBRARIES, "zmq", "socket", "google", "pykka"}),
+        ("trouped.cli.troupectl, trouped.cli.health", {*LIBRARIES, "zmq", "ssl"}),
     ],
     ids=["root", "member", "help and version", "health"],
 )

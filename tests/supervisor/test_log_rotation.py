@@ -12,8 +12,8 @@ import pytest
 
 from tests.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member, distro_binary
-from trouped.supervisor.log_rotation import MEGABYTE, RotatingOutlet, Rotation
-from trouped.supervisor.logs import LogSink, opened
+from trouped.supervisor.logs.rotation import MEGABYTE, RotatingOutlet, Rotation
+from trouped.supervisor.logs.sink import LogSink, opened
 
 NAME = re.compile(r"etcd-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}\.log(\.gz)?")
 

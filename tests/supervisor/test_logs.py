@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs import BUFFER_BYTES_MAX, LogSink, Outlet
+from trouped.supervisor.logs.sink import BUFFER_BYTES_MAX, LogSink, Outlet
 
 READ_BYTES = 1 << 16
 
@@ -187,7 +187,7 @@ def test_a_reader_that_is_gone_stops_nobody() -> None:
 def test_the_next_line_tells_how_many_were_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.supervisor.logs.BUFFER_BYTES_MAX", 200)
+    monkeypatch.setattr("trouped.supervisor.logs.sink.BUFFER_BYTES_MAX", 200)
     log = sink(tmp_path / "log")
 
     log.log("info", "x" * 300)

@@ -17,16 +17,16 @@ import msgpack
 import pytest
 
 from tests.supervisor.toys import ROOT_OF_SOURCES, eventually
-from trouped.control.health import health
-from trouped.control.run_directory import find_run_directory
+from trouped.cli.health import health
+from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
-from trouped.storage.files import OsFiles
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
-from trouped.supervisor.data_directory import lock_data_dir
+from trouped.supervisor.startup.data_directory import lock_data_dir
 
 pytestmark = pytest.mark.e2e
 
-TROUPED = (sys.executable, "-m", "trouped.supervisor")
+TROUPED = (sys.executable, "-m", "trouped.cli.server")
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from typing import Any, Final
 import pytest
 
 from tests.supervisor.toys import ToyMember, eventually
-from trouped.supervisor.nursery import Nursery
+from trouped.supervisor.spawn.zygote_client import Nursery
 
 pytestmark = pytest.mark.e2e
 

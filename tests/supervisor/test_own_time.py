@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import pytest
 
 from trouped.pytest_trouped.member import freeze_all
-from trouped.supervisor.own_time import OwnTime, Thread, threads
+from trouped.supervisor.runnable_time import OwnTime, Thread, threads
 
 BUSY = "while True: pass"
 IDLE = "import time; time.sleep(60)"

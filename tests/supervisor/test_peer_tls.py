@@ -9,11 +9,11 @@ import pytest
 
 from tests.certificates import Authority
 from tests.supervisor.test_client_tls import Sink
-from trouped.actors.peer_plaintext import is_marked
+from trouped.actors.peering.plaintext_fallback import is_marked
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.logs import LogSink
-from trouped.supervisor.peer_tls import with_peer_certificates
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.startup.peer_tls import with_peer_certificates
 
 
 def prepared(

@@ -9,14 +9,14 @@ import sys
 import pytest
 
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.process import ORPHAN_EXIT_CODE, raise_descriptor_limit
+from trouped.supervisor.spawn.child import ORPHAN_EXIT_CODE, raise_descriptor_limit
 
 pytestmark = pytest.mark.e2e
 
-DEAD = "import sys; from trouped.supervisor.process import die_with; die_with(int(sys.argv[1]))"
+DEAD = "import sys; from trouped.supervisor.spawn.child import die_with; die_with(int(sys.argv[1]))"
 ADOPTED = """
 import os, time
-from trouped.supervisor.process import become_subreaper, die_with
+from trouped.supervisor.spawn.child import become_subreaper, die_with
 become_subreaper()
 root = os.getpid()
 begun, begins = os.pipe()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from trouped.supervisor import quick_imports
+from trouped.supervisor.spawn import quick_imports
 
 NAMES = ("quick_one", "quick_pack", "quick_pack.inner", "quick_space", "quick_space.deep")
 

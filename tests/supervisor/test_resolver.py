@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.supervisor.resolver import patient, resolve_host
+from trouped.supervisor.config.resolver import patient, resolve_host
 
 
 class Clock:

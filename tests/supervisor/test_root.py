@@ -20,8 +20,8 @@ from tests.supervisor.toys import ToyMember, eventually, is_running
 from tests.timing import timing_checks
 from trouped.actors.wire import WIRE
 from trouped.pytest_trouped.member import freeze_all
-from trouped.supervisor.at_start import IGNORED
-from trouped.transport.counters import Cell, State
+from trouped.supervisor.spawn.pid1 import IGNORED
+from trouped.transport.shm.table import Cell, State
 
 pytestmark = pytest.mark.e2e
 

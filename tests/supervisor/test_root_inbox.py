@@ -12,9 +12,9 @@ from typing import cast
 
 import pytest
 
-from trouped.supervisor.nursery import Nursery
 from trouped.supervisor.root_inbox import ChildForked, LogWritten, RootInbox
-from trouped.transport.mailbox import Tick
+from trouped.supervisor.spawn.zygote_client import Nursery
+from trouped.transport.local.mailbox import Tick
 
 HIGH = 1100  # beyond what select() can watch
 ENOUGH = HIGH + 100

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from trouped.supervisor.own_time import Thread
+from trouped.supervisor.runnable_time import Thread
 from trouped.supervisor.spec import ChildSpec
-from trouped.supervisor.stuck import NANOSECONDS, Stuck, StuckDetector
-from trouped.transport.counters import Board, Cell, State
+from trouped.supervisor.watchdog import NANOSECONDS, Stuck, StuckDetector
+from trouped.transport.shm.table import Board, Cell, State
 
 TAG = 6
 SPEC = ChildSpec(

@@ -15,10 +15,10 @@ import time
 from pathlib import Path
 
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.transport.context import ActorContext
-from trouped.transport.control import ControlServer
-from trouped.transport.counters import Board, Cell, State
-from trouped.transport.log import Logger
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.control import ControlServer
+from trouped.transport.local.log import Logger
+from trouped.transport.shm.table import Board, Cell, State
 
 LINES = 400
 LINE_TEXT = "x" * 3000

@@ -14,13 +14,13 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import trouped.supervisor.at_start  # noqa: F401 - as a member does
-from trouped.supervisor.logs import LogSink
-from trouped.supervisor.member import write_info
-from trouped.supervisor.process import become_subreaper
+import trouped.supervisor.spawn.pid1  # noqa: F401 - as a member does
+from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.root import RootActor, Surroundings
+from trouped.supervisor.spawn.child import become_subreaper
 from trouped.supervisor.spec import ChildSpec
-from trouped.transport.counters import Board
+from trouped.supervisor.startup.member import write_info
+from trouped.transport.shm.table import Board
 
 
 def spec_of(fields: dict[str, Any]) -> ChildSpec:

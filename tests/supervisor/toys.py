@@ -16,8 +16,8 @@ from types import TracebackType
 from typing import Any, Self
 
 from tests.stopwatch import Stopwatch
-from trouped.transport.control import ControlClient
-from trouped.transport.counters import Board, Cell, State
+from trouped.transport.local.control import ControlClient
+from trouped.transport.shm.table import Board, Cell, State
 
 PATIENCE_SECONDS = 60.0
 ROOT_OF_SOURCES = Path(__file__).parents[2]

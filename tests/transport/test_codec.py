@@ -6,8 +6,8 @@ import pytest
 
 from trouped.actors.messages import Applied, Apply, Propose
 from trouped.actors.wire import NEIGHBOURS, WIRE, codec, neighbours
-from trouped.raft.message import message
-from trouped.transport.codec import Codec, UnknownTagError
+from trouped.base.records import message
+from trouped.transport.local.codec import Codec, UnknownTagError
 
 
 @message

@@ -11,7 +11,7 @@ import msgpack
 import pytest
 import zmq
 
-from trouped.transport.control import ControlClient, ControlServer, ControlTimeoutError
+from trouped.transport.local.control import ControlClient, ControlServer, ControlTimeoutError
 
 PATIENCE_SECONDS = 10.0
 

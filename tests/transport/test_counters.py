@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from trouped.transport.counters import Board, text_of, words_of
+from trouped.transport.shm.table import Board, text_of, words_of
 
 
 def test_a_board_has_no_holes(tmp_path: Path) -> None:

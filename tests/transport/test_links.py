@@ -11,8 +11,8 @@ import zmq
 
 from trouped.actors.messages import AppliedTo, Prune
 from trouped.actors.wire import codec
-from trouped.transport.counters import Board, Cell, Edge
-from trouped.transport.links import HELLO_NEW_STREAM_AFTER, Links, Welcome
+from trouped.transport.local.streams import HELLO_NEW_STREAM_AFTER, Links, Welcome
+from trouped.transport.shm.table import Board, Cell, Edge
 
 pytestmark = pytest.mark.thorough
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from trouped.transport.log import LINE_BYTES_MAX, Logger, timestamp
+from trouped.transport.local.log import LINE_BYTES_MAX, Logger, timestamp
 
 
 @pytest.fixture

@@ -17,9 +17,9 @@ from pykka._envelope import Envelope
 
 from tests.retry import retry_if_starved
 from tests.timing import timing_checks
-from trouped.transport.counters import Board, Cell
-from trouped.transport.links import has_more
-from trouped.transport.mailbox import BATCH_MAX, QUEUE_MAX, Flush, Mailbox, Tick
+from trouped.transport.local.mailbox import BATCH_MAX, QUEUE_MAX, Flush, Mailbox, Tick
+from trouped.transport.local.streams import has_more
+from trouped.transport.shm.table import Board, Cell
 
 SENDER = "gateway-0"
 DATAGRAM = b"hello"
@@ -139,7 +139,7 @@ def test_one_that_lingers_sees_what_comes_and_sleeps_when_nothing_does(
     desk: Desk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     yields: list[float] = []
-    monkeypatch.setattr("trouped.transport.mailbox.LINGER_SECONDS", 0.3)
+    monkeypatch.setattr("trouped.transport.local.mailbox.LINGER_SECONDS", 0.3)
     monkeypatch.setattr("os.sched_yield", lambda: yields.append(time.monotonic()))
     desk.mailbox.lingers, desk.mailbox._came_soon = True, False
     desk.post("a")

@@ -9,9 +9,9 @@ import pytest
 
 from trouped.actors.json_form import read_bytes, replayable
 from trouped.actors.messages import Propose
-from trouped.raft.message import field_names
-from trouped.supervisor.logs import LogSink
-from trouped.transport.redaction import printable, redact_arguments, redact_bytes, redact_urls
+from trouped.base.records import field_names
+from trouped.base.redaction import printable, redact_arguments, redact_bytes, redact_urls
+from trouped.supervisor.logs.sink import LogSink
 
 
 @pytest.mark.parametrize(

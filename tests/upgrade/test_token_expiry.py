@@ -15,7 +15,7 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import trouped_binary
-from trouped.storage.reader import Reader
+from trouped.storage.read.reader import Reader
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 

@@ -1,1 +1,1 @@
-"""Links between members."""
+"""The links to the other members, whichever protocol carries them."""

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 import zmq
 
-from trouped.raft.message import slotted
+from trouped.base.records import slotted
 
 RETRY_LOOKUP_SECONDS: Final = 1.0
 CLOSE_SECONDS: Final = 0.2

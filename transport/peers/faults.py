@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from trouped.raft.message import frozen, replaced
+from trouped.base.records import frozen, replaced
 
 FIELDS = ("cut_in", "cut_out", "paused", "delay_seconds", "drop_ratio", "duplicate_ratio")
 

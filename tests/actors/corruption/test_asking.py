@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.actors.corruption.asking import Round
-from trouped.actors.corruption.words import Asked, HashWordError, Outcome, Told, decode
+from trouped.actors.compactor.hash_exchange import Round
+from trouped.actors.compactor.hash_messages import Asked, HashWordError, Outcome, Told, decode
 
 ANNA, BERT = 2, 3
 

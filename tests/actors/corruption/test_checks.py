@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.kv.driver import SqliteDriver
-from trouped.actors.corruption import hasher
-from trouped.actors.corruption.checks import CorruptionChecks
+from trouped.actors.compactor import hasher
+from trouped.actors.compactor.corruption_check import CorruptionChecks
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member
 

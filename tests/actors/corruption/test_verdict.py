@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from trouped.actors.corruption.verdict import judge_at_start, judge_compacted, judge_newest
-from trouped.actors.corruption.words import Outcome, Told
+from trouped.actors.compactor.hash_comparison import judge_at_start, judge_compacted, judge_newest
+from trouped.actors.compactor.hash_messages import Outcome, Told
 
 LEADER, ANNA, BERT, CLEO = 1, 2, 3, 4
 

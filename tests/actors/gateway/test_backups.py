@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 from tests.storage.database_driver import filled
-from trouped.actors.cpu_wait import CpuWait
-from trouped.actors.gateway.backups import BACKUPS_MAX, BLOB_BYTES, Backups
+from trouped.actors.gateway.admin.backups import BACKUPS_MAX, BLOB_BYTES, Backups
+from trouped.actors.runtime.cpu_pressure import CpuWait
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, Status
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import KEY, decode_change
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 
 pytestmark = pytest.mark.e2e
 
@@ -168,7 +168,7 @@ def test_nothing_is_left_of_a_client_that_hangs_up(
 def test_too_many_at_once_wait_for_their_turn(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.actors.gateway.backups.WAITING_MAX", 1)
+    monkeypatch.setattr("trouped.actors.gateway.admin.backups.WAITING_MAX", 1)
     backups = Backups(directory, loop, Log(), CpuWait())
     calls = [Caller(loop) for _ in range(BACKUPS_MAX + 2)]
 

@@ -15,7 +15,7 @@ from trouped.actors.gateway.balance import (
     Balance,
 )
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.transport.counters import Board, Cell, State
+from trouped.transport.shm.table import Board, Cell, State
 
 OTHER = "gateway-1"
 TURNS = GatewayState.turns.cell

@@ -8,8 +8,12 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.gateway.cluster_version import LOOK_SECONDS, SILENCE_SECONDS, ClusterVersion
-from trouped.actors.gateway.proposals import Proposals
+from trouped.actors.gateway.admin.cluster_version import (
+    LOOK_SECONDS,
+    SILENCE_SECONDS,
+    ClusterVersion,
+)
+from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.kv.batch import Op, decode_batch
 from trouped.kv.cluster import Member
 from trouped.kv.errors import TIMEOUT

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.actors.boards import make_board
-from trouped.actors.gateway.defragments import RestsOnDefrag
+from trouped.actors.gateway.admin.defrag_calls import RestsOnDefrag
 from trouped.actors.shared.compactor_state import CompactorState
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 
 
 def test_watchers_of_health_hear_of_a_run_once(tmp_path: Path) -> None:

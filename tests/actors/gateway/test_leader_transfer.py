@@ -9,9 +9,9 @@ import pytest
 
 from tests.actors.boards import make_board
 from tests.api.backend import Caller
-from trouped.actors.gateway.leader_transfer import Transfers
-from trouped.actors.member_status import MemberWords
+from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.messages import TransferLeader
+from trouped.actors.shared.member_status import MemberWords
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv.errors import NOT_LEADER, TIMEOUT_LEADER_TRANSFER

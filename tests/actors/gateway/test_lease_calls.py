@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.gateway import lease_calls
-from trouped.actors.gateway.lease_calls import BATCH_MAX, LeaseCalls
+from trouped.actors.gateway.kv import lease_calls
+from trouped.actors.gateway.kv.lease_calls import BATCH_MAX, LeaseCalls
 from trouped.actors.messages import LeaseAsk, LeaseKind
 from trouped.kv.errors import NO_LEADER, REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.kv.lease import AGAIN, UNKNOWN

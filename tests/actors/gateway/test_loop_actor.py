@@ -7,7 +7,7 @@ from typing import Any
 
 import uvloop
 
-from trouped.actors.gateway.loop_actor import LoopActor
+from trouped.actors.runtime.loop_actor import LoopActor
 
 GUARD_SECONDS = 5.0
 

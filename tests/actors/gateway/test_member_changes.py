@@ -14,11 +14,11 @@ import pytest
 
 from tests.actors.boards import make_board, set_peer
 from tests.api.backend import Caller
-from trouped.actors.gateway.member_changes import READY_SECONDS, MemberChanges
-from trouped.actors.member_status import MemberWords
+from trouped.actors.gateway.admin.member_changes import READY_SECONDS, MemberChanges
 from trouped.actors.messages import ProposeChange
-from trouped.actors.metrics import PeerMetric
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import PeerMetric
+from trouped.actors.shared.member_status import MemberWords
 from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.cluster import (
     Kind,

@@ -11,9 +11,9 @@ from typing import Any
 import bcrypt
 import pytest
 
-from trouped.actors.gateway import passwords as module
-from trouped.actors.gateway.password_hasher import worked
-from trouped.actors.gateway.passwords import Passwords
+from trouped.actors.gateway.admin import passwords as module
+from trouped.actors.gateway.admin.password_hasher import worked
+from trouped.actors.gateway.admin.passwords import Passwords
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.pytest_trouped.member import freeze_all
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.gateway.proposals import (
+from trouped.actors.gateway.kv.proposals import (
     BATCH_REQUESTS_MAX,
     CREDIT_REQUESTS,
     QUEUE_BYTES_MAX,

@@ -9,7 +9,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from trouped.actors.gateway.proposals import Proposals
+from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.publish import AGREEMENT_SECONDS, Publisher
 from trouped.kv.batch import Op, decode_batch
 from trouped.kv.cluster import Member

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.gateway.quota import EMPTY_BYTES, NEAR_BYTES, SpaceQuota
+from trouped.actors.gateway.kv.quota import EMPTY_BYTES, NEAR_BYTES, SpaceQuota
 from trouped.etcdpb.rpc_pb2 import (
     AlarmRequest,
     AlarmType,

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.gateway.reads import Reads
-from trouped.api.tokens import TokenAheadError
+from trouped.actors.gateway.kv.reads import Reads
+from trouped.api.auth.tokens import TokenAheadError
 from trouped.kv.errors import COMPACTED, LEADER_CHANGED, TIMEOUT, EtcdError, Status
 
 TIMEOUT_SECONDS = 7.0

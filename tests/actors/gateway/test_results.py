@@ -11,8 +11,8 @@ from tests.api.wire import LATER, Wire
 from trouped.actors.gateway import backend
 from trouped.actors.gateway.actor import Gateway
 from trouped.actors.gateway.backend import UNREAD
-from trouped.api.grpc import Limits
 from trouped.kv.errors import Code
+from trouped.net.grpc.connection import Limits
 
 PIECE = 50_000
 

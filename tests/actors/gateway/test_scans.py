@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from tests.storage.database_driver import filled
-from trouped.actors.gateway.scans import SCANS_MAX, Scans
+from trouped.actors.gateway.kv.scans import SCANS_MAX, Scans
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from trouped.kv.errors import COMPACTED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
-from trouped.storage import scan as scan_module
+from trouped.storage.read import scan as scan_module
 
 
 class Loop:
@@ -214,7 +214,7 @@ def test_scans_past_the_limit_wait_for_their_turn(desk: Desk) -> None:
 
 @pytest.fixture
 def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trouped.actors.gateway.scans.BACKLOG_MAX", SCANS_MAX)
+    monkeypatch.setattr("trouped.actors.gateway.kv.scans.BACKLOG_MAX", SCANS_MAX)
 
 
 @pytest.mark.usefixtures("small_backlog")

@@ -8,8 +8,8 @@ import pytest
 
 from tests.actors.boards import make_board, set_peer
 from trouped.actors.gateway.timeouts import Timeouts
-from trouped.actors.member_status import MemberWords
-from trouped.actors.metrics import PeerMetric
+from trouped.actors.shared.layout import PeerMetric
+from trouped.actors.shared.member_status import MemberWords
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv.errors import (

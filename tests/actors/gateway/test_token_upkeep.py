@@ -13,16 +13,16 @@ import pytest
 from tests.kv.auth.test_management import HASH, Managed
 from tests.kv.driver import SqliteDriver, driver_over
 from tests.supervisor.toys import eventually
-from trouped.actors.gateway import token_upkeep
-from trouped.actors.gateway.proposals import Answer
-from trouped.actors.gateway.token_upkeep import AgesFile, TokenUpkeep, deletion
-from trouped.api.guard import Guard
-from trouped.api.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
+from trouped.actors.gateway.admin import token_upkeep
+from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep, deletion
+from trouped.actors.gateway.kv.proposals import Answer
+from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.management import decode_used, encode_token
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import EtcdError
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 
 TTL = 300
 EPOCH = 1_800_000_000

@@ -7,11 +7,11 @@ from pathlib import Path
 from tests.actors.boards import make_board
 from tests.actors.gateway.test_proposals import SESSION, Asker, Wire
 from tests.storage.database_driver import filled
-from trouped.actors.gateway.proposals import Proposals
-from trouped.actors.gateway.unanswered import WORK_SECONDS, applier_is_at_work, retry_late
+from trouped.actors.gateway.kv.proposals import Proposals
+from trouped.actors.gateway.kv.retry import WORK_SECONDS, applier_is_at_work, retry_late
 from trouped.actors.shared.process_state import ProcessState
 from trouped.kv.batch import Op
-from trouped.transport.counters import Cell
+from trouped.transport.shm.table import Cell
 
 LATE = 0.6
 

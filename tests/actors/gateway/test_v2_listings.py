@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from tests.kv.v2.driver import TreeDriver
-from trouped.actors.gateway import v2_listings
-from trouped.actors.gateway.v2_listings import V2Listings
-from trouped.actors.log_restarts import HOLD_EVERY_SECONDS, HOLD_SECONDS, ListingGate
-from trouped.api.v2_json import get_texts
+from trouped.actors.gateway.v2 import listings
+from trouped.actors.gateway.v2.listings import V2Listings
+from trouped.actors.shared.sqlite_wal_reset import HOLD_EVERY_SECONDS, HOLD_SECONDS, ListingGate
+from trouped.api.v2.responses import get_texts
 from trouped.kv.v2.errors import V2Error
 from trouped.kv.v2.node import ROOT
-from trouped.storage import scan
+from trouped.storage.read import scan
 
 FILES = 20
 FILE_BYTES = 50_000
@@ -111,13 +111,13 @@ def test_an_answer_leaves_piece_by_piece(stage: Stage) -> None:
         pieces += 1
 
     assert len(json.loads(get.received)["node"]["nodes"]) == FILES
-    assert pieces == -(-len(get.received) // v2_listings.PIECE_BYTES)
+    assert pieces == -(-len(get.received) // listings.PIECE_BYTES)
 
 
 def test_what_nobody_reads_leaves_less_room_for_others(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(v2_listings, "BYTES_MAX", 3 * FILES * FILE_BYTES // 2)
+    monkeypatch.setattr(listings, "BYTES_MAX", 3 * FILES * FILE_BYTES // 2)
     lazy, refused, served = Get(reads=False), Get(), Get()
 
     assert stage.ask(lazy) == []
@@ -133,7 +133,7 @@ def test_what_nobody_reads_leaves_less_room_for_others(
 def test_what_is_too_long_by_itself_is_refused(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(v2_listings, "BYTES_MAX", FILES * FILE_BYTES // 2)
+    monkeypatch.setattr(listings, "BYTES_MAX", FILES * FILE_BYTES // 2)
 
     (error,) = stage.ask(Get())
 
@@ -171,8 +171,8 @@ def test_listings_wait_only_part_of_the_time_if_the_wal_cannot_be_reset(stage: S
 def test_listings_past_the_limit_wait_for_their_turn(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(v2_listings, "RUNNING_MAX", 1)
-    monkeypatch.setattr(v2_listings, "WAITING_MAX", 2)
+    monkeypatch.setattr(listings, "RUNNING_MAX", 1)
+    monkeypatch.setattr(listings, "WAITING_MAX", 2)
     gets = [Get() for _ in range(4)]
 
     refusals = [len(stage.ask(get, run=False)) for get in gets]

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from tests.api.backend import Backend
-from trouped.actors.gateway.v2_door import V2Door
-from trouped.api.http1 import ANY_HOST, Http1Connection, HttpRoutes
-from trouped.api.http2 import Limits
+from trouped.actors.gateway.v2.routes import V2Door
 from trouped.kv.errors import TIMEOUT
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.node import Action, Event, Node, encode_event
 from trouped.kv.v2.request import V2Request, decode_request, encode_result
+from trouped.net.http.http1 import ANY_HOST, Http1Connection, HttpRoutes
+from trouped.net.http.http2 import Limits
 
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 NODE = Node(b"/a", is_dir=False, value=b"1", created=7, modified=7)

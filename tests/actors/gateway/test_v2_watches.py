@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from tests.kv.v2.driver import TreeDriver
-from trouped.actors.gateway import v2_watches
-from trouped.actors.gateway.v2_watches import V2Watches
-from trouped.api.v2_form import Parameters
+from trouped.actors.gateway.v2 import watches
+from trouped.actors.gateway.v2.watches import V2Watches
+from trouped.api.v2.form import Parameters
 from trouped.kv.v2.errors import V2Error
 from trouped.kv.v2.request import V2Request, Verb
 from trouped.kv.v2.rows import EVENTS_KEPT
@@ -181,7 +181,7 @@ def test_a_stream_that_is_read_hears_of_many_changes_at_once(
     late = stage.watch("", recursive=True, stream=True, wait_index=4)
     assert (len(live.lines), len(late.lines)) == (50, 50)
 
-    monkeypatch.setattr(v2_watches, "BURST_BYTES", 1000)
+    monkeypatch.setattr(watches, "BURST_BYTES", 1000)
     live.writable = True
     stage.tree.entry(*sets)
     stage.watches.look()

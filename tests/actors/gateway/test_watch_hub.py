@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.actors.gateway.watch_bench import Bench, Client
-from trouped.actors.gateway.watch_hub import LIVE_STEPS, REST_SECONDS
-from trouped.actors.gateway.watch_pass import TURN_ROWS_MIN
+from trouped.actors.gateway.watch.history_scan import TURN_ROWS_MIN
+from trouped.actors.gateway.watch.hub import LIVE_STEPS, REST_SECONDS
 from trouped.kv.watch import NO_DELETE, NO_PUT, PREV_KV, Watcher
 
 

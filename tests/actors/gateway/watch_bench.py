@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from trouped.actors.gateway.watch_hub import WatchHub
+from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.etcdpb.kv_pb2 import Event
 from trouped.etcdpb.rpc_pb2 import WatchResponse
 from trouped.kv.store import SUB_BITS, HistoryRow, row_id

@@ -11,7 +11,13 @@ import pytest
 from tests.actors.boards import context, make_board
 from trouped.actors.lessor import actor as lessor_module
 from trouped.actors.lessor.actor import LessorActor
-from trouped.actors.lessor.peers import Asked, Told, decode_lease_peer, encode_asked, encode_told
+from trouped.actors.lessor.peer_messages import (
+    Asked,
+    Told,
+    decode_lease_peer,
+    encode_asked,
+    encode_told,
+)
 from trouped.actors.messages import (
     Grant,
     LeaseAsk,
@@ -22,8 +28,8 @@ from trouped.actors.messages import (
     PeerReceived,
     Propose,
 )
-from trouped.actors.metrics import LessorMetric
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import LessorMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
@@ -31,12 +37,12 @@ from trouped.kv.batch import Op, decode_batch, encode_batch
 from trouped.kv.lease import AGAIN, SECOND_NS, UNKNOWN
 from trouped.kv.lease_ops import encode_checkpoints, encode_expiry
 from trouped.kv.machine import Machine
-from trouped.storage.database import open_or_create
-from trouped.storage.store import SqliteStore
-from trouped.transport.counters import Cell
-from trouped.transport.links import Welcome
-from trouped.transport.mailbox import Flush, Tick
+from trouped.storage.db.database import open_or_create
+from trouped.storage.db.store import SqliteStore
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.local.streams import Welcome
 from trouped.transport.peers.lanes import Lane
+from trouped.transport.shm.table import Cell
 
 CONFIG = {"election_timeout_ms": 1000, "feature_gates": {"LeaseCheckpoint": True}}
 ME, OTHER = 11, 22

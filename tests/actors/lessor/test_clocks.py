@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from trouped.actors.lease_clocks import FIRST_SLOTS, ClockFile, read_expiries
+from trouped.actors.shared.lease_clocks import FIRST_SLOTS, ClockFile, read_expiries
 from trouped.kv.lease import Clock
 
 

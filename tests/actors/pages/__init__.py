@@ -1,1 +1,1 @@
-"""Tests of trouped.actors.pages."""
+"""Tests of trouped.actors.gateway.http."""

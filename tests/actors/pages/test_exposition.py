@@ -11,15 +11,22 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.actors.boards import make_board, set_peer
 from tests.e2e.scrapes import families, recorded
-from trouped.actors.apply_metrics import ApplyTimes
-from trouped.actors.histograms import (
+from trouped.actors.metrics.apply import ApplyTimes
+from trouped.actors.metrics.client_versions import PAIRS_MAX as PAIRS
+from trouped.actors.metrics.client_versions import ClientRequests
+from trouped.actors.metrics.collector import MemberCollector, exposition
+from trouped.actors.metrics.grpc import code_name
+from trouped.actors.metrics.grpc_counts import PAIRS_MAX, CallCounts
+from trouped.actors.metrics.histograms import (
     compaction_pause,
     compaction_total,
     hash_times,
     round_trips,
 )
-from trouped.actors.member_status import MemberWords
-from trouped.actors.metrics import (
+from trouped.actors.metrics.request import gateway_timings
+from trouped.actors.metrics.snapshot import receives, sends
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import (
     CompactorMetric,
     GatewayMetric,
     Histogram,
@@ -27,21 +34,14 @@ from trouped.actors.metrics import (
     RaftMetric,
     TransportMetric,
 )
-from trouped.actors.pages.call_counts import PAIRS_MAX, CallCounts
-from trouped.actors.pages.call_metrics import code_name
-from trouped.actors.pages.client_requests import PAIRS_MAX as PAIRS
-from trouped.actors.pages.client_requests import ClientRequests
-from trouped.actors.pages.exposition import MemberCollector, exposition
-from trouped.actors.pages.request_metrics import gateway_timings
-from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.member_status import MemberWords
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.actors.snapshot_metrics import receives, sends
-from trouped.api.grpc import Method
-from trouped.api.interceptors import Interceptor
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_LEADER, NOT_SUPPORTED_FOR_LEARNER, Code
-from trouped.transport.counters import Board, Cell
+from trouped.net.grpc.connection import Method
+from trouped.net.grpc.interceptors import Interceptor
+from trouped.transport.shm.table import Board, Cell
 
 PUT, RANGE = b"/etcdserverpb.KV/Put", b"/etcdserverpb.KV/Range"
 _NO_LOOP = "no stream has a loop of its own: all watchers of a turn are served in one pass"

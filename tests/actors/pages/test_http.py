@@ -12,16 +12,16 @@ from typing import Any
 import pytest
 
 from tests.actors.boards import make_board
-from trouped.actors.member_status import MemberWords
-from trouped.actors.metrics import GatewayMetric
-from trouped.actors.pages.check_counts import CheckCounts
-from trouped.actors.pages.exposition import MemberCollector
-from trouped.actors.pages.http import MemberPages
+from trouped.actors.gateway.http.endpoints import MemberPages
+from trouped.actors.metrics.collector import MemberCollector
+from trouped.actors.metrics.health_counts import CheckCounts
+from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.shared.member_status import MemberWords
 from trouped.actors.shared.raft_state import RaftState
-from trouped.api.http1 import Response
 from trouped.etcdpb.rpc_pb2 import AlarmType
 from trouped.kv.errors import TIMEOUT
 from trouped.kv.version import VERSION
+from trouped.net.http.http1 import Response
 
 PAGES = ("/version", "/health", "/metrics", "/livez", "/readyz", "/livez/serializable_read")
 TEXT = "text/plain; charset=utf-8"

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.actors.boards import make_board
-from trouped.actors.pages import memory
-from trouped.actors.pages.memory import ActorMemory
-from trouped.transport.counters import Board, Cell
+from trouped.actors.metrics import memory
+from trouped.actors.metrics.memory import ActorMemory
+from trouped.transport.shm.table import Board, Cell
 
 
 @pytest.fixture

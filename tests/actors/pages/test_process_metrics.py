@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.actors.boards import make_board
-from trouped.actors.pages.process_metrics import descriptors, process_families, scarcest
-from trouped.transport.counters import Board, Cell
+from trouped.actors.metrics.process import descriptors, process_families, scarcest
+from trouped.transport.shm.table import Board, Cell
 
 HELD = """
 import resource, sys

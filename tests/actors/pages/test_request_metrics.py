@@ -7,17 +7,17 @@ from pathlib import Path
 import pytest
 
 from tests.actors.boards import make_board
-from trouped.actors.metrics import Timings
-from trouped.actors.pages.request_metrics import (
+from trouped.actors.metrics.request import (
     Answered,
     RequestTimes,
     gateway_timings,
     request_families,
     spread,
 )
-from trouped.api.grpc import Method
+from trouped.actors.shared.layout import Timings
 from trouped.kv.errors import Code
 from trouped.kv.operations import Operation
+from trouped.net.grpc.connection import Method
 
 KV = b"/etcdserverpb.KV/"
 MILLISECOND = 1_000_000

@@ -10,13 +10,13 @@ import pytest
 
 from tests.actors.boards import context, make_board
 from trouped.actors.messages import AppliedTo, Durable, Propose
-from trouped.actors.metrics import Histogram, RaftMetric
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.log import MEMORY_BYTES_MAX, TAIL_BYTES
 from trouped.actors.raft_node.recovery import NEW
+from trouped.actors.shared.layout import Histogram, RaftMetric
 from trouped.kv.batch import encode_batch
-from trouped.storage.files import OsFiles
-from trouped.transport.mailbox import Flush
+from trouped.storage.fs.files import OsFiles
+from trouped.transport.local.mailbox import Flush
 
 PEER = "http://127.0.0.1:2380"
 CONFIG = {

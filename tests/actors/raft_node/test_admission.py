@@ -9,13 +9,13 @@ import pytest
 
 from tests.actors.boards import make_board
 from tests.actors.raft_node.test_cluster import Bench, Node
-from trouped.actors.admission import Admission
-from trouped.actors.joining import invite, is_invited
+from trouped.actors.peering.admission import Admission
+from trouped.actors.peering.joining import invite, is_invited
 from trouped.actors.shared.raft_state import RaftState
-from trouped.storage.failures import LostDataError
-from trouped.transport.mailbox import Tick
-from trouped.transport.peers.invitation import Invitation
-from trouped.transport.peers.wire import Standing
+from trouped.storage.fs.failures import LostDataError
+from trouped.transport.local.mailbox import Tick
+from trouped.transport.peers.frame import Standing
+from trouped.transport.peers.membership.announce import Invitation
 
 
 @pytest.fixture

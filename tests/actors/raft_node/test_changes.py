@@ -11,10 +11,10 @@ import pytest
 
 from tests.actors.boards import context, make_board, set_peer
 from tests.storage.database_driver import filled
-from trouped.actors.gateway.member_changes import order_of
-from trouped.actors.metrics import PeerMetric
-from trouped.actors.peer_words import PeerWords
-from trouped.actors.raft_node.changes import ChangesTaken
+from trouped.actors.gateway.admin.member_changes import order_of
+from trouped.actors.raft_node.conf_changes import ChangesTaken
+from trouped.actors.shared.layout import PeerMetric
+from trouped.actors.shared.peer_status import PeerWords
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
 from trouped.raft.state import ConfState, Entry, EntryType

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.actors.boards import make_board
-from trouped.actors.raft_node.clients import ASK_SECONDS, PRESENT_SECONDS, Clients
-from trouped.transport.counters import Cell
+from trouped.actors.raft_node.batching.client_activity import ASK_SECONDS, PRESENT_SECONDS, Clients
+from trouped.transport.shm.table import Cell
 
 
 def test_a_member_nobody_asks_has_no_clients(tmp_path: Path) -> None:

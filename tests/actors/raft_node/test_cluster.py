@@ -25,16 +25,16 @@ from trouped.actors.messages import (
     TakeBack,
     TransferLeader,
 )
-from trouped.actors.metrics import RaftMetric
-from trouped.actors.peer_codec import decode_peer
+from trouped.actors.peering.codec import decode_peer
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.shared.transport_state import TransportState, TransportStateWriter
 from trouped.raft.messages import MsgApp
-from trouped.transport.mailbox import Flush, Tick
-from trouped.transport.peers.wire import Standing
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.peers.frame import Standing
 
 NAMES = ("m1", "m2", "m3")
 URLS = {name: [f"http://127.0.0.1:{2380 + place}"] for place, name in enumerate(NAMES)}

@@ -14,13 +14,13 @@ import pytest
 
 from tests.actors.boards import make_board
 from trouped.actors.messages import PeerMessages
-from trouped.actors.metrics import PEER_SLOTS
-from trouped.actors.raft_node.direct import Direct
-from trouped.transport.log import Logger
-from trouped.transport.peers.connection import Timing
-from trouped.transport.peers.direct import GREETING, Place, hand_over
+from trouped.actors.raft_node.peer_connections import Direct
+from trouped.actors.shared.layout import PEER_SLOTS
+from trouped.transport.local.log import Logger
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.poll_loop import PollLoop
+from trouped.transport.peers.tcp.connection import GREETING, Place, hand_over
+from trouped.transport.peers.zeromq.connection import Timing
 
 CLUSTER = 0xC1
 PATIENCE_SECONDS = 10.0

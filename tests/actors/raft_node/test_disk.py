@@ -17,10 +17,10 @@ from trouped.actors.messages import PeerMessages, PeerReceived, Propose
 from trouped.actors.raft_node import recovery
 from trouped.actors.raft_node.log import FAST_SYNC_NS
 from trouped.actors.shared.raft_state import RaftState
-from trouped.storage.faults import FaultyFiles
-from trouped.storage.files import SCALE_VARIABLE, OsFiles, scaled
+from trouped.storage.fs.faults import FaultyFiles
+from trouped.storage.fs.files import SCALE_VARIABLE, OsFiles, scaled
 from trouped.storage.wal.log import SEGMENT_BYTES
-from trouped.transport.mailbox import Flush, Tick
+from trouped.transport.local.mailbox import Flush, Tick
 
 SCALE = "64"  # segments of 64 KiB
 

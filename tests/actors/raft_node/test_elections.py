@@ -14,19 +14,19 @@ import pytest
 
 from tests.actors.boards import make_board
 from tests.sim.process import SimBoard
-from trouped.actors.metrics import RaftMetric
-from trouped.actors.peer_words import PeerWords
 from trouped.actors.raft_node import roles as raft_roles
 from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections
-from trouped.actors.raft_node.grant import Granting, boottime_ns
+from trouped.actors.raft_node.leader_lease import Granting, boottime_ns
 from trouped.actors.raft_node.roles import RoleWords
+from trouped.actors.shared.layout import RaftMetric
+from trouped.actors.shared.peer_status import PeerWords
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.config import Config
 from trouped.raft.messages import MsgHeartbeat, MsgPreVote, MsgVote
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import ConfState, HardState
 from trouped.raft.storage import MemoryStorage
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 
 TIMEOUT = 1.0
 HEARTBEAT = 0.02

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from trouped.actors.messages import Apply, CommittedTo, InstallSnapshot, TakeBack
-from trouped.actors.raft_node.feed import UNHURRIED_SECONDS, UNHURRIED_SECONDS_MAX, Feed
+from trouped.actors.raft_node.apply_queue import UNHURRIED_SECONDS, UNHURRIED_SECONDS_MAX, Feed
 from trouped.raft.messages import LOCAL_APPLY_THREAD, MsgStorageApply, MsgStorageApplyResp
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
 from trouped.raft.storage import MemoryStorage

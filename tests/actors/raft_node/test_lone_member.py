@@ -7,7 +7,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from trouped.actors.raft_node.lone_member import (
+from trouped.actors.raft_node.force_new_cluster import (
     NotAMemberError,
     changes_to,
     go_on_alone,
@@ -15,7 +15,7 @@ from trouped.actors.raft_node.lone_member import (
 )
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
 from trouped.raft.state import ConfState, Entry, EntryType, HardState
-from trouped.storage.files import OsFiles
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 
 ADD, REMOVE = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE

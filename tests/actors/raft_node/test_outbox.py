@@ -5,8 +5,8 @@ from __future__ import annotations
 from math import inf
 
 from trouped.actors.messages import PeerMessages
-from trouped.actors.peer_codec import decode_peer
-from trouped.actors.raft_node.outbox import (
+from trouped.actors.peering.codec import decode_peer
+from trouped.actors.raft_node.batching.outbox import (
     CONFIRM_SECONDS,
     HOLD_SECONDS,
     NEWS_SECONDS,

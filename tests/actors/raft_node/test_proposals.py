@@ -6,11 +6,15 @@ from pathlib import Path
 
 from tests.actors.raft_node.test_cluster import Bench
 from trouped.actors.messages import PeerMessages, Propose
-from trouped.actors.peer_codec import decode_peer
-from trouped.actors.raft_node.proposals import PORTION_BYTES_MAX, WAITING_BYTES_MAX, Proposals
+from trouped.actors.peering.codec import decode_peer
+from trouped.actors.raft_node.batching.proposals import (
+    PORTION_BYTES_MAX,
+    WAITING_BYTES_MAX,
+    Proposals,
+)
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.messages import MsgProp
-from trouped.transport.mailbox import Flush
+from trouped.transport.local.mailbox import Flush
 
 MEGABYTE = bytes(1 << 20)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.actors.raft_node.quorum import Quorum
+from trouped.actors.raft_node.batching.preferred_quorum import Quorum
 from trouped.raft.config import Config
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import ConfState, HardState, Snapshot, SnapshotMetadata

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.gathering import WAIT_SECONDS_MAX
-from trouped.actors.raft_node.reads import READS_ASKED_MAX, ReadsAsked
-from trouped.actors.raft_node.rounds import HOLD_SECONDS, Intake, Rounds
+from trouped.actors.raft_node.batching.reads import READS_ASKED_MAX, ReadsAsked
+from trouped.actors.raft_node.batching.rounds import HOLD_SECONDS, Intake, Rounds
+from trouped.actors.runtime.batch_window import WAIT_SECONDS_MAX
 from trouped.kv.batch import Op, batch_name, encode_batch
 from trouped.raft.errors import ProposalDroppedError
 from trouped.raft.messages import Message, MsgProp, MsgReadIndex

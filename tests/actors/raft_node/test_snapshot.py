@@ -8,12 +8,12 @@ import pytest
 
 from tests.actors.raft_node.test_cluster import Bench
 from trouped.actors.messages import AppliedTo, SnapshotReceived
-from trouped.actors.peer_codec import encode_peer
+from trouped.actors.peering.codec import encode_peer
 from trouped.actors.shared.raft_state import RaftState
-from trouped.raft.change import ConfChange, ConfChangeType, encode
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
 from trouped.raft.messages import MsgApp, MsgSnap
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
-from trouped.transport.mailbox import Flush
+from trouped.transport.local.mailbox import Flush
 
 LEARNER = 0x77
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from trouped.actors.raft_node.sync import SyncThread
+from trouped.actors.raft_node.sync_thread import SyncThread
 from trouped.storage.wal.errors import WalSyncError
 
 

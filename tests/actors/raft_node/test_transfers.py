@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from trouped.actors.messages import SendSnapshot, SnapshotStatus
-from trouped.actors.raft_node.transfers import (
+from trouped.actors.raft_node.snapshot_sends import (
     KEPT_BYTES_MAX,
     KEPT_SECONDS,
     RETRY_SECONDS,

@@ -7,14 +7,21 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.storage.snapshot_bench import TERM, Database
-from trouped.actors.peer_codec import decode_peer, encode_peer
+from trouped.actors.peering.codec import decode_peer, encode_peer
+from trouped.actors.snapshotter.peer_messages import (
+    Chunk,
+    Message,
+    Offer,
+    TransferError,
+    decode,
+    encode,
+)
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
-from trouped.actors.snapshotter.transfer import Chunk, Message, Offer, TransferError, decode, encode
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
-from trouped.storage.files import Files, OsFiles
-from trouped.storage.snapshot import sort_leftovers
+from trouped.storage.fs.files import Files, OsFiles
+from trouped.storage.maintenance.snapshot import sort_leftovers
 
 LEADER = 1
 FOLLOWER = 2

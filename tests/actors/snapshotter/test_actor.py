@@ -23,18 +23,18 @@ from trouped.actors.messages import (
     SnapshotReceived,
     SnapshotStatus,
 )
-from trouped.actors.metrics import SnapshotterMetric
-from trouped.actors.peer_codec import decode_peer, encode_peer
+from trouped.actors.peering.codec import decode_peer, encode_peer
 from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import SnapshotterMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.snapshotter import actor as snapshotter_module
 from trouped.actors.snapshotter.actor import COPY_BYTES, LOG_BYTES_MAX, Snapshotter
 from trouped.raft.messages import MsgSnap
-from trouped.storage.database import open_installed, set_current
-from trouped.storage.files import OsFiles
-from trouped.transport.counters import Cell
-from trouped.transport.mailbox import Tick
+from trouped.storage.db.database import open_installed, set_current
+from trouped.storage.fs.files import OsFiles
+from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
+from trouped.transport.shm.table import Cell
 
 FILES = OsFiles()
 

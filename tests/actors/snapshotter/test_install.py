@@ -9,15 +9,15 @@ import pytest
 
 from tests.actors.test_applier import SESSION, Bench, opening, put
 from tests.storage.snapshot_bench import TERM, Database, announced, made
-from trouped.actors import applier as applier_module
+from trouped.actors.applier import actor as applier_module
 from trouped.actors.messages import Applied, AppliedTo, Apply, InstallSnapshot, Prune, Pruned
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.slots import Slot, cell_of
-from trouped.storage.database import DatabaseError, generation, set_current
-from trouped.storage.files import OsFiles
-from trouped.storage.reader import Reader
-from trouped.storage.snapshot import publish
-from trouped.transport.mailbox import Flush
+from trouped.storage.db.database import DatabaseError, generation, set_current
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.maintenance.snapshot import publish
+from trouped.storage.read.reader import Reader
+from trouped.transport.local.mailbox import Flush
 
 FILES = OsFiles()
 

@@ -6,9 +6,9 @@ from math import inf
 from pathlib import Path
 
 from tests.actors.boards import make_board
-from trouped.actors.metrics import ApplierMetric, SnapshotterMetric
-from trouped.actors.snapshot_metrics import snapshot_families, snapshot_times
-from trouped.transport.counters import Cell
+from trouped.actors.metrics.snapshot import snapshot_families, snapshot_times
+from trouped.actors.shared.layout import ApplierMetric, SnapshotterMetric
+from trouped.transport.shm.table import Cell
 
 
 def test_times_stand_in_etcds_buckets(tmp_path: Path) -> None:

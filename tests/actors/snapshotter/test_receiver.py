@@ -11,14 +11,22 @@ import pytest
 
 from tests.actors.snapshotter.pair import FOLLOWER, LEADER, Link, forged, order
 from tests.storage.snapshot_bench import CONF, TERM
+from trouped.actors.snapshotter.peer_messages import (
+    Accept,
+    Ack,
+    Chunk,
+    Done,
+    Message,
+    Offer,
+    decode,
+)
 from trouped.actors.snapshotter.receiver import IDLE_SECONDS_MAX, SYNC_BYTES, WAITING_MAX
 from trouped.actors.snapshotter.sender import LINGER_SECONDS
-from trouped.actors.snapshotter.transfer import Accept, Ack, Chunk, Done, Message, Offer, decode
 from trouped.raft.messages import MsgSnap, MsgVote
 from trouped.raft.state import ConfState, Snapshot, SnapshotMetadata
-from trouped.storage.database import place, snapshot_name
-from trouped.storage.files import Files, OsFiles
-from trouped.storage.snapshot_purge import waiting
+from trouped.storage.db.database import place, snapshot_name
+from trouped.storage.fs.files import Files, OsFiles
+from trouped.storage.maintenance.snapshot_purge import waiting
 
 pytestmark = pytest.mark.thorough
 
@@ -87,7 +95,7 @@ def test_an_offer_that_can_t_be_right_is_counted_and_begins_nothing(
 
 
 def test_an_offer_of_anything_but_a_snapshot_is_refused(linked: Start) -> None:
-    from trouped.actors.peer_codec import encode_peer
+    from trouped.actors.peering.codec import encode_peer
 
     link = linked(puts=0)
     vote = encode_peer(MsgVote(FOLLOWER, LEADER, TERM, 1, 1))
@@ -389,8 +397,8 @@ def test_a_configuration_of_another_moment_is_refused(linked: Start) -> None:
     spoilt = ConfState(voters=(1, 2))
 
     def spoil(to: int, payload: bytes) -> list[bytes]:
-        from trouped.actors.peer_codec import decode_peer
-        from trouped.actors.snapshotter.transfer import encode
+        from trouped.actors.peering.codec import decode_peer
+        from trouped.actors.snapshotter.peer_messages import encode
 
         body = decode(payload)
         if isinstance(body, Offer):

@@ -20,12 +20,7 @@ from tests.actors.snapshotter.pair import (
 from tests.seeds import some
 from tests.storage.snapshot_bench import CONF, TERM, Database
 from trouped.actors.snapshotter import sender as snapshot_sender
-from trouped.actors.snapshotter.sender import (
-    FILES_MAX,
-    LINGER_SECONDS,
-    TRANSFERS_MAX,
-)
-from trouped.actors.snapshotter.transfer import (
+from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
     UNHEARD_SECONDS_MAX,
     WINDOW_BYTES,
@@ -38,9 +33,14 @@ from trouped.actors.snapshotter.transfer import (
     decode,
     encode,
 )
+from trouped.actors.snapshotter.sender import (
+    FILES_MAX,
+    LINGER_SECONDS,
+    TRANSFERS_MAX,
+)
 from trouped.raft.state import ConfState
-from trouped.storage.database import open_installed, snapshot_name
-from trouped.storage.files import OsFiles
+from trouped.storage.db.database import open_installed, snapshot_name
+from trouped.storage.fs.files import OsFiles
 
 pytestmark = pytest.mark.thorough
 

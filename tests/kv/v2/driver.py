@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.kv.driver import driver_over
-from trouped.api.v2_json import error_text, get_texts
+from trouped.api.v2.responses import error_text, get_texts
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.node import ROOT

@@ -20,7 +20,7 @@ from trouped.kv.v2.node import Action, Event, Node
 from trouped.kv.v2.request import V2Request, Verb, encode_request
 from trouped.kv.v2.rows import EVENTS_KEPT, REFRESH
 from trouped.kv.v2.text import TEXT_BYTES_MAX, event_line, kept_event
-from trouped.storage.v2_tree import LOOK_UP_BYTES
+from trouped.storage.db.v2_tree import LOOK_UP_BYTES
 
 
 @pytest.fixture(params=KINDS)

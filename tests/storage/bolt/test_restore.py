@@ -26,11 +26,11 @@ from trouped.storage.bolt.records import (
     compact_revision,
 )
 from trouped.storage.bolt.restore import Founding, restore
-from trouped.storage.compaction import prune_slice
-from trouped.storage.database import open_writer
-from trouped.storage.files import OsFiles
-from trouped.storage.reader import Reader
-from trouped.storage.store import SqliteStore
+from trouped.storage.db.database import open_writer
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.read.reader import Reader
 from trouped.storage.wal.log import Wal
 
 HASH_FIELDS = ("hash", "revision", "compact_revision")

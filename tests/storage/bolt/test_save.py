@@ -12,7 +12,7 @@ import pytest
 
 from trouped.storage.bolt import save
 from trouped.storage.bolt.save import NICE, WatchedFile
-from trouped.storage.snapshot import SPARE_BYTES
+from trouped.storage.maintenance.snapshot import SPARE_BYTES
 
 
 def opened(path: Path, parent: int) -> WatchedFile:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from trouped.storage.recording import Kind
+from trouped.storage.fs.recording import Kind
 
 SECTOR_BYTES = 512
 _NUMBER = re.compile(r"[0-9a-f]{16}")

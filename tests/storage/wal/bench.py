@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from trouped.raft.state import Entry, HardState
-from trouped.storage.files import OsFiles
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 from trouped.storage.wal.replay import Replay
 

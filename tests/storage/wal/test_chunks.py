@@ -8,7 +8,7 @@ import pytest
 
 from tests.storage.wal.bench import FILES, entry
 from trouped.raft.state import HardState
-from trouped.storage.files import OsFiles
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 from trouped.storage.wal.record import CHUNK_BYTES, Body, RecordType, encode_record, read_remains
 

@@ -22,9 +22,9 @@ from tests.storage.wal.bench import (
 )
 from trouped.raft.errors import CompactedError, UnavailableError
 from trouped.raft.state import ConfState, Entry, EntryType, HardState, SnapshotMetadata
-from trouped.storage.faults import FaultyFiles
-from trouped.storage.files import OsFiles
-from trouped.storage.recording import RecordingFiles, open_journal
+from trouped.storage.fs.faults import FaultyFiles
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.recording import RecordingFiles, open_journal
 from trouped.storage.wal.errors import (
     WalMissingError,
     WalSpaceError,

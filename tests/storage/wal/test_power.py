@@ -13,8 +13,8 @@ import pytest
 from tests.seeds import some
 from tests.storage.power import Disk
 from trouped.raft.state import ConfState, Entry, HardState, SnapshotMetadata
-from trouped.storage.files import OsFiles
-from trouped.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from trouped.storage.wal.errors import WalError, WalMissingError, WalSyncError
 from trouped.storage.wal.log import Wal
 

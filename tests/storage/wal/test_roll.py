@@ -26,8 +26,8 @@ from tests.storage.wal.bench import (
 )
 from tests.storage.wal.test_power import FailingFiles
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
-from trouped.storage.files import OsFiles
-from trouped.storage.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from trouped.storage.wal.errors import WalCorruptError, WalSpaceError, WalSyncError
 from trouped.storage.wal.log import Wal
 from trouped.storage.wal.record import read_header

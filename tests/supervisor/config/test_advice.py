@@ -7,9 +7,9 @@ import re
 import pytest
 
 from tests.supervisor.config.test_config import refusal
-from trouped.supervisor.config import advice as module
-from trouped.supervisor.config.advice import about_flag, advice
+from trouped.supervisor.config import hints as module
 from trouped.supervisor.config.flags import FLAGS
+from trouped.supervisor.config.hints import about_flag, advice
 from trouped.supervisor.config.usage import help_text
 
 

@@ -12,11 +12,11 @@ import pytest
 
 import trouped.supervisor
 from trouped.supervisor.config.config import Config, parse
-from trouped.supervisor.config.derive import WITHOUT_EFFECT
+from trouped.supervisor.config.defaults import WITHOUT_EFFECT
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.flags import FLAGS, IGNORED, SECTIONS, SETTINGS, Flag, Kind
 from trouped.supervisor.config.validation import check_bootstrap
-from trouped.supervisor.member import told_config
+from trouped.supervisor.startup.member import told_config
 
 
 def read(*argv: str, **environ: str) -> Config:
@@ -63,13 +63,13 @@ def test_every_flag_is_used_or_said_to_change_nothing() -> None:
     }
     sources = "".join(
         path.read_text()
-        for folder in ("actors", "api", "control", "storage", "supervisor", "transport")
+        for folder in ("actors", "api", "net", "observe", "storage", "supervisor", "transport")
         for path in (root / folder).rglob("*.py")
         if path not in readers
     )
     derived = "quota-backend-bytes auto-compaction-mode auto-compaction-retention initial-cluster"
     always = "socket-reuse-address"
-    limits = (root / "api" / "http2.py").read_text()
+    limits = (root / "net" / "http" / "http2.py").read_text()
     words = set(re.findall(r"\w+", sources))
 
     def is_used(flag: Flag) -> bool:
@@ -140,8 +140,10 @@ def test_without_any_flag_the_defaults_are_etcd_s() -> None:
 def test_a_lone_gateway_nobody_asked_for_has_a_standby(
     flag: str, cores: int, gateways: int, standbys: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.supervisor.host.usable_cores", lambda: cores)
-    monkeypatch.setattr("trouped.supervisor.host.usable_memory_bytes", lambda: 64 << 30)
+    monkeypatch.setattr("trouped.supervisor.config.host_limits.usable_cores", lambda: cores)
+    monkeypatch.setattr(
+        "trouped.supervisor.config.host_limits.usable_memory_bytes", lambda: 64 << 30
+    )
 
     config = read(f"--gateways={flag}")
 

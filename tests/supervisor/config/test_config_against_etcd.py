@@ -15,7 +15,7 @@ from trouped.kv.version import VERSION
 from trouped.supervisor.config.config import parse
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.validation import check_bootstrap
-from trouped.supervisor.member import summary
+from trouped.supervisor.startup.member import summary
 
 ETCD = shutil.which("etcd")
 TLS_PORT_0 = "TLS for 127.0.0.1:0"

@@ -6,8 +6,7 @@ import re
 
 import pytest
 
-from trouped.api.cipher_suites import openssl_ciphers
-from trouped.api.go_syntax import (
+from trouped.net.go_syntax import (
     HOUR,
     MILLISECOND,
     SECOND,
@@ -18,7 +17,8 @@ from trouped.api.go_syntax import (
     parse_int,
     parse_uint,
 )
-from trouped.api.urls import Url, parse_initial_cluster, parse_url, parse_urls, split_host_port
+from trouped.net.tls.cipher_suites import openssl_ciphers
+from trouped.net.urls import Url, parse_initial_cluster, parse_url, parse_urls, split_host_port
 from trouped.supervisor.config.feature_gates import parse_gates, resolve_gates
 
 

@@ -12,9 +12,9 @@ import zmq.auth
 
 from tests.transport.peers.test_rejects import frame, stranger
 from tests.transport.peers.world import World
-from trouped.transport.peers.auth import Keys, PeerKeyError
+from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.wire import Reason
+from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError
 
 pytestmark = pytest.mark.thorough
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from trouped.transport.peers.direct import TAKEN, Inbound, Outbound
+from trouped.transport.peers.frame import encode_frame
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.wire import encode_frame
+from trouped.transport.peers.tcp.connection import TAKEN, Inbound, Outbound
 
 ROUTE = (0xC1, 1, 2, 77)
 LONG = bytes(range(256)) * 20_000

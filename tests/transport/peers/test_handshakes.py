@@ -16,13 +16,13 @@ import pytest
 from tests.certificates import Authority
 from tests.descriptors import few_descriptors
 from tests.transport.peers.test_tls import flags_of
-from trouped.actors.peer_tls import PeerTls
+from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.config.config import parse
-from trouped.transport.log import Logger
-from trouped.transport.peers.connection import Timing
-from trouped.transport.peers.direct import GREETING, Place
-from trouped.transport.peers.handshakes import Dialled, Handshakes
-from trouped.transport.peers.refusal_log import PEER_REFUSED
+from trouped.transport.local.log import Logger
+from trouped.transport.peers.reject_log import PEER_REFUSED
+from trouped.transport.peers.tcp.connection import GREETING, Place
+from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
+from trouped.transport.peers.zeromq.connection import Timing
 
 PATIENCE_SECONDS = 60.0
 

@@ -14,14 +14,14 @@ import pytest
 
 from tests.transport.peers.test_auth import make_keys
 from tests.transport.peers.world import CLUSTER, World, free_ports, url
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address
-from trouped.transport.peers import inquiry as inquiry_module
-from trouped.transport.peers.auth import Keys
-from trouped.transport.peers.inquiry import Heard, Inquiry, Patience, ask
-from trouped.transport.peers.invitation import Introduction
-from trouped.transport.peers.link import PeerMember
-from trouped.transport.peers.links import PeerSettings
+from trouped.transport.peers.manager import PeerSettings
+from trouped.transport.peers.membership import query as inquiry_module
+from trouped.transport.peers.membership.announce import Introduction
+from trouped.transport.peers.membership.query import Heard, Inquiry, Patience, ask
+from trouped.transport.peers.peer import PeerMember
+from trouped.transport.peers.zeromq.curve import Keys
 
 pytestmark = pytest.mark.thorough
 
@@ -239,7 +239,9 @@ def test_an_own_url_that_is_wrong_does_not_keep_the_answer_away(tmp_path: Path, 
     with World(tmp_path, 1) as world, socket.create_server(("127.0.0.1", 0)) as kept:
         settings = PeerSettings(0, 0, descriptors=(kept.fileno(),))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("trouped.transport.peers.inquiry.PollLoop", lambda: _Turns(world))
+            patch.setattr(
+                "trouped.transport.peers.membership.query.PollLoop", lambda: _Turns(world)
+            )
             outcome = ask(
                 settings,
                 {"m1": world.members[0].urls},

@@ -10,10 +10,10 @@ import pytest
 
 from tests.transport.peers.test_auth import make_keys
 from tests.transport.peers.world import World
-from trouped.transport.peers.invitation import Introduction, Invitation, Question
+from trouped.transport.peers.frame import Reason, Standing
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.link import PeerMember
-from trouped.transport.peers.wire import Reason, Standing
+from trouped.transport.peers.membership.announce import Introduction, Invitation, Question
+from trouped.transport.peers.peer import PeerMember
 
 pytestmark = pytest.mark.thorough
 

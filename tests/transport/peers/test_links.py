@@ -15,9 +15,9 @@ from tests.transport.peers.world import Proxy, World, free_ports, url
 from trouped.kv.version import VERSION
 from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.address import PeerBindError, PeerUrlError
-from trouped.transport.peers.connection import CHANNELS
+from trouped.transport.peers.frame import Reason, Standing, pack_version
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.wire import Reason, Standing, pack_version
+from trouped.transport.peers.zeromq.connection import CHANNELS
 
 pytestmark = pytest.mark.thorough
 

@@ -15,9 +15,9 @@ import pytest
 import zmq
 
 from tests.transport.peers.world import CLUSTER, World
+from trouped.transport.peers.frame import HEADER, MAGIC, Reason, encode_frame
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.link import GAP_MAX, SESSIONS_MAX, Incoming
-from trouped.transport.peers.wire import HEADER, MAGIC, Reason, encode_frame
+from trouped.transport.peers.peer import GAP_MAX, SESSIONS_MAX, Incoming
 
 pytestmark = pytest.mark.thorough
 

@@ -18,12 +18,12 @@ from tests.certificates import Authority, Pair
 from tests.descriptors import few_descriptors
 from tests.stopwatch import Stopwatch
 from tests.transport.peers.world import Proxy, World
-from trouped.actors.peer_tls import PeerTls
+from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.config.config import parse
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address
-from trouped.transport.peers.door import DoorSettings
 from trouped.transport.peers.lanes import Lane
+from trouped.transport.peers.zeromq.tls_tunnel import DoorSettings
 
 pytestmark = pytest.mark.thorough
 

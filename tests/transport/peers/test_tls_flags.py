@@ -13,11 +13,11 @@ import pytest
 
 from tests.certificates import Authority
 from tests.transport.peers.test_tls import flags_of
-from trouped.actors.peer_tls import PeerTls
+from trouped.actors.peering.tls import PeerTls
+from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
+from trouped.supervisor.bootstrap.srv_records import SrvRecord
 from trouped.supervisor.config.config import parse
-from trouped.supervisor.srv_cluster import found_in_dns
-from trouped.supervisor.srv_records import SrvRecord
-from trouped.transport.log import Logger
+from trouped.transport.local.log import Logger
 
 pytestmark = pytest.mark.thorough
 

@@ -13,10 +13,10 @@ import pytest
 
 from tests.descriptors import few_descriptors
 from tests.transport.peers.world import World
-from trouped.transport.peers.direct import GREETING, inbox_path
+from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.usher import HEAD_BYTES_MAX
-from trouped.transport.peers.wire import Reason
+from trouped.transport.peers.tcp.connection import GREETING, inbox_path
+from trouped.transport.peers.tcp.port_mux import HEAD_BYTES_MAX
 
 pytestmark = pytest.mark.thorough
 

@@ -6,8 +6,7 @@ import random
 
 import pytest
 
-from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.wire import (
+from trouped.transport.peers.frame import (
     HEADER,
     PROTOCOL_VERSION,
     Probe,
@@ -19,6 +18,7 @@ from trouped.transport.peers.wire import (
     pack_version,
     unpack_version,
 )
+from trouped.transport.peers.lanes import Lane
 
 pytestmark = pytest.mark.thorough
 

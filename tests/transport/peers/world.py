@@ -14,11 +14,11 @@ from typing import Any, Final, Self
 
 from tests.stopwatch import Stopwatch
 from trouped.pytest_trouped.member import free_port
-from trouped.transport.log import Logger
-from trouped.transport.peers.auth import Keys
-from trouped.transport.peers.connection import Timing
-from trouped.transport.peers.links import PeerMember, Peers, PeerSettings, Received
+from trouped.transport.local.log import Logger
+from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received
 from trouped.transport.peers.poll_loop import PollLoop
+from trouped.transport.peers.zeromq.connection import Timing
+from trouped.transport.peers.zeromq.curve import Keys
 
 CLUSTER: Final = 0xC1
 PATIENCE_SECONDS: Final = 60.0

@@ -1,0 +1,1 @@
+"""The applier: runs the state machine, and is the only writer of the database."""

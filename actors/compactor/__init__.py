@@ -1,0 +1,1 @@
+"""The compactor: automatic compaction, pruning of history, and corruption checks."""

@@ -1,0 +1,169 @@
+"""What answers of peers say about corruption: etcd's rules and its words (server/corrupt.go).
+
+Nothing is asked or sent here. A Finding is a line for the log; an accusation is the id of a member,
+0 for the whole cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from trouped.actors.compactor.hash_messages import Outcome, Told
+from trouped.base.records import frozen
+
+Answers = Mapping[int, Told | None]
+
+
+@frozen
+class Finding:
+    """A line of the log."""
+
+    level: str
+    msg: str
+    fields: Mapping[str, Any]
+
+
+@frozen
+class Verdict:
+    """What was found, and who is to get an alarm. `settled`: all members were compared."""
+
+    findings: tuple[Finding, ...]
+    accused: tuple[int, ...] = ()
+    settled: bool = True
+
+
+def judge_newest(own: Told, answers: Answers, revision: int, compact_revision: int) -> Verdict:
+    """Compare hashes at the leader's `own` revision of a while ago: one member at most is accused.
+
+    `revision` and `compact_revision` are what the leader has now, when it has applied all that
+    those who answered had.
+    """
+    findings: list[Finding] = []
+    accused: list[int] = []
+    checked = 0
+    for peer, told in answers.items():
+        if told is None or told.outcome != Outcome.HASHED:
+            continue
+        checked += 1
+        found = list(_against_leader(own, told, revision, compact_revision))
+        for msg, fields in found:
+            findings.append(Finding("warn", msg, {**fields, "follower-peer-id": f"{peer:x}"}))
+        if found:
+            accused.append(peer)
+    end = Finding("info", "finished peer corruption check", {"number-of-peers-checked": checked})
+    return Verdict((*findings, end), tuple(accused[:1]))
+
+
+def _against_leader(
+    own: Told, told: Told, revision: int, compact_revision: int
+) -> list[tuple[str, dict[str, Any]]]:
+    found: list[tuple[str, dict[str, Any]]] = []
+    if told.revision > revision:
+        fields = {"leader-revision": revision, "follower-revision": told.revision}
+        found.append(("revision from follower must be less than or equal to leader's", fields))
+    compact = {
+        "leader-compact-revision": compact_revision,
+        "follower-compact-revision": told.compact_revision,
+    }
+    if told.compact_revision > compact_revision:
+        text = "compact revision from follower must be less than or equal to leader's"
+        found.append((text, compact))
+    if told.compact_revision == own.compact_revision and told.hash != own.hash:
+        hashes = {"leader-hash": own.hash, "follower-hash": told.hash}
+        found.append(("same compact revision then hashes must match", compact | hashes))
+    return found
+
+
+def judge_compacted(leader: int, own: Told, answers: Answers) -> Verdict:
+    """Compare hashes at a compacted revision: who is not of the majority is accused."""
+    findings: list[Finding] = []
+    members = {own.hash: [leader]}
+    for peer, told in answers.items():
+        if told is not None and told.outcome == Outcome.HASHED:
+            if told.compact_revision == own.compact_revision:
+                members.setdefault(told.hash, []).append(peer)
+                continue
+            reason = (
+                f"the peer's CompactRevision {told.compact_revision} doesn't match leader's "
+                f"CompactRevision {own.compact_revision}"
+            )
+        else:
+            reason = "no response"
+        who = {"leader-id": f"{leader:x}", "peer-id": f"{peer:x}"}
+        fields = {"number-of-peers": len(answers), **who, "reason": reason}
+        findings.append(Finding("warn", "Skipped peer's hash", fields))
+    checked = sum(map(len, members.values())) - 1
+    if len(members) == 1:
+        found, settled = _consistent(own, checked, len(answers))
+        return Verdict((*findings, found), settled=settled)
+    quorum = (len(answers) + 1) // 2 + 1
+    majority = [hashed for hashed, group in members.items() if len(group) >= quorum]
+    at = {
+        "leader-id": f"{leader:x}",
+        "leader-revision": own.hash_revision,
+        "leader-compact-revision": own.compact_revision,
+        "leader-hash": own.hash,
+    }
+    text = "Detected compaction hash mismatch"
+    if not majority:
+        unknown = f"{text} but cannot identify the corrupted members, "
+        findings.append(Finding("error", unknown + "so intentionally set the memberID as 0", at))
+    accused: list[int] = [] if majority else [0]
+    for hashed, group in members.items():
+        if hashed not in majority:
+            accused += group if majority else []
+            ids = ",".join(f"{member:x}" for member in group)
+            told_apart = {"peer-hash": hashed, "peer-ids": ids, "quorum-exist": bool(majority)}
+            findings.append(Finding("error", text, at | told_apart))
+    return Verdict(tuple(findings), tuple(accused))
+
+
+def _consistent(own: Told, checked: int, peers: int) -> tuple[Finding, bool]:
+    at = {"revision": own.hash_revision, "compactRevision": own.compact_revision}
+    if checked == peers:
+        text = "successfully checked hash on whole cluster"
+        return Finding("info", text, {"number-of-peers-checked": checked, **at}), True
+    text = "skipped revision in compaction hash check; was not able to check all peers"
+    fields = {"number-of-peers-checked": checked, "number-of-peers": peers, **at}
+    return Finding("warn", text, fields), False
+
+
+def judge_at_start(
+    member: int, own: Told, answers: Answers, urls: Mapping[int, tuple[str, ...]]
+) -> tuple[list[Finding], bool]:
+    """Compare hashes before this member serves; True if it may, as far as peers tell."""
+    local = {
+        "local-member-id": f"{member:x}",
+        "local-member-revision": own.hash_revision,
+        "local-member-compact-revision": own.compact_revision,
+        "local-member-hash": own.hash,
+    }
+    findings: list[Finding] = []
+    good = True
+    for peer, told in answers.items():
+        if told is None:
+            continue
+        fields = {
+            **local,
+            "remote-peer-id": f"{peer:x}",
+            "remote-peer-endpoints": list(urls.get(peer, ())),
+        }
+        if told.outcome == Outcome.HASHED and told.hash != own.hash:
+            fields |= {
+                "remote-peer-revision": told.revision,
+                "remote-peer-compact-revision": told.compact_revision,
+                "remote-peer-hash": told.hash,
+            }
+            same = told.compact_revision == own.compact_revision
+            good = good and not same
+            what = "hash" if same else "compact revision"
+            text = f"found different {what} values from remote peer"
+            findings.append(Finding("warn", text, fields))
+        elif told.outcome == Outcome.FUTURE:
+            text = "cannot fetch hash from slow remote peer"
+            findings.append(Finding("warn", text, fields))
+        elif told.outcome == Outcome.COMPACTED:
+            text = "cannot fetch hash from remote peer; local member is behind"
+            findings.append(Finding("warn", text, fields))
+    return findings, good

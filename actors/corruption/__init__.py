@@ -1,1 +1,0 @@
-"""Whether the histories of all members are the same: the compactor's checks, when they are on."""

@@ -1,0 +1,204 @@
+"""Backups for clients: a process of its own writes the file, the event loop only sends it.
+
+The file has no name, in the folder of the database: whoever ends, nothing is left of it. It is
+complete before the first byte leaves, so the read transaction it is made from does not wait for
+clients, however slowly they read. Where the CPUs are busy the loop is left to other clients most of
+the time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO, Final
+
+from trouped.actors.runtime.cpu_pressure import CpuWait
+from trouped.etcdpb.rpc_pb2 import SnapshotResponse
+from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code
+from trouped.net.containment import guarded
+from trouped.net.grpc.connection import Call
+from trouped.storage.bolt.pages import SHA_BYTES
+from trouped.storage.fs.gradual_removal import free_gradually
+from trouped.transport.local.log import Logger
+
+PROGRAM: Final = "trouped.storage.bolt.save"
+BACKUPS_MAX: Final = 4
+"""At once; each takes as much of the disk as the database."""
+WAITING_MAX: Final = 1000
+BLOB_BYTES: Final = 32 << 10
+BLOBS_A_TURN: Final = 4
+RESTS: Final = 6
+"""For how long the next turn waits on busy CPUs, in turns."""
+_REASON_BYTES: Final = 4096
+
+
+class Backups:
+    """All backups under way in one gateway."""
+
+    def __init__(
+        self, directory: Path, loop: asyncio.AbstractEventLoop, log: Logger, cpu: CpuWait
+    ) -> None:
+        """`cpu`: how long the loop's thread waits."""
+        self._directory = directory
+        self._loop = loop
+        self._log = log
+        self._cpu = cpu
+        self._running: set[_Backup] = set()
+        self._waiting: deque[tuple[Call, str]] = deque()
+
+    def __len__(self) -> int:
+        return len(self._running) + len(self._waiting)
+
+    def start(self, call: Call, version: str) -> None:
+        """Answer a call with SnapshotResponses; when too many are running, after those."""
+        if len(self._waiting) >= WAITING_MAX:
+            self._waiting = deque(each for each in self._waiting if not each[0].closed)
+        if len(self._waiting) >= WAITING_MAX:
+            call.fail(REQUEST_TOO_MANY_REQUESTS)
+            return
+        self._waiting.append((call, version))
+        self._begin_waiting()
+
+    def _begin_waiting(self) -> None:
+        while self._waiting and len(self._running) < BACKUPS_MAX:
+            call, version = self._waiting.popleft()
+            if not call.closed:
+                self._begin(call, version)
+
+    def _begin(self, call: Call, version: str) -> None:
+        try:
+            backup = _Backup(call, version, self._directory, self._loop, self._cpu, self._ended)
+        except OSError as error:
+            self._ended(None, call, f"the data directory: {(error.strerror or '').lower()}")
+            return
+        self._running.add(backup)
+        self._log.info("sending database snapshot to client", client=call.peer)
+
+    def _ended(self, backup: _Backup | None, call: Call, reason: str) -> None:
+        if backup is not None:
+            self._running.discard(backup)
+            self._loop.call_soon(self._begin_waiting)
+        if not reason:
+            assert backup is not None
+            call.finish()
+            self._log.info(
+                "successfully sent database snapshot to client",
+                client=call.peer,
+                total_bytes=backup.size,
+                took=f"{time.monotonic() - backup.began:.6f}s",
+            )
+        elif not call.closed:
+            call.finish(Code.INTERNAL, f"trouped: no snapshot could be made: {reason}")
+            self._log.warning("failed to make a snapshot for a client", error=reason)
+
+
+class _Backup:
+    """One backup. `size` is that of the file in bytes, once it is complete."""
+
+    def __init__(
+        self,
+        call: Call,
+        version: str,
+        directory: Path,
+        loop: asyncio.AbstractEventLoop,
+        cpu: CpuWait,
+        ended: Callable[[_Backup | None, Call, str], None],
+    ) -> None:
+        """Start the process that writes. Raises OSError."""
+        from tempfile import TemporaryFile  # most gateways never make one
+
+        self.began = time.monotonic()
+        self.size = 0
+        self._call = call
+        self._version = version
+        self._loop = loop
+        self._cpu = cpu
+        self._ended = ended
+        self._sent = 0
+        self._reason = b""
+        self._file: IO[bytes] = TemporaryFile(dir=directory, prefix="snapshot.")  # noqa: SIM115
+        command = [sys.executable, "-P", "-m", PROGRAM, os.fspath(directory), str(os.getpid())]
+        try:
+            # Linux may share processors out by session (autogroup), and niceness counts only
+            # within one: in ours it would use up the actors' share, and puts take twice as long.
+            self._process = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=self._file,
+                stderr=subprocess.PIPE,
+                start_new_session=True,
+            )
+        except OSError:
+            self._file.close()
+            raise
+        assert self._process.stderr is not None
+        self._errors = self._process.stderr
+        loop.add_reader(self._errors.fileno(), self._told)
+        call.on_close = self._give_up
+
+    def _told(self) -> None:
+        """Take what the process says; its last word is that it has ended."""
+        words = os.read(self._errors.fileno(), _REASON_BYTES)
+        self._reason = (self._reason + words)[-_REASON_BYTES:]
+        if words:
+            return
+        self._hear_no_more()
+        if self._process.wait():  # it has ended but for its last steps
+            lines = self._reason.decode(errors="replace").split("\n")
+            self._end(next((line for line in reversed(lines) if line), "its process was killed"))
+            return
+        self.size = os.fstat(self._file.fileno()).st_size
+        self._send()
+
+    def _send(self) -> None:
+        """Send some of the file, unless the client has enough to read; then wait for it."""
+        if self._call.closed:
+            return
+        begun = time.monotonic()
+        last = self.size - SHA_BYTES
+        for _ in range(BLOBS_A_TURN):
+            if not self._call.writable:
+                self._call.on_drain = self._send
+                return
+            end = last if self._sent < last else self.size
+            blob = os.pread(self._file.fileno(), min(BLOB_BYTES, end - self._sent), self._sent)
+            self._sent += len(blob)
+            left = max(0, last - self._sent)
+            response = SnapshotResponse(remaining_bytes=left, blob=blob, version=self._version)
+            self._call.send(response.SerializeToString())
+            if self._sent == self.size:
+                self._end("")
+                return
+        now = time.monotonic()
+        self._cpu.look(now)
+        pause = RESTS * (now - begun) if self._cpu.spacing else 0
+        self._loop.call_later(pause, guarded(self._call, self._send))
+
+    def _give_up(self) -> None:
+        """The client has gone."""
+        if self._process.returncode is None:
+            self._process.kill()
+            self._hear_no_more()
+        self._end("the client has gone")
+
+    def _hear_no_more(self) -> None:
+        self._loop.remove_reader(self._errors.fileno())
+        self._errors.close()
+
+    def _end(self, reason: str) -> None:
+        self._call.on_close = self._call.on_drain = None
+        self._ended(self, self._call, reason)
+        threading.Thread(target=self._let_go, name="backup-close", daemon=True).start()
+
+    def _let_go(self) -> None:
+        """Run on a thread: a killed process is nice and takes its time to end, as the file does."""
+        self._process.wait()
+        free_gradually(self._file.fileno())
+        self._file.close()

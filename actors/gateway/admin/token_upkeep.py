@@ -1,0 +1,183 @@
+"""Background work on simple tokens: renews those in use, ages the others, deletes expired ones.
+
+Every gateway scans the token rows, a slice per tick, so that a token's age counts from when it was
+written and not from when a client first presents it here (api/auth/token_ages.py). The ages are saved in
+the data directory and survive restarts. The leader deletes tokens at twice their TTL, which leaves
+time for renewals in flight and keeps old tokens from members that join later.
+
+Only requests that release 0.2 applies the same way are proposed, so mixed clusters do not diverge.
+"""
+
+from __future__ import annotations
+
+import threading
+from pathlib import Path
+from typing import Final
+
+import msgpack
+
+from trouped.actors.gateway.kv.proposals import Proposals
+from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest
+from trouped.kv.auth.management import decode_used, encode_tokens_used
+from trouped.kv.auth.state import TOKEN_ROW
+from trouped.kv.batch import Op
+from trouped.kv.errors import Status
+from trouped.storage.read.reader import Reader
+from trouped.transport.local.log import Logger
+
+SCAN_ROWS: Final = 256
+RENEW_SECONDS_MIN: Final = 0.5
+
+
+class AgesFile:
+    """Stores when each stamp was first seen, by this machine's wall clock. Gateways share it."""
+
+    def __init__(self, data_dir: Path, gateway: str, log: Logger) -> None:
+        self._path = data_dir / "member" / "token-ages"
+        self._partial = self._path.with_name(f".token-ages.{gateway}")
+        self._log = log
+        self._writer: threading.Thread | None = None
+        self._failing = False
+
+    @property
+    def busy(self) -> bool:
+        """Whether a save is in progress."""
+        return self._writer is not None and self._writer.is_alive()
+
+    def load(self) -> dict[int, float] | None:
+        """Return what was saved; None if there is no usable file."""
+        try:
+            saved = msgpack.unpackb(self._path.read_bytes())
+            return {int(stamp): float(seen) for stamp, seen in saved}
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError, TypeError) as error:  # it is not synced to disk
+            self._log.warning("failed to read the ages of tokens", error=str(error))
+            return None
+
+    def save(self, first_seen: dict[int, float]) -> None:
+        """Replace the file on a thread, so that a slow disk does not block clients."""
+        data = msgpack.packb(list(first_seen.items()))
+        self._writer = threading.Thread(target=self._write, args=(data,), daemon=True)
+        self._writer.start()
+
+    def _write(self, data: bytes) -> None:
+        try:
+            self._partial.write_bytes(data)
+            self._partial.replace(self._path)
+        except OSError as error:
+            if not self._failing:
+                self._log.warning("failed to save the ages of tokens", error=str(error))
+            self._failing = True
+        else:
+            self._failing = False
+
+
+class _Outcome:
+    """Tracks a proposal whose result does not matter: a failed one is repeated later."""
+
+    closed = False
+
+    def answered(self, revision: int, body: bytes) -> None:
+        self.closed = True
+
+    def fail(self, status: Status) -> None:
+        self.closed = True
+
+
+class TokenUpkeep:
+    """The token timers of one gateway. Times are the guard's: seconds of CLOCK_BOOTTIME."""
+
+    def __init__(
+        self,
+        guard: Guard,
+        tokens: SimpleTokens,
+        reader: Reader,
+        proposals: Proposals,
+        file: AgesFile,
+    ) -> None:
+        self._guard = guard
+        self._ttl = tokens.ttl
+        self._ages = tokens.ages
+        self._reader = reader
+        self._proposals = proposals
+        self._file = file
+        self._saved: set[int] = set()
+        self._next_renewal = 0.0
+        self._deletion: _Outcome | None = None
+        self._cursor = ""  # the last row of this pass; empty between passes
+        self._unseen: set[int] = set()  # known stamps that this pass has not found yet
+
+    def restore(self, now: float, *, has_run: bool) -> None:
+        """Load the saved ages. `has_run`: the member has served from this data before."""
+        ages, saved = self._ages, self._file.load()
+        for stamp, seen in (saved or {}).items():
+            ages.note(stamp, now - max(0.0, ages.wall_clock() - seen))
+        self._saved = set(ages.first_seen)
+        ages.inheriting = has_run and saved is None
+
+    def run(self, *, deletes: bool) -> None:
+        """Do one tick's work; with `deletes`, also propose to delete expired tokens."""
+        now, ages = self._guard.now, self._ages
+        stamps = self._scan(now)
+        if ages.first_seen.keys() != self._saved and not self._file.busy:
+            self._saved = set(ages.first_seen)
+            to_wall_clock = ages.wall_clock() - now
+            self._file.save({stamp: at + to_wall_clock for stamp, at in ages.first_seen.items()})
+        if now >= self._next_renewal and self._guard.on:
+            self._renew(now)
+        if deletes and self._proposals.open and (self._deletion is None or self._deletion.closed):
+            self._delete_expired(stamps, now)
+
+    def _scan(self, now: float) -> dict[str, int]:
+        """Note the stamps of the next slice of rows, and return them by row name."""
+        ages = self._ages
+        if not self._cursor:
+            self._unseen = set(ages.first_seen)
+        with self._reader.view() as view:
+            rows = view.token_rows(self._cursor, SCAN_ROWS)
+        stamps = {name: decode_used(value)[1] for name, value in rows}
+        for stamp in stamps.values():
+            ages.age(stamp, now)
+            self._unseen.discard(stamp)
+        self._cursor = rows[-1][0] if len(rows) == SCAN_ROWS else ""
+        if not self._cursor:
+            ages.inheriting = False
+            ages.forget(self._unseen)
+        return stamps
+
+    def _renew(self, now: float) -> None:
+        self._next_renewal = now + max(RENEW_SECONDS_MIN, self._ttl / 4)
+        used = self._guard.take_used()
+        if used and self._proposals.open:
+            digests = [digest(token.partition(".")[0]) for token in used]
+            request = encode_tokens_used(digests, self._ages.next_stamp(now), KEEP_ALL)
+            self._proposals.add(Op.AUTH, request, _Outcome())
+
+    def _delete_expired(self, stamps: dict[str, int], now: float) -> None:
+        first_seen, cutoff = self._ages.first_seen, now - 2 * self._ttl
+        expired = {name: stamp for name, stamp in stamps.items() if first_seen[stamp] <= cutoff}
+        if not expired:
+            return
+        live = [stamp for stamp, seen in first_seen.items() if seen > cutoff]
+        below = min([max(expired.values()) + 2, *live])
+        buckets = {_bucket(name) for name, stamp in expired.items() if stamp < below - 1}
+        for bucket in sorted(buckets):
+            self._deletion = _Outcome()
+            self._proposals.add(Op.AUTH, deletion(bucket, below), self._deletion)
+
+
+def deletion(bucket: int, below: int) -> bytes:
+    """Return a request that deletes tokens whose digests begin with the byte `bucket`.
+
+    It deletes all with stamps under `below - 1`, and none with a stamp of `below` or more. A
+    TOKENS_USED request sweeps the bucket `now % 256` for stamps under `now - 2 * ttl`, so both
+    arguments are chosen to that end.
+    """
+    now = below + (bucket - below) % 256
+    return encode_tokens_used((), now, (now - below + 1) // 2)
+
+
+def _bucket(row_name: str) -> int:
+    return int(row_name.removeprefix(TOKEN_ROW)[:2], 16)

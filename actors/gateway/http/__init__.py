@@ -1,0 +1,1 @@
+"""The health, metrics and debug endpoints, and the web page in `web/`."""

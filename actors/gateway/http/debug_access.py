@@ -1,0 +1,211 @@
+"""Access control for `/debug/*`.
+
+    the member requires        a client URL serves them to      a metrics URL serves them to
+    nothing                    every client                     every client
+    client certificates only   clients with a verified one      no client (404)
+    authentication             users with the root role         no client (404)
+
+A user is identified by a password (HTTP Basic), by a token, or by the certificate's Common Name, as
+for gRPC. Passwords are checked against this member's own database, so that an administrator can
+still sign in when the cluster has no quorum. The page's HTML holds no data and asks for the
+password, so it needs no credentials itself. `--unsafe-debug-on-metrics-urls` exempts metrics URLs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from base64 import b64decode
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.tokens import Source
+from trouped.api.v3.auth import Hasher
+from trouped.kv.errors import (
+    AUTH_FAILED,
+    INVALID_AUTH_TOKEN,
+    PERMISSION_DENIED,
+    USER_EMPTY,
+    USER_NOT_FOUND,
+    EtcdError,
+    Status,
+)
+from trouped.net.http.http1 import NO_SNIFFING, NOT_FOUND, Request, Response
+from trouped.storage.read.reader import Reader
+
+PAGE_PATH: Final = "/debug/actors"
+RECHECK_SECONDS: Final = 0.1
+"""How often the credentials of an open stream are checked again."""
+
+
+def _refusal(status: int, text: str, *headers: tuple[str, str]) -> Response:
+    body = json.dumps({"error": text}).encode()
+    headers = (*headers, *NO_SNIFFING, ("Cache-Control", "no-store"))
+    return Response(status, body, "application/json", headers, closes=True)
+
+
+# Not Basic: a browser would open its own dialog, and then attach the password to the requests that
+# other sites make it send.
+_CHALLENGE: Final = ("WWW-Authenticate", 'Bearer realm="trouped"')
+_NEEDS_ROOT: Final = "debug routes need the password or token of a user with the root role"
+NEEDS_CERTIFICATE: Final = _refusal(403, "debug routes need a client certificate: use an https URL")
+_REFUSALS: Final = {
+    USER_EMPTY: _refusal(401, _NEEDS_ROOT, _CHALLENGE),
+    USER_NOT_FOUND: _refusal(401, _NEEDS_ROOT, _CHALLENGE),
+    AUTH_FAILED: _refusal(401, AUTH_FAILED.text, _CHALLENGE),
+    INVALID_AUTH_TOKEN: _refusal(401, INVALID_AUTH_TOKEN.text, _CHALLENGE),
+    PERMISSION_DENIED: _refusal(403, "permission denied: debug routes need the root role"),
+}
+
+
+class _Client:
+    """The credentials of one request, in the form in which Guard and Reads take a gRPC call."""
+
+    def __init__(self, request: Request, guard: Guard, *, on_metrics_url: bool) -> None:
+        self.request = request
+        self.on_metrics_url = on_metrics_url
+        self.certificate_name = request.connection.shown_name
+        self.login = _basic_credentials(request.headers.get("authorization", ""))
+        self.verified_hash: bytes | None = None
+        """The stored hash that the password in `login` has matched."""
+        tokens = {
+            name.encode(): request.headers[name].encode("latin-1")
+            for name in ("token", "authorization")
+            if name in request.headers
+        }
+        self.identity = guard.identify(tokens) if self.login is None else None
+
+    @property
+    def closed(self) -> bool:
+        """Whether the request is answered, or its client has disconnected."""
+        return self.request.closed
+
+    def fail(self, status: Status) -> None:
+        """Refuse the request. An overload or a timeout says nothing about the credentials."""
+        self.request.reply(_REFUSALS.get(status) or _refusal(503, status.text))
+
+
+class DebugAccess:
+    """Decides which requests reach the debug routes of one gateway. Runs on the event loop."""
+
+    def __init__(
+        self,
+        config: Mapping[str, Any],
+        guard: Guard,
+        passwords: Hasher,
+        reader: Reader,
+        read: Callable[..., None],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """`read(call, serve, serializable=...)` queues a read of the database."""
+        self._needs_certificate = bool(config.get("requires_client_certificates"))
+        self._metrics_are_exempt = bool(config.get("unsafe_debug_on_metrics_urls"))
+        self._guard = guard
+        self._passwords = passwords
+        self._reader = reader
+        self._read = read
+        self._loop = loop
+
+    def admit(
+        self, request: Request, handle: Callable[[Request], None], *, on_metrics_url: bool
+    ) -> None:
+        """Refuse a request, or pass it to `handle`. A stream ends when it would be refused."""
+        client = _Client(request, self._guard, on_metrics_url=on_metrics_url)
+
+        def admitted() -> None:
+            if not request.closed:
+                handle(request)
+                self._loop.call_later(RECHECK_SECONDS, self._recheck, client)
+
+        self._check_soon(client, admitted)
+
+    def _check_soon(self, client: _Client, handle: Callable[[], None]) -> None:
+        # Reads retries with a linearizable read if the token is newer than this member's database.
+        self._read(client, partial(self._check, handle), serializable=True)
+
+    def _check(self, handle: Callable[[], None], view: Source, client: _Client) -> None:
+        refusal = self._listener_refusal(client)
+        if refusal is not None:
+            client.request.reply(refusal)
+        elif not self._needs_user(client):
+            self._loop.call_soon(handle)
+        elif client.login is not None and client.verified_hash is None:
+            self._verify_password(client, *client.login, handle)
+        else:
+            self._check_root(client, view)
+            self._loop.call_soon(handle)
+
+    def _recheck(self, client: _Client) -> None:
+        request = client.request
+        if request.closed or request.on_drain is None:  # only streams can be drained
+            return
+        if self._is_allowed(client):
+            self._loop.call_later(RECHECK_SECONDS, self._recheck, client)
+        else:
+            request.on_drain()
+
+    def _is_allowed(self, client: _Client) -> bool:
+        with self._reader.view() as view:
+            self._guard.look(view)
+            if self._listener_refusal(client) is not None:
+                return False
+            try:
+                if self._needs_user(client):
+                    self._check_root(client, view)
+            except EtcdError:
+                return False
+        return True
+
+    def _listener_refusal(self, client: _Client) -> Response | None:
+        """Return the answer if the request came by a listener that serves no debug routes."""
+        if client.on_metrics_url:
+            is_protected = self._guard.on or self._needs_certificate
+            return NOT_FOUND if is_protected and not self._metrics_are_exempt else None
+        # Where certificates are required, no TLS handshake succeeds without a verified one.
+        if self._needs_certificate and not (self._guard.on or client.request.is_secure):
+            return NEEDS_CERTIFICATE
+        return None
+
+    def _needs_user(self, client: _Client) -> bool:
+        return self._guard.on and not client.on_metrics_url and client.request.path != PAGE_PATH
+
+    def _verify_password(
+        self, client: _Client, name: str, password: str, handle: Callable[[], None]
+    ) -> None:
+        user = self._guard.state.users.get(name)
+        if user is None or user.options.no_password:
+            raise EtcdError(AUTH_FAILED)
+
+        def checked(matches: bool) -> None:
+            if matches:  # check again: the user may have changed while bcrypt ran
+                client.verified_hash = user.password
+                self._check_soon(client, handle)
+            else:
+                client.fail(AUTH_FAILED)
+
+        self._loop.call_soon(self._passwords.check, password, user.password, checked, client)
+
+    def _check_root(self, client: _Client, view: Source) -> None:
+        """Raise EtcdError unless the credentials are, in this view, those of an administrator."""
+        if client.login is None:
+            self._guard.check_root(client, view)
+            return
+        state, (name, _) = self._guard.state, client.login
+        if name not in state.users or state.users[name].password != client.verified_hash:
+            raise EtcdError(AUTH_FAILED)
+        if not state.is_root(name):
+            raise EtcdError(PERMISSION_DENIED)
+
+
+def _basic_credentials(header: str) -> tuple[str, str] | None:
+    """Return the user and password of a Basic header (RFC 7617); None for any other header."""
+    scheme, _, encoded = header.partition(" ")
+    if scheme.lower() != "basic":
+        return None
+    try:
+        name, _, password = b64decode(encoded.strip(), validate=True).decode().partition(":")
+    except ValueError:
+        return "", ""  # matches no user
+    return name, password

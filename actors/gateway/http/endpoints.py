@@ -1,0 +1,238 @@
+"""HTTP pages of a member on its client port: version, health, readiness, metrics.
+
+Bodies and status codes are etcd's (server/etcdserver/api/etcdhttp); health is asked as there:
+alarms, then the leader, then a read, linearizable unless the query says `serializable=true`.
+"""
+
+from __future__ import annotations
+
+import json
+import zlib
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from trouped.actors.gateway.http.debug_access import DebugAccess
+from trouped.actors.metrics.health_counts import LIVEZ, READYZ, CheckCounts
+from trouped.actors.metrics.memory import ActorMemory
+from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.shared.member_status import MemberWords
+from trouped.api.v3.maintenance import alarm_name
+from trouped.base.records import replaced
+from trouped.kv.errors import Status
+from trouped.kv.version import VERSION
+from trouped.net.http.http1 import NO_SNIFFING, HttpRoutes, Request, Response
+from trouped.storage.read.reader import Reader
+
+if TYPE_CHECKING:
+    from trouped.actors.gateway.http.debug_actors import ActorPages
+    from trouped.actors.metrics.collector import MemberCollector
+
+Read = Callable[..., None]
+Count = Callable[[int], None]
+_METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+_GZIP: Final = (("Content-Encoding", "gzip"),)
+_JSON: Final = "application/json"
+ANY_METHOD: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
+
+
+class _Probe:
+    """A read whose outcome is a text: empty when it went well."""
+
+    closed = False
+
+    def __init__(self, done: Callable[[str], None]) -> None:
+        self._done = done
+
+    def fail(self, status: Status) -> None:
+        """The read was refused."""
+        self._done(status.text)
+
+    def passed(self, view: Any, _: Any) -> None:
+        """The read was served."""
+        self._done("")
+
+
+def _unavailable(body: bytes) -> Response:
+    return Response(503, body, headers=NO_SNIFFING)
+
+
+class MemberPages:
+    """The pages of one member, served by one gateway."""
+
+    def __init__(
+        self,
+        read: Read,
+        reader: Reader,
+        status: MemberWords,
+        collector: Callable[[], MemberCollector],
+        count: Count,
+        checks: CheckCounts,
+        debug: Callable[[], ActorPages] | None = None,
+        memory: ActorMemory | None = None,
+        refresh: Callable[[], None] = lambda: None,
+        access: DebugAccess | None = None,
+    ) -> None:
+        """`read(call, serve, serializable=...)` queues a read, `count` counts a metric word.
+
+        `refresh()` is called before the metrics are told. `collector` and `debug` are called when
+        somebody asks for them: few do, and they take long to load. `access` guards `debug`.
+        """
+        self._refresh = refresh
+        self.add_more: Callable[[HttpRoutes], None] = lambda routes: None
+        """Adds what clients are served beside pages."""
+        self._memory = memory
+        self._debug = debug
+        self._access = access
+        self._debug_routes: HttpRoutes | None = None
+        self._read = read
+        self._reader = reader
+        self._status = status
+        self._collector = collector
+        self._count = count
+        self.checks = checks
+
+    def routes(self, *, for_metrics: bool = False) -> HttpRoutes:
+        """Return what answers which path.
+
+        Metrics URLs go without the version, and each scrape there is a connection of its own: the
+        next one finds a gateway that lives.
+        """
+        routes = HttpRoutes()
+        if not for_metrics:
+            routes.add("/version", self._version, "GET")
+            self.add_more(routes)
+        routes.add("/health", self._health, "GET")
+        routes.add("/metrics", lambda request: self._metrics(request, closes=for_metrics))
+        if self._debug is not None:
+            routes.add("/debug/", partial(self._admit, on_metrics_url=for_metrics), *ANY_METHOD)
+        for page, checks in (("livez", LIVEZ), ("readyz", READYZ)):
+            routes.add(f"/{page}", self._checks_page(page, checks), "GET")
+            for check in checks:
+                routes.add(f"/{page}/{check}", self._checks_page(page, (check,)), "GET")
+        return routes
+
+    def _admit(self, request: Request, *, on_metrics_url: bool) -> None:
+        if self._access is None:
+            self._debug_page(request)
+        else:
+            self._access.admit(request, self._debug_page, on_metrics_url=on_metrics_url)
+
+    def _debug_page(self, request: Request) -> None:
+        if self._debug_routes is None:
+            assert self._debug is not None
+            self._debug_routes = HttpRoutes()
+            self._debug().add_to(self._debug_routes)
+        self._debug_routes.handle(request)
+
+    def _version(self, _: Request) -> Response:
+        with self._reader.view() as view:
+            decided = view.cluster_version()
+        versions = {
+            "etcdserver": VERSION,
+            "etcdcluster": decided or "not_decided",
+            "storage": decided or "unknown",
+        }
+        body = json.dumps(versions, separators=(",", ":")).encode()
+        return Response(200, body, _JSON)
+
+    def _metrics(self, request: Request, *, closes: bool) -> None:
+        def answer() -> None:
+            from trouped.actors.metrics.collector import exposition
+
+            self._refresh()
+            response = Response(200, exposition(self._collector()), _METRICS_TYPE, closes=closes)
+            if request.takes_gzip:
+                body = zlib.compress(response.body, level=1, wbits=31)
+                response = replaced(response, body=body, headers=_GZIP)
+            request.reply(response)
+            self._count(GatewayMetric.SCRAPES)
+
+        if self._memory is None:
+            answer()
+        else:
+            self._memory.when_fresh(answer)
+
+    def _health(self, request: Request) -> None:
+        excluded = request.query.get("exclude", [])
+        serializable = request.query.get("serializable", [""])[0] == "true"
+
+        def done(reason: str) -> None:
+            self._count(GatewayMetric.HEALTH_FAILURES if reason else GatewayMetric.HEALTH_SUCCESS)
+            health = {"health": "false" if reason else "true", "reason": reason}
+            body = json.dumps(health, separators=(",", ":")).encode()
+            request.reply(_unavailable(body + b"\n") if reason else Response(200, body))
+
+        for alarm in self._alarms():
+            if alarm not in excluded:
+                done(f"ALARM {alarm}")
+                return
+        if not serializable and not self._status.leader:
+            done("RAFT NO LEADER")
+            return
+        probe = _Probe(lambda text: done(text and f"RANGE ERROR:{text}"))
+        self._read(probe, probe.passed, serializable=serializable)
+
+    def _alarms(self) -> list[str]:
+        with self._reader.view() as view:
+            raised = {alarm for _, alarm in view.alarms()}
+        return sorted(alarm_name(alarm) for alarm in raised)
+
+    def _checks_page(self, page: str, checks: tuple[str, ...]) -> Callable[[Request], None]:
+        def handle(request: Request) -> None:
+            excluded = request.query.get("exclude", [])
+            wanted = [check for check in checks if check not in excluded]
+            verbose = "verbose" in request.query
+            _Checklist(self, request, page, wanted, verbose=verbose).start()
+
+        return handle
+
+    def check(self, name: str, done: Callable[[str], None]) -> None:
+        """Run one check; `done("")` if it passes, else why not."""
+        if name == "data_corruption":
+            done("alarm activated: CORRUPT" if "CORRUPT" in self._alarms() else "")
+        elif name == "non_learner":
+            done("not supported for learner" if self._status.is_learner else "")
+        else:
+            probe = _Probe(done)
+            self._read(probe, probe.passed, serializable=name == "serializable_read")
+
+
+class _Checklist:
+    """Runs checks one after the other and answers with all of their outcomes."""
+
+    def __init__(
+        self, pages: MemberPages, request: Request, page: str, checks: list[str], *, verbose: bool
+    ) -> None:
+        self._pages = pages
+        self._request = request
+        self._page = page
+        self._waiting = list(checks)
+        self._outcomes: list[tuple[str, str]] = []
+        self._verbose = verbose
+
+    def start(self) -> None:
+        if not self._waiting:
+            self._answer()
+            return
+        check = self._waiting.pop(0)
+
+        def done(text: str) -> None:
+            self._outcomes.append((check, text))
+            self._pages.checks.note(self._page, check, passed=not text)
+            self.start()
+
+        self._pages.check(check, done)
+
+    def _answer(self) -> None:
+        failed = any(text for _, text in self._outcomes)
+        lines = [
+            f"[-]{check} failed: {text}\n" if text else f"[+]{check} ok\n"
+            for check, text in self._outcomes
+        ]
+        if failed:
+            lines.append("\n")  # as Go's http.Error
+            self._request.reply(_unavailable("".join(lines).encode()))
+        else:
+            body = "".join(lines) + "ok\n" if self._verbose else "ok\n"
+            self._request.reply(Response(200, body.encode(), headers=NO_SNIFFING))

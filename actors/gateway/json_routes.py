@@ -1,0 +1,89 @@
+"""Where JSON clients come in: loads the gRPC gateway with the first of them.
+
+Who comes before the member is ready waits, as gRPC clients do: both find a server that listens and
+has not answered yet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from trouped.net.grpc.connection import Identify, Intercept, Method
+from trouped.net.http.http1 import NO_SNIFFING, HttpRoutes, Request, Response, redirect
+
+if TYPE_CHECKING:
+    from trouped.api.json.gateway import JsonGateway
+
+VERBS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE")
+NAME_IGNORED: Final = Response(
+    400,
+    b"CommonName of client sending a request against gateway will be ignored and not used as "
+    b"expected\n",
+    headers=NO_SNIFFING,
+)
+"""etcd's answer to who shows a certificate with a name: its gateway would call in its own."""
+
+
+class JsonDoor:
+    """Takes the requests to /v3/ and, as of old, /v3beta/."""
+
+    def __init__(
+        self,
+        loop: Any,
+        router: Mapping[bytes, Method],
+        intercept: Intercept,
+        identify: Identify,
+        message_bytes_max: int,
+        max_txn_ops: int,
+        is_held: Callable[[], bool],
+        has_users: Callable[[], bool] = bool,
+    ) -> None:
+        """While it `is_held`, requests wait for `release`. Once it `has_users`, names matter."""
+        self._loop = loop
+        self._router = router
+        self._intercept = intercept
+        self._identify = identify
+        self._message_bytes_max = message_bytes_max
+        self._max_txn_ops = max_txn_ops
+        self._is_held = is_held
+        self._has_users = has_users
+        self._waiting: list[Request] = []
+        self._gateway: JsonGateway | None = None
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        """Route here what etcd's gateway answers, whatever the verb."""
+        routes.add("/v3", lambda request: redirect(request, "/v3/"), *VERBS)
+        routes.websockets = ("/v3/", "/v3beta/")
+        for prefix in routes.websockets:
+            routes.add(prefix, self.handle, *VERBS)
+
+    def handle(self, request: Request) -> None:
+        """Answer a request, or keep it until the member is ready."""
+        if self._is_held():
+            self._waiting.append(request)
+            request.on_close = lambda: self._waiting.remove(request)
+            return
+        if request.connection.shown_name and self._has_users():
+            request.reply(NAME_IGNORED)
+            return
+        if self._gateway is None:
+            from trouped.api.json.gateway import JsonGateway
+
+            self._gateway = JsonGateway(
+                self._router,
+                self._intercept,
+                self._identify,
+                message_bytes_max=self._message_bytes_max,
+                max_txn_ops=self._max_txn_ops,
+                soon=self._loop.call_soon,
+                later=self._loop.call_later,
+            )
+        self._gateway.handle(request)
+
+    def release(self) -> None:
+        """Answer those who wait."""
+        waiting, self._waiting = self._waiting, []
+        for request in waiting:
+            request.on_close = None
+            self.handle(request)

@@ -1,0 +1,1 @@
+"""The gateway's write path and read path, for keys and leases."""

@@ -1,0 +1,158 @@
+"""Where clients of the v2 API come in: /v2/… by path and method. Loaded with --enable-v2 alone."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from html import escape
+from typing import Final
+from urllib.parse import quote_from_bytes, unquote_to_bytes
+
+from trouped.actors.gateway.kv.scans import turns
+from trouped.actors.gateway.v2.listings import V2Listings
+from trouped.actors.gateway.v2.stats import V2Stats
+from trouped.actors.gateway.v2.watches import V2Watches
+from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.sqlite_wal_reset import ListingGate
+from trouped.api.backend import Backend
+from trouped.api.v2.keys import KeysService
+from trouped.api.v2.members import MembersService, failure
+from trouped.api.v2.put_fast_path import PlainPuts
+from trouped.net.http.http1 import NO_SNIFFING, NOT_FOUND, HttpRoutes, Request, Response, clean_path
+from trouped.storage.read.reader import Reader
+
+VERBS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE")
+PATH_BYTES_MAX: Final = 4096
+"""As long as a whole request line may be on etcd's plain-text port."""
+BAD_ESCAPE: Final = Response(400, b"400 Bad Request", headers=(("Connection", "close"),))
+KEYS: Final = b"/v2/keys"
+KEYS_METHODS: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
+_BELOW_KEYS: Final = KEYS + b"/"
+
+
+class V2Door:
+    """The v2 API of one gateway."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        reader: Reader,
+        status: MemberWords,
+        stats: V2Stats,
+        count: Callable[[int], None],
+        *,
+        unguarded: bool,
+    ) -> None:
+        """`count(word)` counts a GatewayMetric.
+
+        `unguarded`: everybody is served, also while v3 asks for users.
+        """
+        self._stats = stats
+        self._status = status
+        self._unguarded = unguarded
+        asked = partial(count, GatewayMetric.V2_WATCHES)
+        self._watches = V2Watches(reader, lambda: status.applier.v2_index, self._is_refused, asked)
+        gate = ListingGate(lambda: status.applier.long_reads_rest_until_ns)
+        listings = V2Listings(reader, turns(backend, reader), backend.later, gate)
+
+        def told(found: bool, recursive: bool) -> None:
+            count(GatewayMetric.V2_GETS if found else GatewayMetric.V2_GETS_FAILED)
+            if recursive:
+                count(GatewayMetric.V2_GETS_RECURSIVE)
+
+        self._keys = KeysService(
+            backend, self._watches, listings, status.cluster_id, told, unguarded=unguarded
+        )
+        self._members = MembersService(backend, status.cluster_id)
+
+    def __len__(self) -> int:
+        """Return how many watches wait for events."""
+        return len(self._watches)
+
+    def look(self) -> None:
+        """Tell watches what is new; to be called after each commit, and by timers."""
+        self._watches.look()
+        self._stats.look()
+
+    def _is_refused(self) -> bool:
+        return self._status.asks_for_users and not self._unguarded
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        """Route here what begins with /v2/, as it comes."""
+        routes.add_unclean("/v2/", self.handle, *VERBS)
+        routes.quick = PlainPuts(self._keys, routes.heads).take
+
+    def handle(self, request: Request) -> None:
+        """Answer a request now or later."""
+        path = request.raw_path
+        if b"%" in path:
+            path = unquote_to_bytes(path)
+        if (b"//" in path or b"/." in path) and (cleaned := clean(path)) != path:
+            request.reply(moved(request, cleaned))
+            return
+        if len(path) > PATH_BYTES_MAX:
+            request.reply(Response(414, b"414 Request-URI Too Long", headers=NO_SNIFFING))
+        elif path.startswith(_BELOW_KEYS) or path == KEYS:
+            if request.method in KEYS_METHODS or _allows(request, *KEYS_METHODS):
+                self._keys.handle(request, path[len(KEYS) :].rstrip(b"/"))
+        elif self._is_refused():
+            request.reply(failure(401, "Insufficient credentials"))
+        else:
+            self._handle_others(request, path.decode("latin-1").removeprefix("/v2/"))
+
+    def _handle_others(self, request: Request, path: str) -> None:
+        members = self._members
+        if path.startswith("stats/") and (page := self._stats.answer(path[len("stats/") :])):
+            if _allows(request, "GET"):
+                request.reply(page)
+        elif path == "auth/enable" or path.startswith(("auth/users", "auth/roles")):
+            methods = ("GET",) if path in ("auth/users", "auth/roles") else ("GET", "PUT", "DELETE")
+            if _allows(request, *methods):
+                members.users(request, enabled=path == "auth/enable")
+        elif path == "machines":
+            if _allows(request, "GET", "HEAD"):
+                members.machines(request)
+        elif path == "members" or path.startswith("members/"):
+            name = path.removeprefix("members").removeprefix("/")
+            if not _allows(request, "GET", "POST", "DELETE", "PUT"):
+                return
+            if request.method == "GET":
+                if not name:
+                    members.members(request)
+                elif name == "leader":
+                    members.leader(request)
+                else:
+                    request.reply(members.failure(404, "Not found"))
+            elif request.method == "POST":
+                members.add(request)
+            else:
+                members.change(request, name)
+        else:
+            request.reply(NOT_FOUND)
+
+
+def clean(path: bytes) -> bytes:
+    """Return a path as Go's server wants it; a slash at its end stays."""
+    return clean_path(path.decode("latin-1")).encode("latin-1")
+
+
+def moved(request: Request, path: bytes) -> Response:
+    """Send a client to the clean path, as Go does: most come back with a GET."""
+    target = quote_from_bytes(path, safe="/$&+,:;=@~")
+    if request.query_string:
+        target += f"?{request.query_string}"
+    headers = (("Location", target),)
+    if request.method not in ("GET", "HEAD"):
+        return Response(301, content_type="", headers=headers)
+    body = f'<a href="{escape(target)}">Moved Permanently</a>.\n\n'.encode()
+    return Response(301, body, "text/html; charset=utf-8", headers)
+
+
+def _allows(request: Request, *methods: str) -> bool:
+    """Refuse a method that is none of these."""
+    if request.method in methods:
+        return True
+    allowed = (("Allow", ",".join(methods)), *NO_SNIFFING)
+    request.reply(Response(405, b"Method Not Allowed\n", headers=allowed))
+    return False

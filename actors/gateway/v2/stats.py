@@ -1,0 +1,142 @@
+"""/v2/stats: the member, its followers while it leads, and what was asked of the v2 store.
+
+What etcd counts by message is counted by batch here, and what is told of round trips is as exact as
+the buckets they are counted in.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from math import inf, sqrt
+from typing import Any, Final
+
+from trouped.actors.metrics.histograms import round_trips
+from trouped.actors.shared.layout import PEER_SLOTS, GatewayMetric, PeerMetric, TransportMetric
+from trouped.actors.shared.member_status import MemberWords
+from trouped.api.v2.members import failure
+from trouped.kv.v2.node import Action
+from trouped.kv.v2.tree import COUNTED
+from trouped.net.go_syntax import format_duration
+from trouped.net.http.http1 import Response
+from trouped.storage.read.reader import Reader
+from trouped.transport.shm.table import Board, Cell, Edge
+
+COUNTS: Final = {
+    Action.SET: "sets",
+    Action.DELETE: "delete",
+    Action.UPDATE: "update",
+    Action.CREATE: "create",
+    Action.COMPARE_AND_SWAP: "compareAndSwap",
+    Action.COMPARE_AND_DELETE: "compareAndDelete",
+}
+
+
+class V2Stats:
+    """Answers for one member, whichever gateway is asked."""
+
+    def __init__(self, board: Board, name: str, reader: Reader, status: MemberWords) -> None:
+        self._board = board
+        self._name = name
+        self._reader = reader
+        self._status = status
+        self._leader = 0
+        self._leader_since = time.time()
+
+    def look(self) -> None:
+        """Note who leads; to be called often."""
+        if self._status.leader != self._leader:
+            self._leader, self._leader_since = self._status.leader, time.time()
+
+    def answer(self, page: str) -> Response | None:
+        """Return a page: self, leader or store; None for any other."""
+        if page == "leader" and not self._status.is_leader:
+            return failure(403, "not current leader")
+        pages = {"self": self._self, "leader": self._followers, "store": self._store}
+        if page not in pages:
+            return None
+        body = json.dumps(pages[page](), separators=(",", ":")).encode()
+        return Response(200, body, "application/json")
+
+    def _self(self) -> dict[str, Any]:
+        status, board = self._status, self._board
+        started = min(board.get(name, Cell.STARTED_NS) or inf for name in board.names)
+        now = time.time()
+        age = time.clock_gettime(time.CLOCK_BOOTTIME) - started / 1e9
+        uptime = format_duration(int(1e9 * (now - self._leader_since))) if self._leader else ""
+        return {
+            "name": self._name,
+            "id": f"{status.member_id:x}",
+            "state": "StateLeader" if status.is_leader else "StateFollower",
+            "startTime": _time_text(now - age),
+            "leaderInfo": {
+                "leader": f"{self._leader:x}" if self._leader else "",
+                "uptime": uptime,
+                "startTime": _time_text(self._leader_since),
+            },
+            "recvAppendRequestCnt": self._messages("transport", "raft-node"),
+            "sendAppendRequestCnt": self._messages("raft-node", "transport"),
+        }
+
+    def _messages(self, sender: str, receiver: str) -> int:
+        edge = self._board.edge(sender, receiver)
+        return self._board.words[edge + Edge.SENT] + self._board.words[edge + Edge.SENT_ENDED]
+
+    def _followers(self) -> dict[str, Any]:
+        timings = round_trips(self._board)
+        counted = timings.read()
+        size = len(PeerMetric)
+        first = self._board.block("transport") + Cell.METRICS + TransportMetric.PEERS
+        followers = {}
+        for slot in range(first, first + PEER_SLOTS * size, size):
+            peer = self._board.words[slot : slot + size]
+            if peer[PeerMetric.ID]:
+                counts, total = counted.get(peer[PeerMetric.ID], ([], 0.0))
+                latency = {"current": peer[PeerMetric.ROUND_TRIP_NS] / 1e6}
+                failed = peer[PeerMetric.FAILURES] + peer[PeerMetric.DROPPED]
+                followers[f"{peer[PeerMetric.ID]:x}"] = {
+                    "latency": latency | spread(counts, timings.bounds, total),
+                    "counts": {"fail": failed, "success": sum(counts)},
+                }
+        return {"leader": f"{self._status.member_id:x}", "followers": followers}
+
+    def _store(self) -> dict[str, int]:
+        with self._reader.view() as view:
+            counts = view.v2().counts() or [0] * (2 * len(COUNTED) + 1)
+        found = {
+            "getsSuccess": self._of_gateways(GatewayMetric.V2_GETS),
+            "getsFail": self._of_gateways(GatewayMetric.V2_GETS_FAILED),
+        }
+        for place, action in enumerate(COUNTED):
+            found[f"{COUNTS[action]}Success"] = counts[place]
+            found[f"{COUNTS[action]}Fail"] = counts[place + len(COUNTED)]
+        watchers = self._of_gateways(GatewayMetric.V2_WATCHERS)
+        return found | {"expireCount": counts[-1], "watchers": watchers}
+
+    def _of_gateways(self, word: GatewayMetric) -> int:
+        names = [name for name in self._board.names if name.startswith("gateway-")]
+        return sum(self._board.get(name, Cell.METRICS + word) for name in names)
+
+
+def spread(counts: Sequence[int], bounds: Sequence[float], total: float) -> dict[str, float]:
+    """Return how long something takes, in ms, of buckets that are bounded in seconds."""
+    number = sum(counts)
+    if not number:
+        return dict.fromkeys(("average", "standardDeviation", "minimum", "maximum"), 0.0)
+    average = total / number
+    seen = [
+        (bounds[min(place, len(bounds) - 1)], count) for place, count in enumerate(counts) if count
+    ]
+    deviation = sqrt(sum(count * (bound - average) ** 2 for bound, count in seen) / number)
+    return {
+        "average": 1e3 * average,
+        "standardDeviation": 1e3 * deviation,
+        "minimum": 1e3 * min(seen[0][0], average),
+        "maximum": 1e3 * max(seen[-1][0], average),
+    }
+
+
+def _time_text(seconds: float) -> str:
+    return datetime.fromtimestamp(seconds, UTC).isoformat().removesuffix("+00:00") + "Z"

@@ -1,0 +1,1 @@
+"""Watch fan-out: reads events from the database and delivers them to watchers."""

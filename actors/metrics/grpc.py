@@ -1,0 +1,62 @@
+"""What clients have called, under the names of etcd's grpc library, from the sums of CallCounts.
+
+Every method has a line for each code, at 0 until it happens: who looks at rates would not see the
+first one else. That is a thousand lines, so their texts are made once and only numbers are put in.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import cache
+
+from trouped.actors.metrics.grpc_counts import RECEIVED, SENT, STARTED, Call
+from trouped.actors.metrics.text_format import head
+from trouped.kv.errors import Code
+from trouped.net.grpc.connection import Kind
+
+
+def code_name(code: int) -> str:
+    """Return a gRPC code as grpc-go spells it: OK, NotFound, DeadlineExceeded."""
+    name = Code(code).name
+    return name if name == "OK" else name.title().replace("_", "")
+
+
+@cache
+def _lines(call: Call) -> tuple[str, ...]:
+    """Return the lines of a method up to the number: handled by code, started, received, sent."""
+    (path, kind) = call
+    _, service, method = path.split("/")
+    labels = f'grpc_method="{method}",grpc_service="{service}",grpc_type="{kind}"}} '
+    codes = (f'grpc_server_handled_total{{grpc_code="{code_name(code)}",{labels}' for code in Code)
+    others = (f"grpc_server_{what}_total{{{labels}" for what in ("started", *_MESSAGES))
+    return *codes, *others
+
+
+_MESSAGES = ("msg_received", "msg_sent")
+
+
+def call_text(calls: Mapping[Call, Mapping[int, int]]) -> Iterator[str]:
+    """Yield the families' texts.
+
+    As in that library the end of a stream of requests counts as one received, and a refusal as a
+    message sent.
+    """
+    found = sorted(calls.items())
+    yield head("grpc_server_handled_total", "Calls answered, by code.", "counter")
+    for call, counts in found:
+        lines = _lines(call)
+        yield "".join([f"{lines[code]}{counts.get(code, 0)}\n" for code in Code])
+    yield head("grpc_server_started_total", "Calls begun.", "counter")
+    yield from (f"{_lines(call)[-3]}{counts.get(STARTED, 0)}\n" for call, counts in found)
+    yield head("grpc_server_msg_received_total", "Messages received.", "counter")
+    for call, counts in found:
+        ends = _ended(counts) if call[1] == Kind.BIDI.value else 0
+        yield f"{_lines(call)[-2]}{counts.get(RECEIVED, 0) + ends}\n"
+    yield head("grpc_server_msg_sent_total", "Messages sent.", "counter")
+    for call, counts in found:
+        sent = _ended(counts) if call[1] == Kind.UNARY.value else counts.get(SENT, 0)
+        yield f"{_lines(call)[-1]}{sent}\n"
+
+
+def _ended(counts: Mapping[int, int]) -> int:
+    return sum(counts.get(code, 0) for code in Code)

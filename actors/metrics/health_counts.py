@@ -1,0 +1,51 @@
+"""How the checks of /livez and /readyz went (etcd_server_healthcheck and its counter).
+
+A gateway has three words for each check: how often it passed, how often it failed, and when it was
+last made, whose lowest bit is the outcome: the newest of all gateways is told.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from trouped.actors.shared.layout import GatewayMetric
+from trouped.transport.shm.table import Board, Cell
+
+LIVEZ: Final = ("serializable_read",)
+READYZ: Final = ("data_corruption", "serializable_read", "linearizable_read", "non_learner")
+_WORDS: Final = 3
+_PLACES: Final = {
+    check: GatewayMetric.CHECKS + number * _WORDS
+    for number, check in enumerate(
+        [*(("livez", name) for name in LIVEZ), *(("readyz", name) for name in READYZ)]
+    )
+}
+
+
+class CheckCounts:
+    """The counts of one gateway; its successor goes on with them."""
+
+    def __init__(self, board: Board, name: str) -> None:
+        self._words = board.words
+        self._own = board.block(name) + Cell.METRICS
+
+    def note(self, page: str, check: str, *, passed: bool) -> None:
+        """Count a check that was made."""
+        place = self._own + _PLACES[page, check]
+        self._words[place + (not passed)] += 1
+        self._words[place + 2] = time.monotonic_ns() & ~1 | passed
+
+
+def total(board: Board) -> dict[tuple[str, str], tuple[int, int, bool]]:
+    """Return (page, check) -> how often it passed and failed, and whether it passed last."""
+    found = {}
+    gateways = [board.block(name) for name in board.names if name.startswith("gateway-")]
+    for check, place in _PLACES.items():
+        passed, failed, last = (
+            [board.words[block + Cell.METRICS + place + word] for block in gateways]
+            for word in range(_WORDS)
+        )
+        if any(last):
+            found[check] = sum(passed), sum(failed), bool(max(last) & 1)
+    return found

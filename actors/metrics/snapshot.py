@@ -1,0 +1,164 @@
+"""What `/metrics` says of snapshots, from the snapshotter's words of the board."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from trouped.actors.metrics.histograms import doubling, histogram, timings
+from trouped.actors.shared.layout import (
+    PEER_SLOTS,
+    SLOT_WORDS,
+    ApplierMetric,
+    SnapshotterMetric,
+    Timing,
+    Timings,
+)
+from trouped.transport.shm.table import Board, Cell
+
+if TYPE_CHECKING:
+    from prometheus_client.core import Metric
+
+_BOUNDS: Final = {
+    SnapshotterMetric.MAKE: doubling(0.01, 17),
+    SnapshotterMetric.SEND: doubling(0.1, 10),
+    SnapshotterMetric.RECEIVE: doubling(0.1, 10),
+}
+"""etcd's, in seconds."""
+_PEERS: Final = (("send", "To", 0), ("receive", "From", 2))
+"""etcd's word for a way, its label for the other member, and where the Timings of it are."""
+_HISTOGRAMS: Final = (
+    (
+        "etcd_disk_backend_snapshot_duration_seconds",
+        "The latency distribution of backend snapshots.",
+        SnapshotterMetric.MAKE,
+    ),
+    (
+        "trouped_snapshot_send_duration_seconds",
+        "The latency distribution of snapshots sent to other members.",
+        SnapshotterMetric.SEND,
+    ),
+    (
+        "etcd_snap_db_save_total_duration_seconds",
+        "The total latency distributions of v3 snapshot save",
+        SnapshotterMetric.RECEIVE,
+    ),
+)
+_GAUGES: Final = (
+    (
+        "trouped_snapshot_sends_in_flight",
+        "Members that are being sent a snapshot, or wait for one.",
+        SnapshotterMetric.SENDING,
+    ),
+    (
+        "trouped_snapshot_receives_in_flight",
+        "Snapshots that are being received.",
+        SnapshotterMetric.RECEIVING,
+    ),
+)
+_COUNTERS: Final = (
+    ("trouped_snapshot_files_made", "Snapshot files made.", SnapshotterMetric.FILES_MADE),
+    ("trouped_snapshot_sends", "Snapshots sent.", SnapshotterMetric.SENT),
+    ("trouped_snapshot_send_failures", "Sends that failed.", SnapshotterMetric.SEND_FAILURES),
+    ("trouped_snapshot_sent_bytes", "Bytes of chunks sent.", SnapshotterMetric.SENT_BYTES),
+    ("trouped_snapshot_receives", "Snapshots received.", SnapshotterMetric.RECEIVED),
+    (
+        "trouped_snapshot_receive_failures",
+        "Receives that failed.",
+        SnapshotterMetric.RECEIVE_FAILURES,
+    ),
+    (
+        "trouped_snapshot_received_bytes",
+        "Bytes of chunks received.",
+        SnapshotterMetric.RECEIVED_BYTES,
+    ),
+    (
+        "trouped_snapshot_rejected",
+        "Messages of other members' snapshotters that were of no use.",
+        SnapshotterMetric.REJECTED,
+    ),
+    ("trouped_database_files_purged", "Database files purged.", SnapshotterMetric.PURGED),
+)
+
+
+def snapshot_times(board: Board, word: SnapshotterMetric) -> Timing:
+    """Return one of the snapshotter's histograms, in etcd's buckets."""
+    return Timing(board, "snapshotter", word, _BOUNDS[word])
+
+
+class PeerSnapshots:
+    """Transfers by the member at their other end: how long they took, or that they failed."""
+
+    def __init__(self, board: Board, place: int) -> None:
+        """`place` is one of _PEERS."""
+        size = PEER_SLOTS * SLOT_WORDS
+        first = SnapshotterMetric.PEERS + place * size
+        bounds = _BOUNDS[SnapshotterMetric.SEND]
+        self.times = Timings(board, "snapshotter", first, PEER_SLOTS, bounds)
+        self.failures = Timings(board, "snapshotter", first + size, PEER_SLOTS, ())
+
+
+def sends(board: Board) -> PeerSnapshots:
+    """Return what is counted of snapshots sent."""
+    return PeerSnapshots(board, _PEERS[0][2])
+
+
+def receives(board: Board) -> PeerSnapshots:
+    """Return what is counted of snapshots received."""
+    return PeerSnapshots(board, _PEERS[1][2])
+
+
+def _peer_families(board: Board) -> Iterator[Metric]:
+    from prometheus_client.core import GaugeMetricFamily, Metric
+
+    first = board.block("snapshotter") + Cell.METRICS
+    receivers = first + SnapshotterMetric.RECEIVERS
+    under_way = {
+        "send": set(board.words[receivers : receivers + PEER_SLOTS]),
+        "receive": {board.words[first + SnapshotterMetric.SENDER]},
+    }
+    for way, label, place in _PEERS:
+        known = PeerSnapshots(board, place)
+        times, failures = known.times.read(), known.failures.read()
+        for ending, found in (("success", times), ("failures", failures)):
+            name = f"etcd_network_snapshot_{way}_{ending}"
+            family = Metric(name, f"Snapshots, {way}: {ending}.", "counter")
+            for peer, (counts, _) in found.items():
+                family.add_sample(name, {label: f"{peer:x}"}, sum(counts))
+            yield family
+        busy = GaugeMetricFamily(
+            f"etcd_network_snapshot_{way}_inflights_total",
+            f"Whether there is a snapshot to {way} now.",
+            labels=(label,),
+        )
+        for peer in sorted({*under_way[way], *times, *failures} - {0}):
+            busy.add_metric((f"{peer:x}",), peer in under_way[way])
+        yield busy
+        yield timings(
+            f"etcd_network_snapshot_{way}_total_duration_seconds",
+            f"How long it took to {way} snapshots.",
+            (label,),
+            lambda peer: (f"{peer:x}",),
+            known.times,
+        )
+
+
+def snapshot_families(board: Board) -> Iterator[Metric]:
+    """Yield the metric families that are about snapshots."""
+    from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+    def word(number: SnapshotterMetric) -> int:
+        return board.get("snapshotter", Cell.METRICS + number)
+
+    for name, text, number in _GAUGES:
+        yield GaugeMetricFamily(name, text, value=word(number))
+    for name, text, number in _COUNTERS:
+        yield CounterMetricFamily(name, text, value=word(number))
+    yield CounterMetricFamily(
+        "trouped_snapshot_installs",
+        "Received snapshots that the database went over to.",
+        value=board.get("applier", Cell.METRICS + ApplierMetric.INSTALLS),
+    )
+    for name, text, number in _HISTOGRAMS:
+        yield histogram(name, text, snapshot_times(board, number))
+    yield from _peer_families(board)

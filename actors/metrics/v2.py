@@ -1,0 +1,39 @@
+"""What `/metrics` says of the v2 API's store, once somebody has used it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from trouped.actors.shared.layout import ApplierMetric, GatewayMetric
+from trouped.kv.v2.text import ACTIONS
+from trouped.kv.v2.tree import COUNTED
+from trouped.transport.shm.table import Board, Cell
+
+
+def v2_families(board: Board) -> Iterator[Metric]:
+    """Yield etcd's families of that store; requests that were refused count too."""
+    gateways = [name for name in board.names if name.startswith("gateway-")]
+
+    def of_gateways(word: GatewayMetric) -> int:
+        return sum(board.get(name, Cell.METRICS + word) for name in gateways)
+
+    first = board.block("applier") + Cell.METRICS + ApplierMetric.V2_COUNTS
+    counts = board.words[first : first + 2 * len(COUNTED) + 1]
+    recursive = of_gateways(GatewayMetric.V2_GETS_RECURSIVE)
+    gets = of_gateways(GatewayMetric.V2_GETS) + of_gateways(GatewayMetric.V2_GETS_FAILED)
+    prefix = "etcd_debugging_store_"
+    reads = CounterMetricFamily(f"{prefix}reads", "Reads on this member.", labels=("action",))
+    reads.add_metric(("get",), gets - recursive)
+    reads.add_metric(("getRecursive",), recursive)
+    yield reads
+    writes = CounterMetricFamily(f"{prefix}writes", "Changes asked for.", labels=("action",))
+    for place, action in enumerate(COUNTED):
+        writes.add_metric((ACTIONS[action],), counts[place] + counts[place + len(COUNTED)])
+    yield writes
+    yield CounterMetricFamily(f"{prefix}expires", "Nodes that expired.", value=counts[-1])
+    watches = of_gateways(GatewayMetric.V2_WATCHES)
+    yield CounterMetricFamily(f"{prefix}watch_requests", "Watches asked for.", value=watches)
+    watchers = of_gateways(GatewayMetric.V2_WATCHERS)
+    yield GaugeMetricFamily(f"{prefix}watchers", "Watches that wait.", value=watchers)

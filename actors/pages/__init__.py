@@ -1,1 +1,0 @@
-"""What a gateway tells over HTTP: health, metrics, and the pages under /debug."""

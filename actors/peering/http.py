@@ -1,0 +1,74 @@
+"""What a member's peer port answers to HTTP: the pages of etcd's that are not for members alone."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterable
+from http import HTTPStatus
+from typing import Any, Final
+
+from trouped.kv.version import VERSION
+from trouped.transport.peers.peer import PeerMember
+
+_NOT_FOUND: Final = b"404 page not found\n"
+
+
+class PeerPages:
+    """Answers from what it was told last; one thread tells, any may ask."""
+
+    def __init__(self) -> None:
+        self._pages: dict[str, tuple[bytes, str]] = {}
+
+    def tell(self, cluster_id: int, cluster_version: str, members: Iterable[PeerMember]) -> None:
+        """Say what is to be shown from now on; `cluster_version` is "" before it is decided."""
+        listed = [_shown(member) for member in sorted(members, key=lambda one: one.id)]
+        versions = {
+            "etcdserver": VERSION,
+            "etcdcluster": cluster_version or "not_decided",
+            "storage": cluster_version or "unknown",
+        }
+        self._pages = {
+            "/members": (_json(listed) + b"\n", f"X-Etcd-Cluster-Id: {cluster_id:x}\r\n"),
+            "/version": (_json(versions), ""),
+        }
+
+    def answer(self, head: bytes) -> bytes:
+        """Return the response to a request; the connection ends with it."""
+        method, _, rest = head.partition(b"\r\n")[0].decode("latin-1").partition(" ")
+        path = rest.partition(" ")[0].partition("?")[0]
+        if path not in self._pages:
+            return _response(404, _NOT_FOUND, method=method)
+        body, fields = self._pages[path]
+        if method != "GET":
+            return _response(405, b"Method Not Allowed\n", "Allow: GET\r\n", method=method)
+        return _response(200, body, fields, "application/json")
+
+
+def _response(
+    status: int, body: bytes, fields: str = "", kind: str = "", *, method: str = "GET"
+) -> bytes:
+    if not kind:
+        kind = "text/plain; charset=utf-8"
+        fields += "X-Content-Type-Options: nosniff\r\n"
+    date = time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime())
+    head = (
+        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: {kind}\r\n{fields}"
+        f"Date: {date}\r\nContent-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+    )
+    return head.encode() + (b"" if method == "HEAD" else body)
+
+
+def _shown(member: PeerMember) -> dict[str, Any]:
+    shown: dict[str, Any] = {"id": member.id, "peerURLs": member.urls}
+    if member.is_learner:
+        shown["isLearner"] = True
+    if member.name:
+        shown["name"] = member.name
+    if member.client_urls:
+        shown["clientURLs"] = member.client_urls
+    return shown
+
+
+def _json(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode()

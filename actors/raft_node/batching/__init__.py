@@ -1,0 +1,1 @@
+"""Decides when the raft node sends proposals, read requests and appends."""

@@ -1,0 +1,1 @@
+"""The base classes of all actors, with their instrumentation and fault hooks."""

@@ -1,0 +1,1 @@
+"""The transport: owns the peer port and the links to the other members."""

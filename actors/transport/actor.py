@@ -1,0 +1,519 @@
+"""Links to the other members; what goes over them is forwarded unread.
+
+Owns      all connections to and from peers (none are dialled in a cluster of one).
+Receives  PeerMessages from the raft node, the snapshotter, the lessor and the compactor;
+          PeersChanged from the raft node, when the list of members in the database is another.
+Sends     PeerReceived to these four, one per batch and actor; PeerLinks to the raft node: which
+          peers missed something, at most once a tick, and which have closed their connection;
+          PeerPlaces to it: whose raft nodes it can dial itself.
+Crashes   on a message of any other type, on an address it can't listen on, on keys it can't read.
+          Links are rebuilt within milliseconds: root keeps the listening socket, raft retries.
+
+Who this member is comes from the raft node's words on the board, who the others are from the
+database; until both are there nothing is dialled and what is to be sent is dropped. Who joins a
+running cluster is told by its members first (joining.py). Members that the database does not list
+yet say so themselves.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from trouped.actors.messages import (
+    PeerLinks,
+    PeerMessages,
+    PeerPlaces,
+    PeerReceived,
+    PeersChanged,
+)
+from trouped.actors.metrics.histograms import round_trips
+from trouped.actors.peering.joining import is_invited, read_invitation
+from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
+from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.faults import DELAY_SECONDS_MAX, BadFaultError, number_of, seconds_of
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import (
+    PEER_NAME_WORDS,
+    PEER_SLOTS,
+    DirectMetric,
+    PeerMetric,
+    TransportMetric,
+)
+from trouped.actors.shared.peer_status import DirectWords
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
+from trouped.base.records import replaced
+from trouped.storage.db.database import exists
+from trouped.storage.fs.failures import LostDataError
+from trouped.storage.read.reader import Reader
+from trouped.transport.local.context import ActorContext
+from trouped.transport.local.control import Handler
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.peers.frame import Reason, pack_version
+from trouped.transport.peers.lanes import Lane
+from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received
+from trouped.transport.peers.tcp.connection import Place
+from trouped.transport.peers.zeromq.connection import Timing
+from trouped.transport.peers.zeromq.curve import Keys
+from trouped.transport.shm.table import words_of
+
+if TYPE_CHECKING:
+    from trouped.actors.peering.tls import PeerTls
+
+SOON_SECONDS: Final = 0.01
+MEMBERS_SECONDS: Final = 1.0
+UNHEALTHY_SECONDS: Final = 5.0
+ACTOR_OF_LANE: Final = {
+    Lane.CONTROL: "raft-node",
+    Lane.APPEND: "raft-node",
+    Lane.SNAPSHOT: "snapshotter",
+    Lane.LEASE: "lessor",
+    Lane.HASH: "compactor",
+}
+_COUNTED: Final = (
+    (TransportMetric.SENT_BYTES, "sent_bytes"),
+    (TransportMetric.RECEIVED_BYTES, "received_bytes"),
+    (TransportMetric.DROPPED, "dropped"),
+    (TransportMetric.LOST_FRAMES, "lost_frames"),
+    (TransportMetric.INBOUND_CLOSED, "inbound_closed"),
+)
+
+
+_DIRECT: Final = (DirectMetric.SENT_BYTES, DirectMetric.RECEIVED_BYTES, DirectMetric.DROPPED)
+"""What the raft node counts of the first of these."""
+
+
+class FaultsDisabledError(ValueError):
+    """Links are only cut on a member that was started with --enable-faults."""
+
+
+class Transport(Actor):
+    """See the module docstring."""
+
+    def __init__(self, context: ActorContext) -> None:
+        config = context.config
+        self._timing = Timing(
+            int(config["heartbeat_interval_ms"]) / 1000, int(config["election_timeout_ms"]) / 1000
+        )
+        self.tick_seconds = self._timing.heartbeat_seconds  # type: ignore[misc]  # per member
+        super().__init__(context)
+        self._directory = context.data_dir / "member" / "db"
+        self._reader: Reader | None = None
+        self._peers: Peers | None = None
+        self._tls: PeerTls | None = None
+        self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
+        self._shown: tuple[int, str, list[PeerMember]] = (0, "", [])
+        self._wanted_index = 0
+        self._shared = TransportStateWriter(self.board)
+        self._raft = RaftState(self.board)
+        self._applier = ApplierState(self.board)
+        self._next_members = 0.0
+        self._places: list[Place] = []
+        self._next_warning = time.monotonic() + UNHEALTHY_SECONDS
+        self._round_trips = round_trips(self.board)
+        self._direct = DirectWords(self.board)
+        self._faults_lock = threading.Lock()
+        self._told = [0] * (len(_COUNTED) + len(Reason))
+        self._shown_names: dict[int, str] = {}
+        self._shared.active_peers = self._shared.standing = self._shared.faults = 0
+
+    def control_verbs(self) -> dict[str, Handler]:
+        """Return `peers` and the faults of links, see `_fault`."""
+        return {
+            "peers": lambda _: self.stats(),
+            "cut": self._fault(
+                lambda request: {
+                    side: True
+                    for side, word in (("cut_in", "in"), ("cut_out", "out"))
+                    if request.get("direction", "both") in (word, "both")
+                }
+            ),
+            "pause": self._fault(lambda _: {"paused": True}),
+            "resume": self._fault(lambda _: {"paused": False}),
+            "delay": self._fault(
+                lambda request: {
+                    "delay_seconds": number_of(request, "seconds", 0.1, DELAY_SECONDS_MAX)
+                }
+            ),
+            "drop": self._fault(
+                lambda request: {"drop_ratio": number_of(request, "ratio", 1.0, 1.0)}
+            ),
+            "duplicate": self._fault(
+                lambda request: {"duplicate_ratio": number_of(request, "ratio", 1.0, 1.0)}
+            ),
+            "mend": self._fault(lambda _: None),
+        }
+
+    # ---- from the member to its peers ----
+
+    @handles(PeerMessages)
+    def forward(self, message: PeerMessages) -> None:
+        """Hand on to the peers named; what can't go now waits a little, or is dropped."""
+        if self._peers is None:
+            self.count(TransportMetric.DROPPED, len(message.payloads))
+            return
+        self._peers.send(message.to, message.lanes, message.payloads)
+
+    @handles(PeersChanged)
+    def peers_changed(self, message: PeersChanged) -> None:
+        """Look at the members as soon as the database has that index."""
+        self._wanted_index = max(self._wanted_index, message.index)
+        self._next_members = 0.0
+        self.actor_inbox.wake_at(0.0)
+
+    # ---- from peers to the member ----
+
+    @handles(Flush)
+    def flush(self, _: Flush) -> None:
+        """Hand on what has come, one message per actor; tell at once who is gone."""
+        if self._peers is None:
+            return
+        received = self._peers.take()
+        if received.payloads:
+            self._deliver(received)
+        if self._peers.lost:
+            self._tell_links([], self._peers.take_lost())
+
+    def _deliver(self, received: Received) -> None:
+        if max(received.lanes) <= Lane.APPEND:
+            self._hand_on("raft-node", received)
+            return
+        parts: dict[str, Received] = {}
+        for sender, lane, payload in zip(
+            received.senders, received.lanes, received.payloads, strict=True
+        ):
+            part = parts.setdefault(ACTOR_OF_LANE[Lane(lane)], Received([], [], []))
+            part.senders.append(sender)
+            part.lanes.append(lane)
+            part.payloads.append(payload)
+        for actor, part in parts.items():
+            self._hand_on(actor, part)
+
+    def _hand_on(self, actor: str, part: Received) -> None:
+        message = PeerReceived(part.senders, part.lanes, part.payloads)
+        if not self.links.is_open(actor) or not self.send(actor, message, len(part.payloads)):
+            self.count(TransportMetric.UNDELIVERED, len(part.payloads))
+
+    def _tell_links(self, unreachable: list[int], lost: list[int]) -> None:
+        for peer in lost:
+            self.log.warning("lost connection with peer", **{"remote-peer-id": f"{peer:x}"})
+        if self.links.is_open("raft-node"):
+            self.send("raft-node", PeerLinks(unreachable, lost))
+
+    def welcome(self, receiver: str, have: int) -> list[int]:
+        """A new raft node knows of nobody who can be dialled."""
+        if receiver == "raft-node":
+            self._places = []
+        return []
+
+    def _tell_places(self) -> None:
+        """Tell the raft node whom it can dial itself, when that changes."""
+        assert self._peers is not None
+        places = self._peers.places()
+        if places == self._places or not self.links.is_open("raft-node"):
+            return
+        columns = (
+            [place.member for place in places],
+            [place.host for place in places],
+            [place.address for place in places],
+            [place.port for place in places],
+            [place.is_secure for place in places],
+        )
+        if self.send("raft-node", PeerPlaces(*columns)):
+            self._places = places
+
+    def _tell_faults(self, now: float) -> None:
+        """Have the raft node send by here alone while links are broken on purpose. Any thread."""
+        assert self._peers is not None
+        with self._faults_lock:
+            faults = self._peers.faults.table.values()
+            broken = self.links.faults is not None or any(now < fault.until for fault in faults)
+            self._shared.faults = int(broken)
+
+    # ---- time ----
+
+    @handles(Tick)
+    def tick(self, message: Tick) -> None:
+        """Start once it is known who is who; keep links and words up to date."""
+        now = message.now
+        if now >= self._next_members or (self._peers is not None and self._peers.has_strangers):
+            self._read_members(now)
+        if self._peers is None:
+            return
+        self._peers.applied_index = self._applier.applied_index
+        self._peers.tick(now)
+        unreachable = self._peers.take_unreachable()
+        if unreachable:
+            self._tell_links(unreachable, [])
+        self._tell_places()
+        self._tell_faults(now)
+        if now >= self._next_warning:
+            self._next_warning = now + UNHEALTHY_SECONDS
+            self._tell_unhealthy()
+        self._publish()
+
+    def _tell_unhealthy(self) -> None:
+        """Say which peers do not answer, in the words of etcd's prober."""
+        assert self._peers is not None
+        for link in self._peers.links.values():
+            if link.active_since is None:
+                self.log.warning(
+                    "prober detected unhealthy status",
+                    **{"remote-peer-id": f"{link.member.id:x}"},
+                    error=link.trouble,
+                )
+
+    def _read_members(self, now: float) -> None:
+        """Read who the members are; again soon if the database is behind what was told."""
+        self._next_members = now + SOON_SECONDS
+        if self._reader is None and exists(self._directory):
+            self._reader = Reader(self._directory)
+        if self._reader is not None:
+            self._reader.reopen()
+            with self._reader.view() as view:
+                index, past = view.applied_index, view.past()
+                version, release = view.cluster_version(), view.release()
+                members = [
+                    PeerMember(
+                        member.id,
+                        member.name,
+                        member.peer_urls,
+                        bool(member.client_urls),
+                        member.client_urls,
+                        member.is_learner,
+                    )
+                    for member in view.members()
+                ]
+            if self._peers is None and (members or is_invited(self.context.data_dir)):
+                self._start()
+            if self._peers is not None:
+                strangers = self._strangers(members, past.removed, now)
+                self._peers.cluster_version = pack_version(version) if version else 0
+                self._peers.set_members(members, past.removed, index=index, strangers=strangers)
+                self._shown = self._peers.settings.cluster_id, version or "", members
+                if self._tls is not None:
+                    self._tls.pages.tell(*self._shown)
+                self._limit_plaintext(release)
+                if index >= self._wanted_index:
+                    self._next_members = now + MEMBERS_SECONDS
+        self.actor_inbox.wake_at(self._next_members)
+
+    def _strangers(
+        self, members: list[PeerMember], removed: Iterable[int], now: float
+    ) -> list[PeerMember]:
+        """Return which members by their own word are to be heard. Raises LostDataError.
+
+        All of them by who joins. By others after a while: mostly the database lists them then, and
+        to the only voter there can't be any.
+        """
+        assert self._peers is not None
+        found = self._peers.strangers({member.id for member in members} | set(removed))
+        if found and self._raft.sole_voter:
+            raise LostDataError(
+                "the cluster has members that are unknown here: this data directory is not the one "
+                "that this member had. Remove it from the cluster and add it again"
+            )
+        own = self._peers.settings.member_id
+        patience = self._timing.election_seconds if own in {one.id for one in members} else 0.0
+        return [stranger.member for stranger in found if now >= stranger.since + patience]
+
+    def _limit_plaintext(self, release: int) -> None:
+        """End each use of plaintext for good once no member needs it; see plaintext_fallback.py."""
+        assert self._peers is not None
+        if self.context.config.get("unsafe_peer_plaintext"):
+            return
+        if release:
+            self._peers.end_fallback()
+            self._mark(NO_FALLBACK)
+        if self._peers.refuses_plaintext and self._mark(TLS_ONLY):
+            self.log.info("no member needs plaintext: plaintext is refused from now on")
+
+    def _mark(self, marker: Path) -> bool:
+        """Write a marker file once; return whether this call has written it."""
+        if marker in self._markers:
+            return False
+        try:
+            mark(self.context.data_dir, marker)
+        except OSError:  # a full disk must not stop the transport; the next call tries again
+            return False
+        self._markers.add(marker)
+        return True
+
+    def _start(self) -> None:
+        """Listen, if the raft node has said who this member is."""
+        member_id = self._raft.member_id
+        cluster_id = self._raft.cluster_id
+        if member_id and cluster_id:
+            sockets = self.context.sockets.get("peer", ())
+            settings = self._settings(member_id, cluster_id, sockets)
+            if self.context.config.get("speaks_peer_tls"):
+                settings = self._with_tls(settings)
+            self._peers = Peers(settings, self.actor_inbox, self.log)
+            self._peers.heard_directly = self._raft.heard_seconds
+            if is_invited(self.context.data_dir):
+                self._peers.expect(read_invitation(self.context.data_dir).members)
+
+    def _settings(
+        self, member_id: int, cluster_id: int, descriptors: tuple[int, ...]
+    ) -> PeerSettings:
+        config = self.context.config
+        secret, allowed = config.get("peer_curve_secret_file"), config.get("peer_curve_allow_dir")
+        is_direct = config.get("experimental_direct_peer_links") and descriptors and not secret
+        return PeerSettings(
+            member_id=member_id,
+            cluster_id=cluster_id,
+            urls=tuple(config.get("listen_peer_urls") or ()),
+            descriptors=descriptors,
+            timing=self._timing,
+            keys=Keys(Path(secret), Path(allowed)) if secret and allowed else None,
+            run_dir=self.context.run_dir if is_direct else None,
+            page=self._page,
+        )
+
+    def _page(self, head: bytes) -> bytes:
+        """Answer who asks the peer port for a page in plaintext."""
+        from trouped.actors.peering.http import PeerPages  # few do
+
+        pages = PeerPages()
+        pages.tell(*self._shown)
+        return pages.answer(head)
+
+    def _with_tls(self, settings: PeerSettings) -> PeerSettings:
+        # Here, because members without TLS need none of it.
+        from trouped.actors.peering.tls import PeerTls, door_settings, sort_listeners
+
+        own, config = self.context, self.context.config
+        plain, secure = sort_listeners(settings.descriptors, config["speaks"]["peer"])
+        self._tls = tls = PeerTls(config, self.log)
+        door = door_settings(tls, config, own.data_dir, own.run_dir, secure)
+        if door.plaintext and not door.keeps_plaintext:
+            self.log.warning("plaintext is allowed while a member may still run release 0.1")
+        elif secure and door.accepts_http_peers and not door.keeps_plaintext:
+            self.log.warning("plaintext is accepted while a member runs at an http:// peer URL")
+        return replaced(settings, descriptors=plain, tls=replaced(door, run_dir=settings.run_dir))
+
+    def _publish(self) -> None:
+        """Bring this actor's words up to date."""
+        peers = self._peers
+        assert peers is not None
+        self._shared.active_peers = len(peers.active())
+        self._shared.lowest_version = peers.lowest_version()
+        self._shared.lowest_release = peers.lowest_release()
+        self._shared.standing = peers.standing
+        words: list[int] = [word for word, _ in _COUNTED]
+        words += [TransportMetric.REJECTED + reason for reason in Reason]
+        totals = [getattr(peers, name) for _, name in _COUNTED] + peers.rejected
+        direct_totals = self._direct.totals()
+        for place, counted in enumerate(_DIRECT):
+            totals[place] += direct_totals[counted]
+        for word, total, told in zip(words, totals, self._told, strict=True):
+            if total != told:
+                self.count(word, total - told)
+        self._told = totals
+        links = list(peers.links.values())[:PEER_SLOTS]
+        statuses = [
+            PeerStatus(
+                link.member.id,
+                int((link.active_since or 0) * 1e9),
+                int(link.round_trip_seconds * 1e9),
+                link.applied_index,
+            )
+            for link in links
+        ]
+        self._shared.set_peers(statuses)
+        for slot in range(PEER_SLOTS):
+            first = TransportMetric.PEERS + slot * len(PeerMetric)
+            if slot >= len(links):
+                self.metric(first + PeerMetric.ID, 0)
+                continue
+            link = links[slot]
+            direct = self._direct.of(link.member.id)
+            self.metric(first + PeerMetric.ACTIVE_SINCE_NS, statuses[slot].active_since_ns)
+            self.metric(first + PeerMetric.ROUND_TRIP_NS, statuses[slot].round_trip_ns)
+            self.metric(first + PeerMetric.DISCONNECTED, link.disconnected)
+            for seconds in link.round_trips:
+                self._round_trips.observe(link.member.id, seconds)
+            link.round_trips.clear()
+            self.metric(
+                first + PeerMetric.SENT_BYTES, link.sent_bytes + direct[DirectMetric.SENT_BYTES]
+            )
+            received = link.received_bytes + direct[DirectMetric.RECEIVED_BYTES]
+            self.metric(first + PeerMetric.RECEIVED_BYTES, received)
+            self.metric(first + PeerMetric.FAILURES, link.failures + direct[DirectMetric.FAILURES])
+            self.metric(first + PeerMetric.DROPPED, link.dropped + direct[DirectMetric.DROPPED])
+            self.metric(first + PeerMetric.VERSION, link.version)
+            self.metric(first + PeerMetric.APPLIED_INDEX, link.applied_index)
+            if self._shown_names.get(slot) != link.member.name:
+                self._show_name(slot, link.member.name)
+            self.metric(first + PeerMetric.ID, link.member.id)
+
+    def _show_name(self, slot: int, name: str) -> None:
+        """Put as much of a peer's name on the board as there is room for."""
+        first = TransportMetric.PEER_NAMES + slot * PEER_NAME_WORDS
+        for place, word in enumerate(words_of(name, PEER_NAME_WORDS)):
+            self.metric(first + place, word)
+        self._shown_names[slot] = name
+
+    # ---- the control mailbox, on its own thread ----
+
+    def stats(self) -> dict[str, Any]:
+        """Return a table of all links."""
+        if self._peers is None:
+            return {"peers": []}
+        stats = self._peers.stats()
+        for peer in stats["peers"]:
+            direct = self._direct.of(int(peer["id"], 16))
+            for name in ("sent_bytes", "received_bytes", "dropped", "failures"):
+                peer[name] += direct[DirectMetric[name.upper()]]
+            peer["direct"] = {
+                "outbound": direct[DirectMetric.OUTBOUND],
+                "inbound": direct[DirectMetric.INBOUND],
+            }
+        return stats
+
+    def _fault(self, change: Callable[[dict[str, Any]], dict[str, Any] | None]) -> Handler:
+        """Return a handler that changes the fault of links.
+
+        A request may name `peer` (member id as a number or in hexadecimal, or a name; all peers
+        without) and `for` (seconds, as for every fault). A change of None mends.
+        """
+
+        def handle(request: dict[str, Any]) -> dict[str, Any]:
+            if not self.context.config.get("enable_faults"):
+                raise FaultsDisabledError("start the member with --enable-faults")
+            peers = self._peers
+            now = time.monotonic()
+            try:
+                fields = change(request)
+                if fields and any(fields.values()):
+                    fields["until"] = now + seconds_of(request)
+            except BadFaultError as error:
+                return {"error": str(error)}
+            if peers is None:
+                if fields is None:
+                    return {"peers": []}
+                raise LookupError("no links yet")
+            chosen = peers.find(request.get("peer"))
+            for peer in chosen:
+                if fields is None:
+                    peers.faults.mend(peer)
+                else:
+                    peers.faults.change(peer, now, **fields)
+            self._tell_faults(now)
+            return {"peers": [f"{peer:x}" for peer in chosen]}
+
+        return handle
+
+    def on_stop(self) -> None:
+        """Close all links. Runs on the actor's thread."""
+        if self._peers is not None:
+            self._peers.close()
+
+
+def main(context: ActorContext) -> None:
+    """Run the transport of one member."""
+    run(Transport, context)

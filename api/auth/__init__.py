@@ -1,0 +1,1 @@
+"""Authenticates and authorizes client requests."""

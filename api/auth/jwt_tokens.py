@@ -1,0 +1,159 @@
+"""Tokens signed by whoever gave them: `--auth-token jwt,sign-method=RS256,priv-key=…,pub-key=…`.
+
+A token's `exp` and `nbf` are wall-clock times, as the JWT standard and etcd have it, so the
+machines that sign and verify need synchronised clocks. Loaded only where it is asked for.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from math import inf
+from pathlib import Path
+from typing import Any, Final, cast
+
+import jwt
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    PublicFormat,
+    load_pem_private_key,
+    load_pem_public_key,
+)
+from cryptography.x509 import load_pem_x509_certificate
+from jwt.algorithms import HMACAlgorithm
+
+from trouped.api.auth.tokens import Source
+from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
+from trouped.net.go_syntax import parse_duration
+from trouped.net.tls import pem
+
+TTL_SECONDS: Final = 300.0
+INVALID_OPTIONS: Final = "auth: invalid auth options"
+MISSING_KEY: Final = "auth: missing key data"
+MISMATCH: Final = "auth: public and private keys don't match"
+VERIFY_ONLY: Final = "auth: token signing attempted with verify-only key"
+_MALFORMED: Final = (ValueError, TypeError, OverflowError, RecursionError)
+"""What some versions of PyJWT let through: for JSON that is too deep, before they verify it."""
+_KINDS: Final[dict[str, Any]] = {
+    "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
+    "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
+    "ES": (ec.EllipticCurvePrivateKey, ec.EllipticCurvePublicKey),
+    "Ed": (ed25519.Ed25519PrivateKey, ed25519.Ed25519PublicKey),
+}
+_CURVES: Final = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
+
+
+class _AnySecretHmac(HMACAlgorithm):
+    """HMAC that takes any bytes as its secret, as etcd's does.
+
+    PyJWT refuses secrets that look like asymmetric keys, which protects verifiers that accept
+    several algorithms with one key. Only the configured algorithm is accepted here.
+    """
+
+    def prepare_key(self, key: str | bytes) -> bytes:
+        return key.encode() if isinstance(key, str) else key
+
+
+class JwtTokens:
+    """Signs and reads tokens with the keys that the options name."""
+
+    def __init__(self, options: str) -> None:
+        """`options` are those of --auth-token, after `jwt,`. Raises ValueError with etcd's text."""
+        named = dict(option.partition("=")[::2] for option in options.split(",") if option)
+        self.method = named.get("sign-method", "")
+        try:
+            ttl = named.get("ttl", "")
+            self.ttl = parse_duration(ttl) / 1e9 if ttl else TTL_SECONDS
+            private, public = (
+                Path(named[name]).read_bytes() if named.get(name) else b""
+                for name in ("priv-key", "pub-key")
+            )
+        except (OSError, ValueError) as error:
+            raise ValueError(INVALID_OPTIONS) from error
+        self._signs, self._reads = _keys(self.method, private, public)
+        self._jws = jwt.PyJWS([self.method])
+        if self.method.startswith("HS"):
+            self._jws.unregister_algorithm(self.method)
+            digest = getattr(HMACAlgorithm, "SHA" + self.method[2:])
+            self._jws.register_algorithm(self.method, _AnySecretHmac(digest))
+        if self._signs is not None:
+            self._try_key()
+
+    def _try_key(self) -> None:
+        """Raise ValueError if the key does not fit the method, so that no login finds that out."""
+        try:
+            self._jws.decode(self.sign("", 0), self._reads, [self.method])
+        except (jwt.PyJWTError, ValueError) as error:
+            raise ValueError(
+                f"auth: the key of --auth-token does not fit sign-method={self.method}: {error}"
+            ) from error
+
+    def sign(self, user: str, revision: int) -> str:
+        """Return a token of a user. Raises ValueError where there is only a public key."""
+        if self._signs is None:
+            raise ValueError(VERIFY_ONLY)
+        claims = {"username": user, "revision": revision, "exp": int(time.time() + self.ttl)}
+        payload = json.dumps(claims, separators=(",", ":")).encode()
+        return self._jws.encode(payload, self._signs, self.method)
+
+    def find(self, token: str, source: Source, now: float) -> tuple[str, int | None, float]:
+        """See Tokens."""
+        try:
+            claims = json.loads(self._jws.decode(token, self._reads, [self.method]))
+            seconds_left = _seconds_left(claims)
+        except (jwt.PyJWTError, *_MALFORMED) as error:
+            raise EtcdError(INVALID_AUTH_TOKEN) from error
+        user, revision = claims.get("username"), claims.get("revision")
+        if not isinstance(user, str) or not isinstance(revision, int | float):
+            raise EtcdError(INVALID_AUTH_TOKEN)
+        if not 0 <= revision < 1 << 63:  # JSON in Python has infinity, and what is no number
+            raise EtcdError(INVALID_AUTH_TOKEN)
+        return user, int(revision), now + seconds_left
+
+
+def _seconds_left(claims: Any) -> float:
+    """Return how long a token stays valid. Raises ValueError or TypeError if it is not valid."""
+    if not isinstance(claims, dict):
+        raise TypeError("the claims are not a JSON object")
+    now, expires = time.time(), claims.get("exp", inf)
+    if not claims.get("nbf", 0) <= now < expires:
+        raise ValueError("the token has expired or is not valid yet")
+    return float(expires) - now
+
+
+def _keys(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
+    """Return what signs, None without it, and what verifies. Raises ValueError."""
+    if method.startswith("HS"):
+        if not private:
+            raise ValueError(MISSING_KEY)
+        return private, private
+    if method[:2] not in _KINDS:
+        raise ValueError("unsupported signing method: *jwt.signingMethodNone")
+    if not private and not public:
+        raise ValueError(MISSING_KEY)
+    wanted_private, wanted_public = _KINDS[method[:2]]
+    try:
+        signs = load_pem_private_key(pem.normalize(private), None) if private else None
+        reads = _public_key(pem.normalize(public)) if public else signs and signs.public_key()
+    except (TypeError, UnsupportedAlgorithm) as error:  # encrypted, or of an unknown kind
+        raise ValueError(f"auth: {error}") from error
+    if (signs and not isinstance(signs, wanted_private)) or not isinstance(reads, wanted_public):
+        raise ValueError(f"auth: the key of --auth-token is of the wrong type for {method}")
+    if method in _CURVES and (curve := cast(Any, reads).curve.name) != _CURVES[method]:
+        raise ValueError(f"auth: {method} needs a key on the curve {_CURVES[method]}, not {curve}")
+    if signs and _raw(signs.public_key()) != _raw(reads):
+        raise ValueError(MISMATCH)
+    return signs, reads
+
+
+def _public_key(data: bytes) -> Any:
+    if b"CERTIFICATE" in data:
+        return load_pem_x509_certificate(data).public_key()
+    return load_pem_public_key(data)
+
+
+def _raw(key: Any) -> bytes:
+    found: bytes = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return found

@@ -1,0 +1,1 @@
+"""The JSON gateway: the gRPC services as JSON over HTTP and WebSocket."""

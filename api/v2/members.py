@@ -1,0 +1,227 @@
+"""/v2/members and /v2/machines: who the members are, and changes to them, as JSON."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Sequence
+from typing import Any, Final
+
+from trouped.api.backend import Backend
+from trouped.api.json.go_errors import TOO_SOON, reason
+from trouped.kv.cluster import Kind, Member
+from trouped.kv.errors import MEMBER_NOT_FOUND, PEER_URL_EXIST, Status
+from trouped.kv.v2.text import quoted
+from trouped.net.containment import guarded
+from trouped.net.http.http1 import NO_SNIFFING, Request, Response
+from trouped.net.urls import URLS_MAX, parse_urls
+
+JSON: Final = "application/json"
+START_SECONDS: Final = 5.0
+"""How long who asks for the members waits for the first to tell where it serves."""
+LOOK_SECONDS: Final = 0.05
+_ENDED: Final = "unexpected end of JSON input"
+_UNFIT: Final = "json: cannot unmarshal {} into Go"
+_GO_TYPE: Final = 'struct { PeerURLs []string "json:\\"peerURLs\\"" }'
+_HEX_ID: Final = re.compile(r"[0-9a-fA-F]{1,16}")
+_BROKEN: Final = re.compile("[\ud800-\udfff]")
+"""Bytes that are no UTF-8, and halves of escaped characters: Go reads U+FFFD instead."""
+
+
+def failure(status: int, text: str, headers: tuple[tuple[str, str], ...] = ()) -> Response:
+    """Return an answer that tells what is wrong."""
+    return Response(status, f'{{"message":{quoted(text.encode())}}}'.encode(), JSON, headers)
+
+
+def member_text(member: Member) -> str:
+    """Return a member as JSON."""
+    peers, clients = (
+        "[" + ",".join(quoted(url.encode()) for url in urls) + "]"
+        for urls in (member.peer_urls, member.client_urls)
+    )
+    name = quoted(member.name.encode())
+    return f'{{"id":"{member.id:x}","name":{name},"peerURLs":{peers},"clientURLs":{clients}}}'
+
+
+def _peer_urls(body: bytes) -> list[str]:
+    """Return the URLs that a body lists. Raises ValueError with the text of Go's decoder."""
+    found = json.loads(body.decode("utf-8", "surrogateescape"))
+    if not isinstance(found, dict | None):
+        raise ValueError(f"{_UNFIT.format(_kind(found))} value of type {_GO_TYPE}")
+    urls = (found or {}).get("peerURLs")
+    if not isinstance(urls, list | None):
+        raise ValueError(f"{_UNFIT.format(_kind(urls))} struct field .peerURLs of type []string")
+    if urls and len(urls) > URLS_MAX:
+        raise ValueError(f"trouped: a member has {URLS_MAX} URLs at most")
+    for url in urls or ():
+        if not isinstance(url, str):
+            raise ValueError(f"{_UNFIT.format(_kind(url))} struct field .peerURLs of type string")
+    if not urls:
+        raise ValueError("no valid URLs given")
+    return [_BROKEN.sub("\ufffd", url) for url in urls]
+
+
+def _kind(value: Any) -> str:
+    """Return Go's word for what a JSON value is."""
+    kinds = {bool: "bool", str: "string", dict: "object", list: "array"}
+    return kinds.get(type(value), "number")
+
+
+class _Change:
+    """A request for a change of the members; waits for it as a call does."""
+
+    def __init__(self, service: MembersService, request: Request, member_id: int) -> None:
+        self.closed = False
+        self._service = service
+        self._request = request
+        self._member_id = member_id
+        request.on_close = self.close
+
+    def close(self) -> None:
+        self.closed = True
+        self._request.on_close = None
+
+    def reply(self, response: Response) -> None:
+        self.close()
+        self._request.reply(response)
+
+    def fail(self, status: Status) -> None:
+        if status is PEER_URL_EXIST:
+            self.reply(self._service.failure(409, "membership: peerURL exists"))
+        elif status is MEMBER_NOT_FOUND:
+            self.close()
+            self._service.tell_missing(self._request, self._member_id)
+        else:
+            self.reply(self._service.failure(500, "Internal Server Error"))
+
+
+class MembersService:
+    """Answers for the members. Changes are for root where v3 has users: who asks here has none."""
+
+    def __init__(self, backend: Backend, cluster_id: int) -> None:
+        self._backend = backend
+        self._headers = (("X-Etcd-Cluster-Id", f"{cluster_id:x}"),)
+
+    def failure(self, status: int, text: str) -> Response:
+        """Return an answer that tells what is wrong."""
+        return failure(status, text, self._headers)
+
+    def machines(self, request: Request) -> None:
+        """Tell the client URLs of all members, as text."""
+
+        def serve(members: Sequence[Member]) -> Response:
+            urls = sorted(url for member in members for url in member.client_urls)
+            return Response(200, ", ".join(urls).encode())
+
+        self._read(request, serve)
+
+    def users(self, request: Request, *, enabled: bool) -> None:
+        """Tell whether users are `enabled`, and nothing else of them: there are none."""
+        if enabled and request.method == "GET":
+            request.reply(Response(200, b'{"enabled":false}\n', JSON, self._headers))
+        else:
+            request.reply(self.failure(501, "trouped: the v2 API has no users here"))
+
+    def members(self, request: Request) -> None:
+        """List the members."""
+
+        def serve(members: Sequence[Member]) -> Response:
+            text = f'{{"members":[{",".join(map(member_text, members))}]}}\n'
+            return Response(200, text.encode(), JSON, self._headers)
+
+        self._read(request, serve)
+
+    def leader(self, request: Request) -> None:
+        """Tell which member leads."""
+
+        def serve(members: Sequence[Member]) -> Response:
+            leader = self._backend.status().leader
+            for member in members:
+                if member.id == leader:
+                    return Response(200, f"{member_text(member)}\n".encode(), JSON, self._headers)
+            return self.failure(503, "During election")
+
+        self._read(request, serve)
+
+    def _read(self, request: Request, answer: Any) -> None:
+        """Answer from the list of members, once a founded cluster has told where they serve."""
+        waiting: Any = _Change(self, request, 0)
+        until = time.monotonic() + START_SECONDS
+
+        def serve(view: Any, waiting: Any) -> None:
+            members = view.members()
+            if any(member.client_urls for member in members) or time.monotonic() > until:
+                waiting.reply(answer(members))
+            else:
+                self._backend.later(LOOK_SECONDS, guarded(waiting, ask))
+
+        def ask() -> None:
+            self._backend.read(waiting, serve, serializable=True)
+
+        ask()
+
+    # --- changes ----------------------------------------------------------------------------------
+
+    def add(self, request: Request) -> None:
+        """Add a member, as a voter."""
+        urls = self._urls(request)
+        if urls is not None:
+            self._change(request, "add", Member(0, peer_urls=urls))
+
+    def change(self, request: Request, name: str) -> None:
+        """Give a member other peer URLs, or remove it; `name` is its id in hexadecimal."""
+        if not name:
+            headers = (*self._headers, *NO_SNIFFING)
+            request.reply(Response(405, b"Method Not Allowed\n", headers=headers))
+        elif not _HEX_ID.fullmatch(name):
+            request.reply(self.failure(404, f"No such member: {name}"))
+        elif request.method == "DELETE":
+            self._change(request, "remove", Member(int(name, 16)))
+        elif (urls := self._urls(request)) is not None:
+            self._change(request, "update", Member(int(name, 16), peer_urls=urls))
+
+    def _urls(self, request: Request) -> tuple[str, ...] | None:
+        """Return the peer URLs that a request brings; without any it is answered."""
+        kind = request.headers.get("content-type", "")
+        if kind.partition(";")[0].strip().lower() != JSON:
+            text = f"Bad Content-Type {kind}, accept application/json"
+            request.reply(self.failure(415, text))
+            return None
+        try:
+            return tuple(map(str, parse_urls(_peer_urls(request.body))))
+        except json.JSONDecodeError as error:
+            text = reason(error)
+            request.reply(self.failure(400, _ENDED if text == TOO_SOON else text))
+        except (ValueError, RecursionError) as error:
+            request.reply(self.failure(400, str(error)))
+        return None
+
+    def _change(self, request: Request, kind: Kind, member: Member) -> None:
+        if self._backend.status().asks_for_users:
+            request.reply(self.failure(401, "Insufficient credentials"))
+            return
+        waiting: Any = _Change(self, request, member.id)
+
+        def done(members: Sequence[Member], member: Member) -> None:
+            if kind == "add":
+                text = f"{member_text(member)}\n".encode()
+                waiting.reply(Response(201, text, JSON, self._headers))
+            else:
+                waiting.reply(Response(204, b"", "", self._headers))
+
+        self._backend.change_members(waiting, kind, member, done)
+
+    def tell_missing(self, request: Request, member_id: int) -> None:
+        """Answer who asks for a member that is not there, or not there any more."""
+        waiting: Any = _Change(self, request, member_id)
+
+        def serve(view: Any, waiting: Any) -> None:
+            if member_id not in view.past().removed:
+                waiting.reply(self.failure(404, f"No such member: {member_id:x}"))
+            elif request.method == "DELETE":
+                waiting.reply(self.failure(410, f"Member permanently removed: {member_id:x}"))
+            else:
+                waiting.reply(self.failure(500, "Internal Server Error"))
+
+        self._backend.soon(lambda: self._backend.read(waiting, serve, serializable=True))

@@ -1,0 +1,272 @@
+"""etcdserverpb.KV: validate, then put into the log or read a view.
+
+Rules, in the order they are applied:
+1. What is malformed or invalid is refused here, with etcd's error, and changes nothing.
+2. Put, DeleteRange, Compact and a Txn that writes go through the log as the client's own bytes.
+3. Range and a Txn that only reads are served from the database, linearizable unless the request
+   says serializable (for a Txn: every range in it).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from trouped.api.backend import Backend
+from trouped.api.v3.validate import (
+    check_compact_request,
+    check_delete_request,
+    check_put_request,
+    check_range_request,
+    check_txn_request,
+)
+from trouped.etcdpb.rpc_pb2 import (
+    AlarmType,
+    CompactionRequest,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    TxnRequest,
+)
+from trouped.kv.auth.permissions import check_range, check_txn
+from trouped.kv.batch import Op
+from trouped.kv.errors import (
+    NO_SPACE,
+    NOT_SUPPORTED_FOR_LEARNER,
+    REQUEST_TOO_LARGE,
+    TOO_MANY_OPS,
+    Code,
+    EtcdError,
+    Status,
+)
+from trouped.kv.quota import hides_puts
+from trouped.kv.range import has_filters, is_in_key_order, is_small
+from trouped.kv.txn import CHECKS, is_read_only, is_serializable, is_small_txn
+from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.frames import MALFORMED_MESSAGE, MALFORMED_REQUEST
+
+M = TypeVar("M", bound=Message)
+ROOMLESS_BYTES: Final = 1024
+"""An answer this small is sent whether the client reads or not: requests cost it as much."""
+NO_CUSTOM_SORT = "RangeStream does not support custom sort orders"
+NO_FILTERS = "RangeStream does not support revision filters"
+
+
+def parsed(message_type: type[M], call: Call, data: bytes) -> M | None:
+    """Parse a request; a malformed one is answered as grpc-go does and None is returned."""
+    try:
+        return message_type.FromString(data)
+    except DecodeError as error:
+        if message_type is TxnRequest and "MaxDepth" in str(error):
+            call.fail(TOO_MANY_OPS)  # nested more than 50 deep; etcd says this at --max-txn-ops
+            return None
+        text = MALFORMED_REQUEST if call.method.is_unary else MALFORMED_MESSAGE
+        call.finish(Code.INTERNAL, text)
+        return None
+
+
+class KvService:
+    """The methods of etcdserverpb.KV."""
+
+    def __init__(self, backend: Backend, *, max_txn_ops: int, max_request_bytes: int) -> None:
+        self._backend = backend
+        self._guard = backend.guard
+        self._status = backend.status()
+        self._max_txn_ops = max_txn_ops
+        self._max_request_bytes = max_request_bytes
+
+    def methods(self) -> dict[bytes, Method]:
+        """Return what to route here."""
+        prefix = b"/etcdserverpb.KV/"
+        return {
+            prefix + b"Range": Method.unary(self.range),
+            prefix + b"RangeStream": Method.server_stream(self.range_stream, ends=True),
+            prefix + b"Put": Method.unary(self.put),
+            prefix + b"DeleteRange": Method.unary(self.delete_range),
+            prefix + b"Txn": Method.unary(self.txn),
+            prefix + b"Compact": Method.unary(self.compact),
+        }
+
+    def put(self, call: Call, data: bytes) -> None:
+        """Put one key."""
+        try:
+            request = PutRequest.FromString(data)
+            check_put_request(request)
+            if len(data) > self._max_request_bytes:
+                raise EtcdError(REQUEST_TOO_LARGE)
+        except EtcdError as error:
+            call.fail(error.status)
+        except DecodeError:
+            parsed(PutRequest, call, data)
+        else:
+            self._backend.propose(Op.PUT, data, call)
+
+    def range(self, call: Call, data: bytes) -> None:
+        """Read a key or a range."""
+        request = self._checked(RangeRequest, call, data, check_range_request)
+        if request is None:
+            return
+        if not request.serializable and self._status.is_learner:
+            call.fail(NOT_SUPPORTED_FOR_LEARNER)
+            return
+        if not is_small(request):
+            self._backend.scan(call, request, serializable=request.serializable, stream=False)
+            return
+
+        guard = self._guard
+
+        def serve(view: Any, call: Call) -> None:
+            if guard.on and (request.range_end or not guard.may_read(call, request.key)):
+                check_range(guard.state, guard.caller(call, view), request)
+            body = view.range(request)
+            if len(body) > ROOMLESS_BYTES and not call.take_room(len(body)):
+                # Once more, when the client has read: no later view is staler than this one.
+                self._backend.scan(call, request, serializable=True, stream=False)
+                return
+            call.reply(self._backend.header(view.revision) + body)
+
+        def found(view: Any) -> bytes | None:
+            if guard.on:
+                return None
+            body = view.range(request)
+            short = len(body) <= ROOMLESS_BYTES
+            return self._backend.header(view.revision) + body if short else None
+
+        # A range may take longer than the waiting that is saved.
+        ahead = None if request.range_end else found
+        self._backend.read(call, serve, serializable=request.serializable, found=ahead)
+
+    def range_stream(self, call: Call, data: bytes) -> None:
+        """Read a range in pieces of one revision; what comes is what `range` would answer.
+
+        With a sort target and no order etcd sorts each piece by itself, and so repeats and loses
+        keys of more than ten.
+        """
+        request = self._checked(RangeRequest, call, data, check_range_request)
+        if request is None:
+            return
+        if not is_in_key_order(request):
+            call.finish(Code.UNIMPLEMENTED, NO_CUSTOM_SORT)
+        elif has_filters(request):
+            call.finish(Code.UNIMPLEMENTED, NO_FILTERS)
+        else:
+            self._backend.scan(call, request, serializable=request.serializable, stream=True)
+
+    def delete_range(self, call: Call, data: bytes) -> None:
+        """Delete a key or a range."""
+        request = self._checked(DeleteRangeRequest, call, data, check_delete_request)
+        if request is not None:
+            self._write(call, Op.DELETE_RANGE, data)
+
+    def txn(self, call: Call, data: bytes) -> None:
+        """Compare, then do one of two branches, at one revision."""
+
+        def check(request: TxnRequest) -> None:
+            check_txn_request(request, self._max_txn_ops)
+
+        request = self._checked(TxnRequest, call, data, check)
+        if request is None:
+            return
+        if not is_read_only(request):
+            call.context = request  # for refused()
+            if hides_puts(request) and len(data) <= self._max_request_bytes:
+                self._backend.propose_if(check_space, Op.TXN, data, call)
+            else:
+                self._write(call, Op.TXN, data)
+            return
+
+        serializable = is_serializable(request)
+        if not is_small_txn(request):
+            self._backend.scan_txn(call, request, serializable=serializable)
+            return
+
+        guard = self._guard
+
+        def serve(view: Any, call: Call) -> None:
+            if guard.on:
+                check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
+            body = view.txn(request)
+            if len(body) > ROOMLESS_BYTES and not call.take_room(len(body)):
+                self._backend.scan_txn(call, request, serializable=True)
+                return
+            call.reply(self._backend.header(view.revision) + body)
+
+        self._backend.read(call, serve, serializable=serializable)
+
+    def compact(self, call: Call, data: bytes) -> None:
+        """Forget history below a revision; with `physical`, answer when it is gone from disk."""
+        request = self._checked(CompactionRequest, call, data, check_compact_request)
+        if request is None:
+            return
+        answer = _PhysicalCompaction(self._backend, call, request) if request.physical else call
+        self._backend.propose(Op.COMPACT, data, answer)
+
+    def _write(self, call: Call, op: int, data: bytes) -> None:
+        if len(data) > self._max_request_bytes:
+            call.fail(REQUEST_TOO_LARGE)
+        else:
+            self._backend.propose(op, data, call)
+
+    def _checked(
+        self, message_type: type[M], call: Call, data: bytes, check: Callable[[M], None]
+    ) -> M | None:
+        request = parsed(message_type, call, data)
+        if request is None:
+            return None
+        try:
+            check(request)
+        except EtcdError as error:
+            call.fail(error.status)
+            return None
+        return request
+
+
+def check_space(view: Any) -> None:
+    """Refuse to put anything while the NOSPACE alarm is raised."""
+    if any(kind == AlarmType.NOSPACE for _, kind in view.alarms()):
+        raise EtcdError(NO_SPACE)
+
+
+def refused(backend: Backend, call: Call, status: Status) -> None:
+    """Answer a call whose request the log has refused.
+
+    Of several faults of a txn etcd names the first one's. Nothing has changed, so whatever refuses
+    the txn a moment later is as true an answer.
+    """
+    request = call.context
+    if not isinstance(request, TxnRequest) or status not in CHECKS:
+        call.fail(status)
+        return
+
+    def serve(view: Any, call: Call) -> None:
+        view.check_txn(request)
+        call.fail(status)
+
+    backend.read(call, serve, serializable=True)
+
+
+class _PhysicalCompaction:
+    """Answers a Compact when the pruning has reached its revision."""
+
+    def __init__(self, backend: Backend, call: Call, request: CompactionRequest) -> None:
+        self._backend = backend
+        self._call = call
+        self._revision = request.revision
+
+    @property
+    def closed(self) -> bool:
+        return self._call.closed
+
+    def fail(self, status: Any) -> None:
+        """Refuse the call."""
+        self._call.fail(status)
+
+    def answered(self, revision: int, body: bytes) -> None:
+        """The compaction is logged; wait for the disk."""
+
+        def done() -> None:
+            self._call.reply(self._backend.header(revision) + body)
+
+        self._backend.when_pruned(self._revision, self._call, done)

@@ -1,0 +1,220 @@
+"""etcdserverpb.Maintenance: what a member tells of itself, alarms, and who is to lead."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from trouped.api.auth.admin_only import as_root
+from trouped.api.backend import Backend
+from trouped.api.v3.kv import parsed
+from trouped.etcdpb.rpc_pb2 import (
+    AlarmRequest,
+    AlarmResponse,
+    AlarmType,
+    DefragmentRequest,
+    DowngradeRequest,
+    DowngradeResponse,
+    HashKVRequest,
+    HashKVResponse,
+    HashRequest,
+    HashResponse,
+    MoveLeaderRequest,
+    SnapshotRequest,
+    StatusRequest,
+    StatusResponse,
+)
+from trouped.kv.batch import Op
+from trouped.kv.errors import (
+    BAD_LEADER_TRANSFEREE,
+    CLUSTER_VERSION_UNAVAILABLE,
+    DOWNGRADE_IN_PROCESS,
+    INVALID_DOWNGRADE_TARGET_VERSION,
+    NO_LEADER,
+    NOT_LEADER,
+    UNKNOWN_METHOD,
+    WRONG_DOWNGRADE_VERSION_FORMAT,
+    Code,
+    EtcdError,
+)
+from trouped.kv.version import VERSION, downgrade_target
+from trouped.net.containment import guarded
+from trouped.net.grpc.connection import Call, Method
+
+ABLE_RELEASE: Final = 2
+"""Members of this release and later can carry out a downgrade (kv.version.RELEASE)."""
+OLD_MEMBERS: Final = "trouped: a member of an older release could not carry this out; upgrade it"
+
+
+def alarm_name(alarm: int) -> str:
+    """Return what Go prints of an alarm: its number if it has no name."""
+    return AlarmType.Name(alarm) if alarm in AlarmType.values() else str(alarm)
+
+
+class MaintenanceService:
+    """The methods of etcdserverpb.Maintenance."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    def methods(self) -> dict[bytes, Method]:
+        """Return what to route here."""
+        prefix = b"/etcdserverpb.Maintenance/"
+        return {
+            prefix + b"Status": Method.unary(self.status),
+            prefix + b"Alarm": Method.unary(self.alarm),
+            prefix + b"Hash": Method.unary(self.hash),
+            prefix + b"HashKV": Method.unary(self.hash_kv),
+            prefix + b"Defragment": Method.unary(self.defragment),
+            prefix + b"Downgrade": Method.unary(self.downgrade),
+            prefix + b"MoveLeader": Method.unary(self.move_leader),
+            prefix + b"Snapshot": Method.server_stream(self.snapshot, ends=True),
+        }
+
+    def status(self, call: Call, data: bytes) -> None:
+        """Tell version, size, leader and indexes; served without asking anyone."""
+        if parsed(StatusRequest, call, data) is None:
+            return
+        status = self._backend.fresh_status()
+
+        def serve(view: Any, call: Call) -> None:
+            self._backend.guard.check_known(call, view)
+            response = StatusResponse(
+                version=VERSION,
+                dbSize=status.db_bytes,
+                leader=status.leader,
+                raftIndex=status.committed_index,
+                raftTerm=status.term,
+                raftAppliedIndex=view.applied_index,
+                dbSizeInUse=status.db_in_use_bytes,
+                isLearner=status.is_learner,
+                storageVersion=view.cluster_version() or "",
+                dbSizeQuota=status.quota_bytes,
+            )
+            if not status.leader:
+                response.errors.append(NO_LEADER.text)
+            for member_id, alarm in view.alarms():
+                whose = f"memberID:{member_id} " if member_id else ""
+                response.errors.append(f"{whose}alarm:{alarm_name(alarm)}")
+            target = view.downgrade()
+            response.downgradeInfo.enabled = bool(target)
+            response.downgradeInfo.targetVersion = target
+            call.reply(self._backend.header(view.revision) + response.SerializeToString())
+
+        self._backend.read(call, serve, serializable=True)
+
+    def alarm(self, call: Call, data: bytes) -> None:
+        """List the alarms, from a fresh view; raise or clear one, through the log."""
+        request = parsed(AlarmRequest, call, data)
+        if request is None:
+            return
+        if request.action != AlarmRequest.GET:
+            propose = self._backend.propose
+            as_root(self._backend, call, lambda: propose(Op.ALARM, data, call))
+            return
+
+        def serve(view: Any, call: Call) -> None:
+            self._backend.guard.check_known(call, view)
+            response = AlarmResponse()
+            for member_id, alarm in view.alarms():
+                if request.alarm in (0, alarm):  # whose they are is not asked, as by etcd
+                    response.alarms.add(memberID=member_id, alarm=alarm)
+            call.reply(self._backend.header(view.revision) + response.SerializeToString())
+
+        self._backend.read(call, serve, serializable=False)
+
+    def hash(self, call: Call, data: bytes) -> None:
+        """Hash the whole state; members that have applied the same agree. Not etcd's value."""
+        if parsed(HashRequest, call, data) is None:
+            return
+
+        def finished(revision: int, digest: int) -> None:
+            response = HashResponse(hash=digest)
+            call.reply(self._backend.header(revision) + response.SerializeToString())
+
+        self._backend.hash_state(call, finished)
+
+    def defragment(self, call: Call, data: bytes) -> None:
+        """Give free space of this member's database back to the file system."""
+        if parsed(DefragmentRequest, call, data) is not None:
+            self._backend.defragment(call)
+
+    def downgrade(self, call: Call, data: bytes) -> None:
+        """Judge, begin or cancel a downgrade of the cluster's version; files don't change by it.
+
+        etcd too says that a cancellation in vain was one.
+        """
+        request = parsed(DowngradeRequest, call, data)
+        if request is None:
+            return
+        action = request.action
+        if action not in DowngradeRequest.DowngradeAction.values():
+            call.fail(UNKNOWN_METHOD)
+            return
+        target = None
+        if action != DowngradeRequest.CANCEL:
+            try:
+                target = downgrade_target(request.version)
+            except ValueError:
+                call.fail(WRONG_DOWNGRADE_VERSION_FORMAT)
+                return
+        old_members = 0 < self._backend.status().lowest_release <= ABLE_RELEASE
+
+        def serve(view: Any, call: Call) -> None:
+            version = view.cluster_version()
+            if version is None:
+                raise EtcdError(CLUSTER_VERSION_UNAVAILABLE)
+            major, minor = downgrade_target(version)
+            under_way = view.downgrade()
+            if target is not None:
+                if target != (major, minor - 1):
+                    raise EtcdError(INVALID_DOWNGRADE_TARGET_VERSION)
+                if under_way:
+                    raise EtcdError(DOWNGRADE_IN_PROCESS)
+            if action == DowngradeRequest.ENABLE or (target is None and under_way):
+                if old_members or view.release() < ABLE_RELEASE:
+                    call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
+                    return
+                wanted = f"{major}.{minor - 1}.0".encode() if target else b""
+                self._backend.soon(guarded(call, self._backend.propose, Op.DOWNGRADE, wanted, call))
+                return
+            response = DowngradeResponse(version=f"{major}.{minor}")
+            call.reply(self._backend.header(view.revision) + response.SerializeToString())
+
+        self._backend.read(call, serve, serializable=action == DowngradeRequest.CANCEL)
+
+    def hash_kv(self, call: Call, data: bytes) -> None:
+        """Hash the history up to a revision; equal over members and over a compaction there."""
+        request = parsed(HashKVRequest, call, data)
+        if request is None:
+            return
+
+        def finished(revision: int, digest: int, compact_revision: int, at: int) -> None:
+            response = HashKVResponse(
+                hash=digest, compact_revision=compact_revision, hash_revision=at
+            )
+            call.reply(self._backend.header(revision) + response.SerializeToString())
+
+        self._backend.hash_kv(call, request.revision, finished)
+
+    def snapshot(self, call: Call, data: bytes) -> None:
+        """Stream a backup of this member's database, as it is now."""
+        if parsed(SnapshotRequest, call, data) is not None:
+            self._backend.snapshot(call)
+
+    def move_leader(self, call: Call, data: bytes) -> None:
+        """Have this member, which leads, hand leadership to a voter."""
+        request = parsed(MoveLeaderRequest, call, data)
+        if request is None:
+            return
+        if not self._backend.status().is_leader:
+            call.fail(NOT_LEADER)
+            return
+        target = request.targetID
+
+        def serve(view: Any, call: Call) -> None:
+            if any(member.id == target and not member.is_learner for member in view.members()):
+                self._backend.move_leader(call, target)
+            else:
+                call.fail(BAD_LEADER_TRANSFEREE)
+
+        self._backend.read(call, serve, serializable=True)

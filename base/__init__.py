@@ -1,0 +1,1 @@
+"""Record classes and settings that every other layer may use."""

@@ -1,0 +1,1 @@
+"""The programs `trouped` and `troupectl`: they parse arguments, dispatch and print."""

@@ -1,0 +1,286 @@
+"""What the commands of `troupectl` do; but for health, which has no time to load all this."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from trouped.base.page_address import page_url
+from trouped.base.redaction import map_strings, printable, redact_urls
+from trouped.cli.privileges import become_data_owner, enter_run_directory
+from trouped.observe import (
+    crash,
+    edges,
+    events,
+    explain,
+    fault_client,
+    peek,
+    peers,
+    recorder,
+    state,
+    tap,
+    top,
+    tree,
+)
+from trouped.observe.member_view import BOARD_FILE, MemberView, ObserveError
+from trouped.transport.local.control import ControlTimeoutError
+from trouped.transport.peers.zeromq.keygen import generate_keys
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the command that was parsed; return the exit code. Raises RunDirectoryError."""
+    if arguments.command == "keygen":  # needs no member
+        return _keygen(arguments)
+    try:
+        if arguments.command == "crash":  # reports outlive their member
+            return _crash(_crash_directory(arguments), arguments)
+        return _COMMANDS[arguments.command](MemberView(enter_run_directory(arguments)), arguments)
+    except (ObserveError, ControlTimeoutError) as error:
+        print(f"troupectl: {printable(str(error))}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        return 130
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        return 0
+
+
+def _told(arguments: argparse.Namespace, found: Any) -> bool:
+    """Print what was found as JSON if that is wanted."""
+    if arguments.json:
+        print(json.dumps(map_strings(redact_urls, found)))
+    return bool(arguments.json)
+
+
+def _tree(view: MemberView, arguments: argparse.Namespace) -> int:
+    found = tree.tree(view)
+    if not _told(arguments, found):
+        from trouped.cli.render.console import show
+        from trouped.cli.render.tree import drawn
+
+        show(drawn, found)
+    return 0
+
+
+def _top(view: MemberView, arguments: argparse.Namespace) -> int:
+    if not (arguments.once or arguments.json) and sys.stdout.isatty():
+        from trouped.cli.render.top import follow
+
+        follow(view)
+        return 0
+    links = peers.PeerRates(view)
+    rows = top.once(view)
+    if not _told(arguments, rows):
+        from trouped.cli.render.console import show
+        from trouped.cli.render.top import drawn
+
+        show(drawn, rows, title=view.info["name"], links=links.rows())
+    return 0
+
+
+def _edges(view: MemberView, arguments: argparse.Namespace) -> int:
+    links = peers.PeerRates(view)
+    rows = edges.edges(view)
+    if not _told(arguments, rows):
+        from trouped.cli.render.console import show
+        from trouped.cli.render.edges import drawn
+
+        show(drawn, rows, links=links.rows())
+    return 0
+
+
+def _events(view: MemberView, arguments: argparse.Namespace) -> int:
+    if arguments.follow:
+        return _follow_events(view, arguments)
+    answer = tree.ask_root(view, "events")
+    if answer is None:
+        print("troupectl: root does not answer", file=sys.stderr)
+        return 1
+    if not _told(arguments, answer["events"]):
+        for event in answer["events"]:
+            print(printable(events.line(event)))
+    return 0
+
+
+def _follow_events(view: MemberView, arguments: argparse.Namespace) -> int:
+    """Print events, a line each, until the member has ended."""
+    with events.EventReader(view) as reader:
+        while (view.run_dir / BOARD_FILE).exists():
+            for event in reader.read() or ():
+                if not _told(arguments, event):
+                    print(printable(events.line(event)))
+                sys.stdout.flush()
+            time.sleep(events.POLL_SECONDS)
+    return 0
+
+
+def _page(view: MemberView, arguments: argparse.Namespace) -> int:
+    key = fault_client.key(view.run_dir)
+    url = view.info.get("page_url")
+    if url is None:  # a member of 0.1 or 0.2
+        urls = {purpose: view.info.get(f"{purpose}_urls", ()) for purpose in ("http", "metrics")}
+        url = page_url(urls, tls_first=False, metrics_first=True)
+    if not url:
+        raise ObserveError("the member serves no HTTP over TCP")
+    address = url + (f"#key={key}" if key else "")
+    if not _told(arguments, {"url": address}):
+        print(printable(address))
+    return 0
+
+
+def _actor(view: MemberView, arguments: argparse.Namespace) -> str:
+    """Return the actor that was named. Raises ObserveError if there is none."""
+    name: str = arguments.actor
+    if name not in view.board.names:
+        known = ", ".join(view.actors())
+        raise ObserveError(f"no actor {name!r}; there are {known}")
+    return name
+
+
+def _peek(view: MemberView, arguments: argparse.Namespace) -> int:
+    found = peek.peek(view, _actor(view, arguments))
+    if not _told(arguments, found):
+        from trouped.cli.render.console import show
+        from trouped.cli.render.peek import drawn
+
+        show(drawn, found)
+    return 0
+
+
+def _recorder(view: MemberView, arguments: argparse.Namespace) -> int:
+    name = _actor(view, arguments)
+    rows = recorder.recorder(view, name, arguments.last)
+    if not _told(arguments, rows):
+        from trouped.cli.render.console import show
+        from trouped.cli.render.recorder import drawn
+
+        show(drawn, rows)
+    return 0
+
+
+def _tap(view: MemberView, arguments: argparse.Namespace) -> int:
+    def show(message: dict[str, Any]) -> None:
+        print(json.dumps(message) if arguments.json else printable(tap.line(message)), flush=True)
+
+    found = tap.tap(
+        view,
+        _actor(view, arguments),
+        show,
+        types=arguments.type,
+        peers=arguments.peers,
+        values=arguments.values,
+        limit=arguments.limit,
+        seconds=arguments.seconds,
+    )
+    if found["dropped"]:
+        print(printable(f"troupectl: {found['dropped']} messages came too fast"), file=sys.stderr)
+    return 0
+
+
+def _state(view: MemberView, arguments: argparse.Namespace) -> int:
+    found = state.state(view, _actor(view, arguments))
+    if not _told(arguments, found):
+        from trouped.cli.render.console import show
+        from trouped.cli.render.state import drawn
+
+        show(drawn, found)
+    return 0 if found["answers"] else 1
+
+
+def _explain(view: MemberView, arguments: argparse.Namespace) -> int:
+    look = explain.kept if arguments.kept else explain.explain
+    found = look(view, slower_than_ms=arguments.over, limit=arguments.limit)
+    if not _told(arguments, found):
+        from trouped.cli.render.console import show
+        from trouped.cli.render.explain import drawn
+
+        show(drawn, found)
+    return 0
+
+
+def _fault(view: MemberView, arguments: argparse.Namespace) -> int:
+    found = fault_client.inject(
+        view,
+        arguments.verb,
+        arguments.target,
+        ms=arguments.ms,
+        p99_ms=arguments.p99,
+        type=arguments.type,
+        ratio=arguments.ratio,
+        count=arguments.count,
+        bytes=arguments.bytes,
+        at_start=arguments.at_start or None,
+        **{"for": arguments.seconds},
+    )
+    if not _told(arguments, found):
+        print(printable(fault_client.in_words(arguments.verb, arguments.target, found)))
+    silent = [
+        name for name, answer in found.items() if isinstance(answer, dict) and "error" in answer
+    ]
+    if silent:
+        print(f"troupectl: not healed: {printable(', '.join(silent))}", file=sys.stderr)
+    return 1 if silent else 0
+
+
+def _crash_directory(arguments: argparse.Namespace) -> Path:
+    """Return where the reports are; a data directory that is named needs no running member."""
+    named = "" if arguments.run_dir else arguments.data_dir or os.environ.get("ETCD_DATA_DIR", "")
+    if not named:
+        data_dir = MemberView(enter_run_directory(arguments)).info["data_dir"]
+        return crash.crash_directory(Path(data_dir))
+    member = become_data_owner(Path(named)) / "member"
+    if os.path.exists(named) and not os.access(named, os.X_OK):
+        raise ObserveError(f"cannot use {named}: run troupectl as the member's user, or as root")
+    if not os.path.isdir(member):
+        raise ObserveError(f"{named} is no member's data directory")
+    return crash.crash_directory(member.parent)
+
+
+def _crash(folder: Path, arguments: argparse.Namespace) -> int:
+    found: Any
+    if arguments.what == "list":
+        found = crash.reports(folder)
+    else:
+        found = crash.load(folder, arguments.name)
+    if not _told(arguments, found):
+        from trouped.cli.render.console import show
+        from trouped.cli.render.crash import listing, report
+
+        if arguments.what == "list":
+            show(listing, found)
+        else:
+            show(report, found, traceback=found["traceback"].rstrip().splitlines())
+    return 0
+
+
+def _keygen(arguments: argparse.Namespace) -> int:
+    try:
+        secret, public = generate_keys(arguments.folder, arguments.name)
+    except (OSError, ValueError) as error:
+        print(f"troupectl: {printable(str(error))}", file=sys.stderr)
+        return 1
+    found = {"secret": str(secret), "public": str(public)}
+    if not _told(arguments, found):
+        print(printable(f"secret key {secret}"), printable(f"public key {public}"), sep="\n")
+    return 0
+
+
+_COMMANDS: Final[dict[str, Callable[[MemberView, argparse.Namespace], int]]] = {
+    "tree": _tree,
+    "top": _top,
+    "edges": _edges,
+    "events": _events,
+    "page": _page,
+    "peek": _peek,
+    "recorder": _recorder,
+    "tap": _tap,
+    "state": _state,
+    "explain": _explain,
+    "fault": _fault,
+}

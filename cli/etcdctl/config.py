@@ -1,0 +1,172 @@
+"""Turns the global flags into the settings of a client: endpoints, TLS and credentials."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import ssl
+import sys
+from dataclasses import dataclass, field
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from trouped.cli.etcdctl.command_line import Arguments
+from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.cli.etcdctl.terminal import warn
+from trouped.net.go_syntax import SECOND, quote
+from trouped.net.grpc.client import MESSAGE_BYTES_MAX
+from trouped.net.tls.certificates import CertificateError, make_client_context
+from trouped.supervisor.config.errors import StartError
+
+DEFAULT_PORT: Final = 2379
+REQUEST_BYTES_MAX: Final = 2 * 1024 * 1024
+KEEPALIVE_SECONDS_MIN: Final = 10.0
+"""As in grpc-go: servers disconnect clients that ping too often."""
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """One member's address. Without a `port`, `host` is the path of a Unix socket."""
+
+    text: str
+    host: str
+    port: int | None
+    is_secure: bool
+
+    @property
+    def authority(self) -> str:
+        """The value of HTTP/2's `:authority`."""
+        if self.port is None:
+            return "localhost"
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def server_name(self) -> str:
+        """The name that the member's certificate must have."""
+        if self.port is None:
+            return os.path.basename(self.host).partition(":")[0]
+        return self.host.removesuffix(".")
+
+
+@dataclass(frozen=True, slots=True)
+class ClientConfig:
+    """All that a client needs. An empty `user` or `password` means that it does not log in."""
+
+    endpoints: tuple[Endpoint, ...]
+    tls: ssl.SSLContext | None
+    server_name: str
+    """Replaces the server name of every endpoint unless empty."""
+    user: str
+    password: str = field(repr=False)
+    token: str = field(repr=False)
+    dial_seconds: float
+    command_seconds: float
+    keepalive_seconds: float
+    keepalive_timeout_seconds: float
+    request_bytes_max: int
+    response_bytes_max: int
+
+
+def client_config(arguments: Arguments) -> ClientConfig:
+    """Return the settings that the flags describe; may prompt. Raises CommandError."""
+    flags = arguments.flags
+    server_name = "" if flags["insecure-discovery"] else flags["discovery-srv"]
+    prefers_tls = not flags["insecure-transport"] or any(
+        (flags["cacert"], flags["cert"], flags["insecure-skip-tls-verify"], server_name)
+    )
+    texts = _discovered(flags) if flags["discovery-srv"] else flags["endpoints"]
+    endpoints = tuple(parse_endpoint(text.strip(), prefers_tls=prefers_tls) for text in texts)
+    if not endpoints:
+        raise CommandError("etcdclient: no available endpoints")
+    tls = _tls_context(flags) if any(endpoint.is_secure for endpoint in endpoints) else None
+    user, password = _credentials(flags)
+    if not (flags["auth-jwt-token"].isascii() and flags["auth-jwt-token"].isprintable()):
+        raise UsageError("--auth-jwt-token must consist of printable ASCII characters")
+    return ClientConfig(
+        endpoints=endpoints,
+        tls=tls,
+        server_name=server_name,
+        user=user,
+        password=password,
+        token=flags["auth-jwt-token"],
+        dial_seconds=(flags["dial-timeout"] or flags["command-timeout"]) / SECOND,
+        command_seconds=flags["command-timeout"] / SECOND,
+        keepalive_seconds=max(flags["keepalive-time"] / SECOND, KEEPALIVE_SECONDS_MIN),
+        keepalive_timeout_seconds=flags["keepalive-timeout"] / SECOND,
+        request_bytes_max=flags["max-request-bytes"] or REQUEST_BYTES_MAX,
+        response_bytes_max=flags["max-recv-bytes"] or MESSAGE_BYTES_MAX,
+    )
+
+
+def parse_endpoint(text: str, *, prefers_tls: bool) -> Endpoint:
+    """Parse HOST:PORT or a URL; `prefers_tls` decides if the scheme does not. Raises CommandError.
+
+    As in etcd's client, `http://` means plaintext even if certificates are given.
+    """
+    scheme, _, path = text.partition(":")
+    if scheme in ("unix", "unixs") and (path := path.removeprefix("//")):
+        return Endpoint(text, path, None, scheme == "unixs" or prefers_tls)
+    try:
+        url = urlsplit(text if "://" in text else f"//{text}")
+        host, port = url.hostname or "", url.port
+        host.encode("idna")
+    except ValueError as error:
+        raise CommandError(f"invalid endpoint {quote(text)}: {error}") from None
+    if not host or url.scheme not in ("", "http", "https"):
+        raise CommandError(f"invalid endpoint {quote(text)}: expected HOST:PORT or a URL")
+    is_secure = url.scheme == "https" or (not url.scheme and prefers_tls)
+    return Endpoint(text, host, DEFAULT_PORT if port is None else port, is_secure)
+
+
+def _discovered(flags: dict[str, Any]) -> list[str]:
+    from trouped.supervisor.bootstrap.srv_records import client_records
+
+    try:
+        records = client_records(flags["discovery-srv"], flags["discovery-srv-name"])
+    except StartError as error:
+        raise CommandError(str(error)) from None
+    urls = []
+    for url, _ in records:
+        if flags["insecure-discovery"] or url.startswith("https://"):
+            urls.append(url)
+        else:
+            warn(f"ignoring discovered insecure endpoint {quote(url)}")
+    return urls
+
+
+def _tls_context(flags: dict[str, Any]) -> ssl.SSLContext:
+    try:
+        return make_client_context(
+            "h2",
+            authority=flags["cacert"],
+            cert=flags["cert"],
+            key=flags["key"] or flags["cert"],  # one file may hold both
+            trusting=flags["insecure-skip-tls-verify"],
+        )
+    except CertificateError as error:
+        raise UsageError(str(error)) from None
+
+
+def _credentials(flags: dict[str, Any]) -> tuple[str, str]:
+    """Return user name and password."""
+    if flags["auth-jwt-token"] or not flags["user"]:
+        return "", ""
+    user, password = flags["user"], flags["password"]
+    if not password:
+        user, colon, password = user.partition(":")
+        if not colon:
+            password = _read_password()
+    try:
+        (user + password).encode()
+    except UnicodeEncodeError:
+        raise UsageError("the user name and the password must be valid UTF-8") from None
+    return user, password
+
+
+def _read_password() -> str:
+    if not sys.stdin.isatty():
+        return os.fsdecode(sys.stdin.buffer.readline()).rstrip("\r\n")
+    try:
+        return getpass.getpass("Password: ")
+    except EOFError:
+        raise CommandError("no password was entered") from None

@@ -1,0 +1,31 @@
+"""The range of keys that a command's arguments select."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Final
+
+from trouped.cli.etcdctl.errors import UsageError
+
+LOWEST_KEY: Final = b"\0"
+NO_END: Final = b"\0"
+"""As `range_end` it selects every key from `key` on."""
+
+
+def key_range(words: Sequence[str], *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
+    """Return `key` and `range_end` for KEY [RANGE_END] and the flags. Raises UsageError."""
+    key = os.fsencode(words[0])
+    if prefix and from_key:
+        raise UsageError("`--prefix` and `--from-key` cannot be set at the same time, choose one")
+    if len(words) > 1:
+        if prefix or from_key:
+            raise UsageError(
+                "too many arguments, only accept one argument when `--prefix` or `--from-key` "
+                "is set"
+            )
+        return key, os.fsencode(words[1])
+    if prefix:
+        stem = key.rstrip(b"\xff")
+        return key or LOWEST_KEY, stem[:-1] + bytes([stem[-1] + 1]) if stem else NO_END
+    return (key or LOWEST_KEY, NO_END) if from_key else (key, b"")

@@ -1,0 +1,203 @@
+"""`troupectl put`, `get` and `del`, with etcdctl's flags and error texts."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import time
+from typing import Final
+
+from google.protobuf.message import Message
+
+from trouped.cli.etcdctl.client import with_client
+from trouped.cli.etcdctl.command_line import Arguments, Command
+from trouped.cli.etcdctl.config import client_config
+from trouped.cli.etcdctl.errors import BAD_FEATURE, CommandError, UsageError
+from trouped.cli.etcdctl.key_ranges import key_range
+from trouped.cli.etcdctl.printers import Printer, Response
+from trouped.cli.etcdctl.terminal import warn
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.go_syntax import quote
+from trouped.proxy.options import Option
+
+RANGE_DELETE_DELAY_SECONDS: Final = 2
+SORT_ORDERS: Final = {
+    "": pb.RangeRequest.NONE,
+    "ASCEND": pb.RangeRequest.ASCEND,
+    "DESCEND": pb.RangeRequest.DESCEND,
+}
+SORT_TARGETS: Final = {
+    "": pb.RangeRequest.KEY,
+    "KEY": pb.RangeRequest.KEY,
+    "CREATE": pb.RangeRequest.CREATE,
+    "MODIFY": pb.RangeRequest.MOD,
+    "VALUE": pb.RangeRequest.VALUE,
+    "VERSION": pb.RangeRequest.VERSION,
+}
+_NEEDS_VALUE: Final = "put command needs 1 argument and input from stdin or 2 arguments"
+_NEEDS_KEY: Final = "command needs one argument as key and an optional argument as range_end"
+
+
+def _send(
+    arguments: Arguments, method: str, request: Message, response_type: type[Response]
+) -> None:
+    """Make the request and print its response."""
+    printer = Printer(arguments)
+    is_read = isinstance(request, pb.RangeRequest)
+    response: Response = with_client(
+        client_config(arguments),
+        lambda client: client.request(method, request, response_type, is_read=is_read),
+    )
+    printer.print(response)
+
+
+def _put(arguments: Arguments) -> None:
+    words, flags = arguments.positional, arguments.flags
+    if not words:
+        raise UsageError(_NEEDS_VALUE)
+    if flags["ignore-value"] and len(words) > 1:
+        raise UsageError("put command needs only 1 argument when 'ignore-value' is set")
+    value = b""
+    if len(words) > 1:
+        value = os.fsencode(words[1])
+    elif not flags["ignore-value"] and not (value := sys.stdin.buffer.read()):
+        raise UsageError(_NEEDS_VALUE)
+    request = pb.PutRequest(
+        key=os.fsencode(words[0]),
+        value=value,
+        lease=_lease_id(flags["lease"]),
+        prev_kv=flags["prev-kv"],
+        ignore_value=flags["ignore-value"],
+        ignore_lease=flags["ignore-lease"],
+    )
+    _send(arguments, "KV/Put", request, pb.PutResponse)
+
+
+def _lease_id(text: str) -> int:
+    if not re.fullmatch(r"[+-]?[0-9a-fA-F]+", text):
+        reason = "invalid syntax"
+    elif not -(2**63) <= int(text, 16) < 2**63:
+        reason = "value out of range"
+    else:
+        return int(text, 16)
+    raise UsageError(
+        f"bad lease ID (strconv.ParseInt: parsing {quote(text)}: {reason}), expecting ID in Hex"
+    )
+
+
+def _get(arguments: Arguments) -> None:
+    words, flags = arguments.positional, arguments.flags
+    if not words:
+        raise UsageError(f"get {_NEEDS_KEY}")
+    key, range_end = key_range(words, prefix=flags["prefix"], from_key=flags["from-key"])
+    _check_get(arguments)
+    request = pb.RangeRequest(
+        key=key,
+        range_end=range_end,
+        limit=flags["limit"],
+        revision=max(flags["rev"], 0),
+        sort_order=SORT_ORDERS[flags["order"].upper()],
+        sort_target=SORT_TARGETS[flags["sort-by"].upper()],
+        serializable=flags["consistency"] == "s",
+        keys_only=flags["keys-only"],
+        count_only=flags["count-only"],
+        min_create_revision=max(flags["min-create-rev"], 0),
+        max_create_revision=max(flags["max-create-rev"], 0),
+        min_mod_revision=max(flags["min-mod-rev"], 0),
+        max_mod_revision=max(flags["max-mod-rev"], 0),
+    )
+    _send(arguments, "KV/Range", request, pb.RangeResponse)
+
+
+def _check_get(arguments: Arguments) -> None:
+    flags = arguments.flags
+    if flags["keys-only"] and flags["count-only"]:
+        raise UsageError(
+            "`--keys-only` and `--count-only` cannot be set at the same time, choose one"
+        )
+    if flags["consistency"] not in ("l", "s"):
+        raise CommandError(f"unknown consistency flag {quote(flags['consistency'])}", BAD_FEATURE)
+    if flags["order"].upper() not in SORT_ORDERS:
+        raise CommandError(f"bad sort order {flags['order']}", BAD_FEATURE)
+    if flags["sort-by"].upper() not in SORT_TARGETS:
+        raise CommandError(f"bad sort target {flags['sort-by']}", BAD_FEATURE)
+    for kind in ("Create", "Mod"):
+        low, high = flags[f"min-{kind.lower()}-rev"], flags[f"max-{kind.lower()}-rev"]
+        if 0 < high < low:
+            raise CommandError(f"getMin{kind}Rev(={low}) > getMax{kind}Rev(={high})", BAD_FEATURE)
+    if flags["count-only"] and flags["write-out"] != "fields":
+        raise UsageError("--count-only is only for `--write-out=fields`")
+    if flags["print-value-only"] and flags["write-out"] != "simple":
+        raise UsageError("print-value-only is only for `--write-out=simple`")
+
+
+def _delete(arguments: Arguments) -> None:
+    words, flags = arguments.positional, arguments.flags
+    if not 1 <= len(words) <= 2:
+        raise UsageError(f"del {_NEEDS_KEY}")
+    key, range_end = key_range(words, prefix=flags["prefix"], from_key=flags["from-key"])
+    if len(words) == 2 and not flags["range"]:  # `del a b` is easily taken to delete two keys
+        warn(
+            f"Warning: Keys between {quote(words[0])} and {quote(words[1])} will be deleted. "
+            f"Please interrupt the command within next {RANGE_DELETE_DELAY_SECONDS} seconds to "
+            "cancel. You can provide `--range` flag to avoid the delay."
+        )
+        time.sleep(RANGE_DELETE_DELAY_SECONDS)
+    request = pb.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=flags["prev-kv"])
+    _send(arguments, "KV/DeleteRange", request, pb.DeleteRangeResponse)
+
+
+PREFIX: Final = Option("prefix", "bool", False, "all keys that begin with KEY")
+FROM_KEY: Final = Option("from-key", "bool", False, "all keys from KEY on, in byte order")
+PREV_KV: Final = Option("prev-kv", "bool", False, "also print the previous key and value")
+
+PUT: Final = Command(
+    "put",
+    "[--] KEY [VALUE]",
+    "store a key; without VALUE, read it from standard input",
+    _put,
+    (
+        Option("lease", "string", "0", "attach the key to this lease, in hexadecimal"),
+        PREV_KV,
+        Option("ignore-value", "bool", False, "keep the key's current value"),
+        Option("ignore-lease", "bool", False, "keep the key's current lease"),
+    ),
+    connects=True,
+)
+GET: Final = Command(
+    "get",
+    "KEY [RANGE_END]",
+    "print a key or a range of keys",
+    _get,
+    (
+        PREFIX,
+        FROM_KEY,
+        Option("rev", "int", 0, "read at this revision"),
+        Option("limit", "int", 0, "print at most this many keys"),
+        Option("keys-only", "bool", False, "leave the values out"),
+        Option("print-value-only", "bool", False, "leave the keys out"),
+        Option("count-only", "bool", False, "only count the keys; needs -w fields"),
+        Option("order", "string", "", "ASCEND or DESCEND"),
+        Option("sort-by", "string", "", "CREATE, KEY, MODIFY, VALUE or VERSION"),
+        Option("consistency", "string", "l", "l for linearizable, s for serializable"),
+        Option("min-create-rev", "int", 0, "only keys created at or after this revision"),
+        Option("max-create-rev", "int", 0, "only keys created at or before this revision"),
+        Option("min-mod-rev", "int", 0, "only keys last changed at or after this revision"),
+        Option("max-mod-rev", "int", 0, "only keys last changed at or before this revision"),
+    ),
+    connects=True,
+)
+DELETE: Final = Command(
+    "del",
+    "KEY [RANGE_END]",
+    "delete a key or a range of keys",
+    _delete,
+    (
+        PREFIX,
+        FROM_KEY,
+        PREV_KV,
+        Option("range", "bool", False, "delete up to RANGE_END without a warning and a delay"),
+    ),
+    connects=True,
+)

@@ -1,0 +1,142 @@
+"""`troupectl watch`: prints changes until it is interrupted or the server cancels the watch.
+
+When its member is lost or has no leader, the watch resumes on any endpoint at the first revision
+that it has not printed, so no event is skipped or repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import Final, NoReturn
+
+from trouped.cli.etcdctl.client import STALE_TOKEN, Client, RpcError, with_client
+from trouped.cli.etcdctl.command_line import Arguments, Command
+from trouped.cli.etcdctl.config import client_config
+from trouped.cli.etcdctl.dialer import DialError
+from trouped.cli.etcdctl.errors import BAD_FEATURE, INTERRUPTED, CommandError, UsageError
+from trouped.cli.etcdctl.key_ranges import key_range
+from trouped.cli.etcdctl.keys import PREFIX, PREV_KV
+from trouped.cli.etcdctl.printers import Printer
+from trouped.cli.etcdctl.terminal import warn
+from trouped.etcdpb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from trouped.kv import errors
+from trouped.net.go_syntax import quote
+from trouped.proxy.options import Option
+
+RESUME_SECONDS: Final = 0.25
+# Without it, a member that is cut off from the cluster would keep the watch open and silent.
+REQUIRE_LEADER: Final = ((b"hasleader", b"true"),)
+
+
+class Watcher:
+    """One watch. `request.start_revision` is always the revision at which it would resume."""
+
+    def __init__(self, request: WatchCreateRequest, printer: Printer) -> None:
+        self._request = request
+        self._printer = printer
+        self._has_warned = False
+
+    async def run(self, client: Client) -> NoReturn:
+        """Print events, across connections. Raises CommandError when the watch cannot go on."""
+        while True:
+            try:
+                await client.connect()
+                await self._follow(client)
+            except DialError as error:
+                self._warn_once(error)
+            except RpcError as error:
+                if not client.may_retry(error, is_read=True):
+                    _cancel(str(error))
+                self._warn_once(error)
+            client.disconnect()
+            await asyncio.sleep(RESUME_SECONDS)
+
+    def _warn_once(self, error: Exception) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            warn(f"Warning: the watch was interrupted and will resume: {error}")
+
+    async def _follow(self, client: Client) -> None:
+        """Print what one stream brings. Raises RpcError, and CommandError if it is canceled."""
+        request = self._request
+        async for response in client.stream(
+            "Watch/Watch",
+            WatchRequest(create_request=request),
+            WatchResponse,
+            headers=REQUIRE_LEADER,
+            half_close=False,
+        ):
+            if response.canceled or response.compact_revision:
+                self._on_canceled(response, client)
+            elif response.created:
+                self._has_warned = False
+                request.start_revision = request.start_revision or response.header.revision + 1
+            else:
+                self._printer.print(response)
+                # The header of events may be ahead of them; that of a progress notification is not.
+                events = response.events
+                seen = events[-1].kv.mod_revision if events else response.header.revision
+                request.start_revision = max(request.start_revision, seen + 1)
+
+    def _on_canceled(self, response: WatchResponse, client: Client) -> NoReturn:
+        for text in STALE_TOKEN if client.config.user else ():
+            if response.cancel_reason.endswith(text):
+                raise RpcError(errors.Code.UNAUTHENTICATED, text)
+        response.canceled = True
+        self._printer.print(response)
+        if response.compact_revision:
+            _cancel(errors.COMPACTED.text)
+        _cancel(response.cancel_reason or errors.FUTURE_REV.text)
+
+
+def _cancel(reason: str) -> NoReturn:
+    warn(f"watch was canceled ({reason})")
+    raise CommandError("watch is canceled by the server", INTERRUPTED)
+
+
+def _watch(arguments: Arguments) -> None:
+    flags, words = arguments.flags, _key_and_range_end(arguments)
+    if len(words) == 2 and flags["prefix"]:
+        raise UsageError("`range_end` and `--prefix` are mutually exclusive")
+    key, range_end = key_range(words, prefix=flags["prefix"], from_key=False)
+    request = WatchCreateRequest(
+        key=key,
+        range_end=range_end,
+        start_revision=flags["rev"],
+        prev_kv=flags["prev-kv"],
+        progress_notify=flags["progress-notify"],
+    )
+    watcher = Watcher(request, Printer(arguments))
+    with_client(client_config(arguments), watcher.run)
+
+
+def _key_and_range_end(arguments: Arguments) -> list[str]:
+    words = arguments.positional
+    if arguments.has_dash:  # in etcdctl, a program to run follows it
+        raise CommandError("troupectl watch does not run commands; pipe its output", BAD_FEATURE)
+    key, end = (os.environ.get(f"ETCDCTL_WATCH_{name}", "") for name in ("KEY", "RANGE_END"))
+    if end and not key:
+        raise UsageError(f"ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={quote(end)}")
+    if key:
+        if words:
+            raise UsageError("bad number of arguments (found conflicting environment key)")
+        return [key, end] if end else [key]
+    if not 1 <= len(words) <= 2:
+        raise UsageError("bad number of arguments")
+    return words
+
+
+WATCH: Final = Command(
+    "watch",
+    "KEY [RANGE_END]",
+    "print changes of a key or a range of keys as they happen",
+    _watch,
+    (
+        PREFIX,
+        Option("rev", "int", 0, "start at this revision instead of the next one"),
+        PREV_KV,
+        Option("progress-notify", "bool", False, "print the revision while nothing changes"),
+    ),
+    connects=True,
+)

@@ -1,0 +1,156 @@
+"""`troupectl health`: GET /health on the member's own client URL, for containers and scripts.
+
+Containers ask every few seconds, so it loads next to nothing: no HTTP library, no TLS without need.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlsplit
+
+from trouped.base.redaction import printable
+from trouped.cli.arguments import HEALTH_SECONDS
+from trouped.cli.privileges import enter_run_directory
+from trouped.transport.local.run_directory import INFO_FILE, RunDirectoryError
+
+if TYPE_CHECKING:
+    import ssl
+
+ANSWER_BYTES_MAX: Final = 1 << 20
+# A member's wildcard takes both families, and a container may have no ::1.
+_WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}
+
+
+def run(arguments: argparse.Namespace) -> int:
+    """Run the command; return the exit code. Raises RunDirectoryError."""
+    try:  # before root's privileges are dropped: the files may be readable by root alone
+        given = _unchecked(arguments.cert, arguments.key) if arguments.cert else None
+    except OSError as error:
+        raise RunDirectoryError(f"cannot load the certificate {arguments.cert}: {error}") from None
+    name, urls, (cert, key) = member(enter_run_directory(arguments))
+    found = health(
+        urls,
+        timeout=arguments.timeout,
+        serializable=arguments.serializable,
+        cert=cert,
+        key=key,
+        context=given,
+    )
+    words = "is healthy" if found["healthy"] else f"is unhealthy: {found['reason']}"
+    print(json.dumps(found) if arguments.json else printable(f"{found['url'] or name} {words}"))
+    return 0 if found["healthy"] else 1
+
+
+def member(run_dir: Path) -> tuple[str, list[str], tuple[str | None, str | None]]:
+    """Return a member's name, where it tells its health, and what it wants to be shown there.
+
+    That are the files of its own certificate and key. Raises RunDirectoryError.
+    """
+    try:
+        info = json.loads((run_dir / INFO_FILE).read_text())
+        cert, key = info.get("certificate") or (None, None)
+        return info["name"], info["http_urls"] + info.get("metrics_urls", []), (cert, key)
+    except (OSError, ValueError, KeyError) as error:
+        text = f"cannot read the member's state in {run_dir}: {error}"
+        raise RunDirectoryError(text) from None
+
+
+def health(
+    urls: Sequence[str],
+    *,
+    timeout: float = HEALTH_SECONDS,
+    serializable: bool = False,
+    cert: str | None = None,
+    key: str | None = None,
+    context: ssl.SSLContext | None = None,
+) -> dict[str, Any]:
+    """Ask the first URL that answers; return etcd's answer, `url` and `healthy`.
+
+    Server certificates are not checked: this talks to the own member on the own machine. `cert`
+    and `key` are for members that want one of the client; `context` replaces them.
+    """
+    reason = "the member serves no client URL"
+    for url in urls:
+        try:
+            is_secure = url.startswith(("https:", "unixs:"))
+            tls = (context or _unchecked(cert, key)) if is_secure else None
+            body = _get(url, timeout, serializable, tls)
+        except OSError as error:
+            reason = f"{url}: {error}"
+            continue
+        answer = _answer(body)
+        return {**answer, "healthy": answer["health"] == "true", "url": url}
+    return {"health": "false", "reason": reason, "healthy": False, "url": ""}
+
+
+def _answer(body: bytes) -> dict[str, str]:
+    try:
+        answer = json.loads(body)
+        return {"health": str(answer["health"]), "reason": str(answer.get("reason", ""))}
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return {"health": "false", "reason": f"not an answer: {body[:100]!r}"}
+
+
+def _get(url: str, timeout: float, serializable: bool, tls: ssl.SSLContext | None) -> bytes:
+    """Return the body of the answer, as far as it came. Raises OSError."""
+    page = "/health?serializable=true" if serializable else "/health"
+    host = "localhost" if url.startswith("unix") else urlsplit(url).netloc
+    with _connected(url, timeout, tls) as stream:
+        request = f"GET {page} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
+        stream.sendall(request.encode())
+        answer = body = b""
+        while len(answer) < ANSWER_BYTES_MAX and (more := stream.recv(1 << 16)):
+            answer += more
+            head, end, body = answer.partition(b"\r\n\r\n")
+            if end and len(body) >= _length(head):
+                break
+        return body
+
+
+def _length(head: bytes) -> int:
+    """Return how long the head of an answer says that the body is."""
+    for line in head.lower().split(b"\r\n"):
+        name, _, value = line.partition(b":")
+        if name == b"content-length" and value.strip().isdigit():
+            return int(value)
+    return ANSWER_BYTES_MAX
+
+
+def _connected(url: str, timeout: float, tls: ssl.SSLContext | None) -> socket.socket:
+    """Connect, and speak TLS if there is a context. Raises OSError."""
+    parts = urlsplit(url)
+    if parts.scheme in ("unix", "unixs"):
+        plain = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        plain.settimeout(timeout)
+    else:
+        host = parts.hostname or "localhost"
+        port = parts.port or (443 if parts.scheme == "https" else 80)
+        plain = socket.create_connection((_WILDCARDS.get(host, host), port), timeout)
+    try:
+        if plain.family == socket.AF_UNIX:
+            plain.connect(parts.netloc + parts.path)
+        return plain if tls is None else tls.wrap_socket(plain)
+    except OSError:
+        plain.close()
+        raise
+
+
+def _unchecked(cert: str | None, key: str | None) -> ssl.SSLContext:
+    import ssl
+
+    from trouped.net.tls.certificates import CertificateError, load_pair
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    if cert:
+        try:
+            load_pair(context, cert, key or cert)
+        except CertificateError as error:
+            raise OSError(str(error)) from None
+    return context

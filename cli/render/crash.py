@@ -1,0 +1,69 @@
+"""`troupectl crash` for people."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any, Final
+
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from trouped.cli.render import recorder
+from trouped.cli.render.table import Column, table
+from trouped.observe.units import counted, day_and_clock, seconds
+
+LAST_SHOWN: Final = 20
+COLUMNS: Final = (
+    Column("report"),
+    Column("time", rank=2),
+    Column("actor", rank=3),
+    Column("incarnation", right=True, rank=4),
+    Column("reason"),
+    Column("doing", rank=1),
+    Column("decision", wraps=True, room=10),
+)
+
+
+def listing(rows: list[dict[str, Any]], width: int) -> RenderableType:
+    """Draw a line for each report, the newest last."""
+    if not rows:
+        return Text("no actor has crashed")
+    return table(COLUMNS, [_cells(row) for row in rows], width)
+
+
+def _cells(row: dict[str, Any]) -> tuple[str, ...]:
+    who = _local(row["time"]), row["actor"], str(row["incarnation"])
+    return row["name"], *who, row["reason"], row["doing"] or "-", row["decision"]
+
+
+def _local(time: str) -> str:
+    return day_and_clock(datetime.fromisoformat(time).timestamp())
+
+
+def report(found: dict[str, Any], width: int, traceback: Sequence[str] = ()) -> RenderableType:
+    """Draw one report, with the lines of its traceback and the last messages of the actor."""
+    doing = found["doing"] or "nothing"
+    if found["doing_seconds"]:
+        doing += f" for {seconds(found['doing_seconds'])}"
+    reason = found["reason"]
+    if found["stuck_seconds"]:
+        reason += f" (found stuck for {seconds(found['stuck_seconds'])})"
+    waiting = ", ".join(
+        f"{counted(count, 'message')} from {name}" for name, count in found["mailbox"].items()
+    )
+    head = Text.assemble((found["actor"], "bold"), f" incarnation {found['incarnation']}")
+    head.append(f" (pid {found['pid']}) of {found['member']}")
+    facts = {
+        "ended": f"{_local(found['time'])}, {reason}",
+        "decision": found["decision"],
+        "doing": doing,
+        "restarts": f"{found['restarts_used']} of {found['restarts_allowed']}",
+        "mailbox": waiting or "empty",
+    }
+    parts: list[RenderableType] = [head]
+    parts += [Text(f"{name + ':':<10}{fact}") for name, fact in facts.items()]
+    if traceback:
+        parts += [Text(), *map(Text, traceback)]
+    last = found["recorder"][-LAST_SHOWN:]
+    return Group(*parts, Text(), recorder.drawn(last, width, "last messages"))

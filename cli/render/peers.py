@@ -1,0 +1,49 @@
+"""The links to other members, for people: below what there is of actors."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from rich.console import Group, RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from trouped.cli.render.table import Column, table
+from trouped.observe.units import duration, size
+
+COLUMNS: Final = (
+    Column("other member"),
+    Column("id", rank=4),
+    Column("state", room=6),
+    Column("round trip", right=True),
+    Column("out/s", right=True, room=8),
+    Column("in/s", right=True, room=8),
+    Column("dropped", right=True, rank=2),
+    Column("failures", right=True, rank=3),
+    Column("disconnects", right=True, rank=1),
+)
+
+
+def below(above: RenderableType, links: Sequence[dict[str, Any]], width: int) -> RenderableType:
+    """Draw links below something else; a lone member has none."""
+    return Group(above, Text(), drawn(links, width)) if links else above
+
+
+def drawn(rows: Sequence[dict[str, Any]], width: int) -> Table:
+    """Draw a line for each link."""
+    return table(COLUMNS, [_cells(row) for row in rows], width)
+
+
+def _cells(row: dict[str, Any]) -> tuple[str | Text, ...]:
+    return (
+        row["name"] or row["id"],
+        row["id"],
+        Text(row["state"], style="green" if row["state"] == "active" else "red"),
+        duration(row["round_trip_ns"]) or "-",
+        size(round(row["sent_bytes_per_second"])),
+        size(round(row["received_bytes_per_second"])),
+        str(row["dropped"]),
+        str(row["failures"]),
+        str(row["disconnected"]),
+    )

@@ -1,0 +1,47 @@
+"""`troupectl recorder` for people."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from rich.console import RenderableType
+from rich.text import Text
+
+from trouped.cli.render.table import Column, table
+from trouped.observe.units import clock, duration
+
+ARROWS: Final = {"in": "◀", "out": "▶", "local": ""}
+COLUMNS: Final = (
+    Column("at"),
+    Column(""),
+    Column("peer"),
+    Column("type"),
+    Column("items", right=True, rank=1),
+    Column("wait", right=True),
+    Column("work", right=True),
+    Column("seq", right=True, rank=3),
+    Column("bytes", right=True, rank=2),
+)
+
+
+def drawn(rows: Sequence[dict[str, Any]], width: int, title: str = "") -> RenderableType:
+    """Draw a line for each message, the oldest first."""
+    if not rows:
+        return Text("no messages are recorded")
+    return table(COLUMNS, [_cells(row) for row in rows], width, title)
+
+
+def _cells(row: dict[str, Any]) -> tuple[str, ...]:
+    passed = row["direction"] != "local"
+    return (
+        clock(row["ts"]),
+        ARROWS[row["direction"]],
+        row["peer"],
+        row["type"],
+        str(row["items"]) if passed else "",
+        duration(row["wait_ns"]),
+        "unfinished" if row["unfinished"] else duration(row["work_ns"]),
+        str(row["sequence"]) if passed else "",
+        str(row["bytes"]) if passed else "",
+    )

@@ -1,0 +1,110 @@
+"""`troupectl top` for people: one table, or one that goes on until `q` or Ctrl-C."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Any, Final
+
+from rich.console import Group, RenderableType
+from rich.live import Live
+from rich.text import Text
+
+from trouped.base.redaction import map_strings, printable
+from trouped.cli.render.colors import coloured
+from trouped.cli.render.console import console
+from trouped.cli.render.keyboard import quits
+from trouped.cli.render.peers import below
+from trouped.cli.render.table import Column, table
+from trouped.observe import top
+from trouped.observe.member_view import BOARD_FILE, MemberView
+from trouped.observe.peers import PeerRates
+from trouped.observe.units import duration, seconds
+
+SECOND: Final = 1.0
+
+# The rank says what goes first where there is no room: 80 characters hold all below 5, 120 the
+# waits and the work as well.
+COLUMNS: Final = (
+    Column("actor", room=11),
+    Column("state", room=7),
+    Column("pid", right=True, rank=4, room=5),
+    Column("inc", right=True, rank=13),
+    Column("restarts", right=True, rank=3),
+    Column("mailbox", right=True),
+    Column("oldest", right=True, rank=8, room=7),
+    Column("in/s", right=True, room=5),
+    Column("out/s", right=True, rank=9, room=5),
+    Column("batch", right=True, rank=10),
+    Column("wait p50", right=True, rank=11),
+    Column("wait p99", right=True, rank=5),
+    Column("work p50", right=True, rank=11),
+    Column("work p99", right=True, rank=5),
+    Column("flush p99", right=True, rank=7),
+    Column("busy %", right=True, rank=6),
+    Column("cpu %", right=True),
+    Column("PSS MiB", right=True, rank=2),
+    Column("dropped", right=True, rank=12),
+    Column("lost", right=True, rank=12),
+    Column("expired", right=True, rank=13),
+    Column("doing", rank=1, room=12),
+)
+
+
+def drawn(
+    rows: list[dict[str, Any]],
+    width: int,
+    title: str = "",
+    links: Sequence[dict[str, Any]] = (),
+) -> RenderableType:
+    """Draw a line for each actor, with the columns that there is room for; links below them."""
+    return below(table(COLUMNS, [_cells(row) for row in rows], width, title), links, width)
+
+
+def follow(view: MemberView) -> None:
+    """Draw every second until the member has ended, or somebody presses q or Ctrl-C."""
+    paper = console()
+    live = Live(console=paper, auto_refresh=False, vertical_overflow="crop")
+    links = PeerRates(view)
+    before, began, pause = top.samples(view), time.monotonic(), top.INTERVAL_SECONDS
+    with quits() as ended, live:
+        while (view.run_dir / BOARD_FILE).exists() and not ended(pause):
+            now, at = top.samples(view, memory=True), time.monotonic()
+            rows = [top.row(now[name], before[name], at - began) for name in now]
+            rows, peers = map_strings(printable, (rows, links.rows()))
+            live.update(Group(_head(view), drawn(rows, paper.width, links=peers)), refresh=True)
+            before, began, pause = now, at, SECOND
+
+
+def _head(view: MemberView) -> Text:
+    head = Text.assemble((printable(view.info["name"]), "bold"), time.strftime("  %H:%M:%S  "))
+    head.append("q: quit", "dim")
+    return head
+
+
+def _cells(row: dict[str, Any]) -> tuple[str | Text, ...]:
+    """Return a row's texts in the order of COLUMNS."""
+    return (
+        row["name"],
+        coloured(row["state"]),
+        str(row["pid"] or "-"),
+        str(row["incarnation"]),
+        str(row["restarts"]),
+        str(row["mailbox_depth"]),
+        seconds(row["oldest_seconds"]) if row["oldest_seconds"] else "-",
+        f"{row['handled_per_second']:.0f}",
+        f"{row['sent_per_second']:.0f}",
+        f"{row['batch_mean']:.1f}" if row["batch_mean"] else "-",
+        duration(row["wait_p50_ns"]) or "-",
+        duration(row["wait_p99_ns"]) or "-",
+        duration(row["work_p50_ns"]) or "-",
+        duration(row["work_p99_ns"]) or "-",
+        duration(row["flush_p99_ns"]) or "-",
+        f"{row['busy'] * 100:.0f}",
+        f"{row['cpu'] * 100:.0f}",
+        f"{row['pss_bytes'] / 2**20:.1f}" if row["pss_bytes"] >= 0 else "-",
+        str(row["dropped"]),
+        str(row["lost"]),
+        str(row["expired"]),
+        f"{row['doing']} {seconds(row['doing_seconds'])}" if row["doing"] else "",
+    )

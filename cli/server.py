@@ -1,0 +1,53 @@
+"""The console command `trouped`: a member, or what it tells of itself.
+
+Help and version are told before the member's modules are loaded.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+import trouped.supervisor.spawn.pid1  # noqa: F401 - before all others
+from trouped.supervisor.config.command_line import SUBCOMMANDS, read_arguments
+from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
+from trouped.supervisor.spawn.process_title import hide_secret_arguments
+
+
+def main() -> None:
+    """Run a member; the exit code is etcd's where etcd has one.
+
+    Nothing is taken apart at the end: that takes longer than the stop of a member.
+    """
+    hide_secret_arguments()
+    code = run(sys.argv[1:])
+    for stream in filter(None, (sys.stdout, sys.stderr)):  # None was closed at the start
+        try:
+            stream.flush()
+        except OSError:  # nobody reads it any more
+            continue
+    os._exit(code)
+
+
+def run(argv: list[str]) -> int:
+    """Run a member with these arguments until it is stopped; return the exit code."""
+    if argv and argv[0] in SUBCOMMANDS:
+        from trouped.proxy.commands import run as run_proxy
+
+        return run_proxy(argv)
+    try:
+        settings = read_arguments(argv)
+    except (HelpRequested, VersionRequested) as request:
+        print(request)
+        return 0
+    except ConfigError as error:
+        from trouped.supervisor.startup.start import refused
+
+        return refused(error)
+    from trouped.supervisor.startup.start import run as start
+
+    return start(settings)
+
+
+if __name__ == "__main__":
+    main()

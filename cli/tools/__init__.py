@@ -1,0 +1,1 @@
+"""The `troupectl` commands that need no running local member: `snapshot` and `isolate`."""

@@ -1,0 +1,298 @@
+"""`troupectl snapshot`: backup files, with the flags and texts of `etcdutl` and `etcdctl snapshot`.
+
+Only `save` needs a running member, and all need parts of the layers above troupectl: so it is
+another program, run in its place.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from trouped.cli.etcdctl.command_line import Arguments, Command, run_command
+from trouped.cli.etcdctl.errors import CommandError, UsageError
+from trouped.kv.identity import cluster_id
+from trouped.kv.version import CLUSTER_VERSION
+from trouped.net.urls import format_initial_cluster, parse_initial_cluster, parse_urls
+from trouped.proxy.options import Option
+from trouped.storage.bolt.hashkv import hash_keys
+from trouped.storage.bolt.load import check
+from trouped.storage.bolt.pages import BoltError
+from trouped.storage.bolt.reader import BoltFile
+from trouped.storage.bolt.restore import Founding, restore
+from trouped.storage.bolt.status import Status, status_of
+from trouped.storage.db.database import DatabaseError
+from trouped.storage.wal.errors import WalDiskError, WalSpaceError
+from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.config.resolver import resolve_host
+from trouped.supervisor.config.url_compare import difference
+from trouped.supervisor.spawn.process_title import hide_secret_arguments
+from trouped.supervisor.startup.byte_sizes import in_units
+from trouped.supervisor.startup.data_directory import check_path_length
+from trouped.transport.local.log import timestamp
+
+FORMATS: Final = ("simple", "table", "json", "fields")
+FAILURES: Final = (BoltError, ValueError, DatabaseError, StartError, WalDiskError, WalSpaceError)
+DEFAULT_URL: Final = "http://localhost:2380"
+
+WRITE_OUT: Final = Option("write-out", "string", "simple", f"one of {', '.join(FORMATS)}")
+TIMEOUT: Final = Option("timeout", "duration", 0, "no effect: backup files are not locked")
+REVISION: Final = Option("rev", "uint", 0, "hash the history up to this revision (default: all)")
+RESTORE_FLAGS: Final = (
+    Option("data-dir", "string", "", "the data directory to create (default: NAME.etcd)"),
+    Option("wal-dir", "string", "", "where the Raft log goes (default: in the data directory)"),
+    Option("name", "string", "default", "the member's name"),
+    Option(
+        "initial-cluster",
+        "string",
+        f"default={DEFAULT_URL}",
+        "NAME=URL of all members of the new cluster; each restores the same file",
+    ),
+    Option("initial-cluster-token", "string", "etcd-cluster", "the new cluster's token"),
+    Option("initial-advertise-peer-urls", "string", DEFAULT_URL, "this member's peer URLs"),
+    Option("skip-hash-check", "bool", False, "accept a file copied from a data directory"),
+    Option("bump-revision", "uint", 0, "raise the revision by this much"),
+    Option("mark-compacted", "bool", False, "compact to the raised revision; with --bump-revision"),
+    Option("initial-memory-map-size", "uint", 0, "no effect"),
+)
+
+
+def main() -> None:
+    """Run the command line."""
+    hide_secret_arguments()
+    sys.exit(run(sys.argv[1:]))
+
+
+def run(argv: Sequence[str]) -> int:
+    """Run one of the commands; return the exit code."""
+    commands = (
+        _command("save", "save a backup of a running member", _save, connects=True),
+        _command("restore", "create a data directory from a backup", _restore, *RESTORE_FLAGS),
+        _command("status", "print hash, revision, keys and size of a backup", _status, WRITE_OUT),
+        _command("hashkv", "print the HashKV of a backup", _hashkv, REVISION, WRITE_OUT),
+        Command("version", "", "print the version of etcd's file format", _version),
+    )
+    return run_command("troupectl snapshot", commands, argv)
+
+
+def _command(
+    name: str,
+    summary: str,
+    function: Callable[[Arguments], None],
+    *flags: Option,
+    connects: bool = False,
+) -> Command:
+    """Return a command that works on one backup file."""
+
+    def run_it(arguments: Arguments) -> None:
+        try:
+            function(arguments)
+        except FAILURES as error:
+            raise CommandError(str(error)) from error
+
+    flags = flags if connects else (*flags, TIMEOUT)
+    return Command(name, "FILE", summary, run_it, flags, connects=connects, abbreviates=True)
+
+
+def _version(_: Arguments) -> None:
+    print(f"API version: {CLUSTER_VERSION[:-2]}")
+
+
+def _format(arguments: Arguments) -> str:
+    chosen: str = arguments.flags["write-out"]
+    if chosen not in FORMATS:
+        raise CommandError(f"unsupported output format; choose from {', '.join(FORMATS)}")
+    return chosen
+
+
+# --- save -----------------------------------------------------------------------------------------
+
+
+def _save(arguments: Arguments) -> None:
+    if len(arguments.positional) != 1:
+        raise UsageError("snapshot save expects one argument <filename>")
+    # The other commands load no networking.
+    from trouped.cli.etcdctl.config import client_config
+    from trouped.cli.tools.snapshot_save import save
+
+    (name,) = arguments.positional
+    config = client_config(arguments)
+    seconds = config.command_seconds if "command-timeout" in arguments.given else None
+    version = save(config, Path(name), seconds)
+    print(f"Snapshot saved at {name}")
+    if version:
+        print(f"Server version {version}")
+
+
+# --- restore --------------------------------------------------------------------------------------
+
+
+def _restore(arguments: Arguments) -> None:
+    flags = arguments.flags
+    if len(arguments.positional) != 1:
+        raise UsageError("snapshot restore requires exactly one argument")
+    if bool(flags["bump-revision"]) != flags["mark-compacted"]:
+        raise UsageError("--mark-compacted required if --revision-bump > 0")
+    (name,) = arguments.positional
+    founding = _founding(arguments)
+    data_dir = Path(flags["data-dir"] or f"{flags['name']}.etcd")
+    wal_dir = Path(flags["wal-dir"]) if flags["wal-dir"] else None
+    _check_free(data_dir, wal_dir)
+    places = {
+        "path": name,
+        "wal-dir": str(wal_dir or data_dir / "member" / "wal"),
+        "data-dir": str(data_dir),
+    }
+    with _open(name, "open") as file:
+        if not flags["skip-hash-check"]:
+            if not file.has_sha:
+                raise BoltError("snapshot missing hash but --skip-hash-check=false")
+            file.check_sha()
+        check(file)
+        _log("restoring snapshot", places)
+        restore(file, data_dir, founding, wal_dir=wal_dir, bump=flags["bump-revision"])
+    if any(url.startswith("https:") for url in founding.members[founding.name]):
+        from trouped.actors.peering.plaintext_fallback import mark
+
+        mark(data_dir)
+    _log_members(founding)
+    _log("restored snapshot", places)
+
+
+def _log(message: str, fields: Mapping[str, object]) -> None:
+    """Write a line in etcdutl's console format."""
+    print(timestamp(time.time()), "info", message, json.dumps(fields), sep="\t", file=sys.stderr)
+
+
+def _log_members(founding: Founding) -> None:
+    names = founding.ids()
+    for member in sorted(names):
+        fields = {
+            "cluster-id": f"{cluster_id(sorted(names)):x}",
+            "local-member-id": "0",  # as in etcdutl's line
+            "added-peer-id": f"{member:x}",
+            "added-peer-peer-urls": list(founding.members[names[member]]),
+            "added-peer-is-learner": False,
+        }
+        _log("added member", fields)
+
+
+def _founding(arguments: Arguments) -> Founding:
+    """Return the cluster to be. Raises ValueError."""
+    flags = arguments.flags
+    name = flags["name"]
+    members = parse_initial_cluster(flags["initial-cluster"])
+    advertised = [url.text for url in parse_urls(flags["initial-advertise-peer-urls"].split(","))]
+    if name not in members:
+        raise ValueError(f'couldn\'t find local name "{name}" in the initial cluster configuration')
+    differs = difference(advertised, members[name], resolve_host)
+    if differs:
+        raise ValueError(
+            f"--initial-cluster has {format_initial_cluster({name: members[name]})} but missing "
+            f"from --initial-advertise-peer-urls={','.join(advertised)} ({differs})"
+        )
+    return Founding(name, members, flags["initial-cluster-token"])
+
+
+def _check_free(data_dir: Path, wal_dir: Path | None) -> None:
+    check_path_length(data_dir, "data dir")
+    if wal_dir is not None:
+        check_path_length(wal_dir, "wal dir")
+    try:
+        taken = any(data_dir.iterdir())
+    except FileNotFoundError:
+        taken = False
+    except OSError:
+        taken = True
+    if taken:
+        raise ValueError(f'data-dir "{data_dir}" not empty or could not be read')
+    if wal_dir is not None and wal_dir.exists():
+        raise ValueError(f'wal-dir "{wal_dir}" exists')
+
+
+def _open(name: str, doing: str) -> BoltFile:
+    try:
+        return BoltFile(Path(name))
+    except OSError as error:
+        reason = (error.strerror or str(error)).lower()
+        raise BoltError(f"{doing} {name}: {reason}") from None
+
+
+# --- hashkv ---------------------------------------------------------------------------------------
+
+
+def _hashkv(arguments: Arguments) -> None:
+    if len(arguments.positional) != 1:
+        raise ValueError(f"accepts 1 arg(s), received {len(arguments.positional)}")
+    form = _format(arguments)
+    with _open(arguments.positional[0], "stat") as file:
+        found = hash_keys(file, arguments.flags["rev"])
+    numbers = {
+        "hash": found.hash,
+        "hashRevision": found.revision,
+        "compactRevision": found.compact_revision,
+    }
+    if form == "json":
+        print(json.dumps(numbers, separators=(",", ":")))
+    elif form == "fields":
+        heads = ("Hash", "Hash revision", "Compact revision")
+        print(
+            *(f'"{head}" : {each}' for head, each in zip(heads, numbers.values(), strict=True)),
+            sep="\n",
+        )
+    elif form == "table":
+        heads = ("HASH", "HASH REVISION", "COMPACT REVISION")
+        print(in_table(heads, [str(each) for each in numbers.values()]))
+    else:
+        print(*numbers.values(), sep=", ")
+
+
+# --- status ---------------------------------------------------------------------------------------
+
+
+def _status(arguments: Arguments) -> None:
+    if len(arguments.positional) != 1:
+        raise UsageError("snapshot status requires exactly one argument")
+    with _open(arguments.positional[0], "stat") as file:
+        print(shown(status_of(file), _format(arguments)))
+
+
+def shown(status: Status, form: str) -> str:
+    """Return a file's status in one of FORMATS."""
+    if form == "json":
+        return (
+            f'{{"hash":{status.hash},"revision":{status.revision},"totalKey":{status.keys},'
+            f'"totalSize":{status.size},"version":"{status.version}"}}'
+        )
+    if form == "fields":
+        return (
+            f'"Hash" : {status.hash}\n"Revision" : {status.revision}\n"Keys" : {status.keys}\n'
+            f'"Size" : {status.size}\n"Version" : {status.version}'
+        )
+    cells = [
+        f"{status.hash:x}",
+        str(status.revision),
+        str(status.keys),
+        in_units(status.size),
+        status.version,
+    ]
+    if form == "simple":
+        return ", ".join(cells)
+    return in_table(("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"), cells)
+
+
+def in_table(heads: Sequence[str], cells: Sequence[str]) -> str:
+    """Return a table of one row."""
+    widths = [max(map(len, pair)) for pair in zip(heads, cells, strict=True)]
+    lines = ["─" * (width + 2) for width in widths]
+    head = "│".join(f" {text:^{width}} " for text, width in zip(heads, widths, strict=True))
+    row = "│".join(f" {text:>{width}} " for text, width in zip(cells, widths, strict=True))
+    return f"┌{'┬'.join(lines)}┐\n│{head}│\n├{'┼'.join(lines)}┤\n│{row}│\n└{'┴'.join(lines)}┘"
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,89 @@
+"""`troupectl snapshot save`: fetch a backup from a running member, with etcdctl's flags and texts.
+
+It asks by gRPC, as etcdctl does, so etcd and a proxy answer as well. The file gets its name when it
+is complete, its checksum is right and it is on the disk: what was there before stays until then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from pathlib import Path
+from typing import IO, Final
+
+from trouped.cli.etcdctl.client import DEADLINE_EXCEEDED, Client
+from trouped.cli.etcdctl.config import ClientConfig
+from trouped.cli.etcdctl.dialer import DialError
+from trouped.cli.etcdctl.errors import CommandError
+from trouped.etcdpb.rpc_pb2 import SnapshotRequest, SnapshotResponse
+
+# A member copies its database before it sends the first byte.
+ANSWER_SECONDS: Final = 600.0
+SHA_BYTES: Final = 32
+
+
+def save(config: ClientConfig, path: Path, seconds: float | None) -> str:
+    """Write a backup to `path`; return the server's version. Raises CommandError, OSError.
+
+    `seconds` limits the whole transfer; without it, only a long silence ends it.
+    """
+    if len(config.endpoints) != 1:
+        several = " ".join(endpoint.text for endpoint in config.endpoints)
+        raise CommandError(
+            f"snapshot must be requested to one selected node, not multiple [{several}]"
+        )
+    part = path.with_name(path.name + ".part")
+    try:
+        with os.fdopen(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            copy = _Copy(file)
+            asyncio.run(_fetch(config, copy, seconds))
+            copy.check()
+            file.flush()
+            os.fsync(file.fileno())
+        part.rename(path)
+    finally:
+        part.unlink(missing_ok=True)
+    return copy.version
+
+
+class _Copy:
+    """Writes the pieces of a snapshot, whose last bytes are the checksum of all others."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self.version = ""
+        self._file = file
+        self._digest = hashlib.sha256()
+        self._last = b""
+        self._left = 1
+
+    def take(self, piece: SnapshotResponse) -> None:
+        """Write a piece. Raises OSError."""
+        self._left, self.version = piece.remaining_bytes, piece.version or self.version
+        self._file.write(piece.blob)
+        data = self._last + piece.blob
+        self._digest.update(data[:-SHA_BYTES])
+        self._last = data[-SHA_BYTES:]
+
+    def check(self) -> None:
+        """Raise CommandError unless all has come as it was sent."""
+        if self._left:
+            raise CommandError(f"snapshot ended {self._left} bytes early")
+        if self._digest.digest() != self._last:
+            raise CommandError("snapshot is damaged: its checksum is wrong")
+
+
+async def _fetch(config: ClientConfig, copy: _Copy, seconds: float | None) -> None:
+    """Have the member send a snapshot. Raises CommandError, OSError."""
+    with Client(config) as client:
+        try:
+            await client.connect()
+            async with asyncio.timeout(seconds), asyncio.timeout(ANSWER_SECONDS) as silence:
+                request = SnapshotRequest()
+                async for piece in client.stream("Maintenance/Snapshot", request, SnapshotResponse):
+                    copy.take(piece)
+                    silence.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
+        except DialError as error:
+            raise CommandError(str(error)) from None
+        except TimeoutError:
+            raise CommandError(DEADLINE_EXCEEDED) from None

@@ -1,0 +1,44 @@
+"""The console command `troupectl`. It exits with 1 if the member is unhealthy or not found."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from io import TextIOWrapper
+
+from trouped.cli.arguments import parser as parser
+from trouped.cli.tools.dispatch import hand_over, other_program
+from trouped.transport.local.run_directory import RunDirectoryError
+
+
+def main() -> None:
+    """Run the command line."""
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, TextIOWrapper):  # a terminal that knows no arrows gets question marks
+            stream.reconfigure(errors="replace")
+    sys.exit(run(sys.argv[1:]))
+
+
+def run(argv: Sequence[str]) -> int:
+    """Run one command; return the exit code."""
+    if (program := other_program(argv)) is not None:
+        hand_over(*program)
+    if not argv:
+        parser().print_help(sys.stderr)
+        return 2
+    arguments = parser().parse_args(argv)
+    try:
+        if arguments.command == "health":
+            from trouped.cli import health
+
+            return health.run(arguments)
+        from trouped.cli import commands
+
+        return commands.run(arguments)
+    except RunDirectoryError as error:
+        print(f"troupectl: {error}", file=sys.stderr)
+        return 1
+
+
+if __name__ == "__main__":
+    main()

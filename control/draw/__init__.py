@@ -1,1 +1,0 @@
-"""What troupectl found, drawn for people. Only this package imports rich, which is slow to load."""

@@ -1,0 +1,1 @@
+"""Client-facing networking: sockets, addresses and protocols, without etcd services."""

@@ -1,0 +1,254 @@
+"""Plain HTTP requests on an HTTP/2 connection: health, metrics, JSON, v2 and debug routes.
+
+Reverse proxies, browsers and curl negotiate HTTP/2 and use it for everything. Each stream that is
+not a gRPC call becomes a Request for the same routes that serve HTTP/1.1, so handlers see no
+difference. WebSocket is not offered here; clients open an HTTP/1.1 connection for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from trouped.net.http.http1 import HttpRoutes, Request, Response, Switched, refusal
+from trouped.net.http.http2 import ErrorCode, Http2Connection, Http2Error, Limits, RequestReceived
+from trouped.net.http.uploads import Uploads
+
+Header = tuple[bytes, bytes]
+_HOP_BY_HOP: Final = frozenset(
+    (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
+)
+"""Forbidden in HTTP/2 (RFC 9113, section 8.2.2)."""
+_LENGTH_DIGITS_MAX: Final = 19
+
+
+class HttpStreams:
+    """The open HTTP requests of one connection, by stream."""
+
+    def __init__(
+        self,
+        routes: HttpRoutes,
+        http2: Http2Connection,
+        uploads: Uploads,
+        limits: Limits,
+        *,
+        mark: Callable[[], None],
+        answered_early: Callable[[int], None],
+        date: Callable[[], str] | None,
+        peer: str,
+        shown_name: str,
+    ) -> None:
+        """`mark()` asks for a flush; `answered_early(stream)` for a reset once the answer left."""
+        self._routes = routes
+        self.http2 = http2
+        self._uploads = uploads
+        self.limits = limits
+        self.mark = mark
+        self.answered_early = answered_early
+        self.date = date
+        self.peer = peer
+        self.shown_name = shown_name
+        self.streams: dict[int, HttpStream] = {}
+        self.blocked: dict[int, HttpStream] = {}  # found to have too much queued
+        self.wants_drain = False
+        """Whether the client is to open another connection for its next requests."""
+        self._held = 0  # bytes of incomplete bodies
+
+    def open(self, event: RequestReceived, now: float) -> None:
+        """Take the headers of a request, and serve it if it has no body."""
+        stream_id = event.stream_id
+        if len(self.streams) >= self.limits.http2_requests_max:
+            self.wants_drain = True
+            with suppress(Http2Error):
+                self.http2.reset_stream(stream_id, ErrorCode.REFUSED_STREAM)
+            return
+        self.http2.last_stream_id = stream_id
+        stream = self.streams[stream_id] = HttpStream(self, stream_id, event.headers)
+        headers = stream.request.headers
+        if event.end_stream:
+            self.complete(stream_id, now)
+        elif _declared_length(headers) > self.limits.http1_body_bytes_max:
+            self._refuse(stream, 413, now)
+        elif headers.get("expect", "").lower() == "100-continue":
+            self.http2.send_continue(stream_id)
+
+    def receive(self, stream_id: int, data: bytes, now: float) -> None:
+        """Take a part of a request's body."""
+        stream = self.streams.get(stream_id)
+        if stream is None or stream.body is None:
+            return
+        stream.body += data
+        self._held += len(data)
+        limits = self.limits
+        if len(stream.body) > limits.http1_body_bytes_max:
+            self._refuse(stream, 413, now)
+        elif self._held > limits.assembly_bytes_max:
+            self._refuse(stream, 429, now)
+        elif 4 * len(stream.body) >= limits.stream_window:  # before the first WINDOW_UPDATE
+            size = _declared_length(stream.request.headers) or limits.http1_body_bytes_max
+            self._uploads.announce(stream_id, size, now)
+
+    def complete(self, stream_id: int, now: float) -> None:
+        """Serve a request that has arrived in full."""
+        stream = self.streams.get(stream_id)
+        if stream is None or stream.body is None:
+            return
+        request = stream.request
+        request.body = bytes(stream.body)
+        self._drop_body(stream, now)
+        self._routes.handle(request)
+        if self.http2.draining:
+            request.drain()
+
+    def _refuse(self, stream: HttpStream, status: int, now: float) -> None:
+        self._drop_body(stream, now)
+        stream.request.reply(refusal(status))
+        self.answered_early(stream.id)
+
+    def _drop_body(self, stream: HttpStream, now: float) -> None:
+        if stream.body is not None:
+            self._held -= len(stream.body)
+            stream.body = None
+            self._uploads.release(stream.id, now)
+
+    def close(self, stream_id: int, now: float) -> bool:
+        """Forget a stream that has ended; False if it is not one of these."""
+        stream = self.streams.pop(stream_id, None)
+        if stream is None:
+            return False
+        self.blocked.pop(stream_id, None)
+        self._drop_body(stream, now)
+        stream.request.cancel()
+        del stream.request  # which refers back to it, and the garbage collector may be off
+        return True
+
+    def unblock(self) -> None:
+        """Resume the responses whose clients have read enough."""
+        for stream in list(self.blocked.values()):
+            if stream.id in self.streams and 2 * stream.unsent < self.limits.stream_queue_bytes:
+                del self.blocked[stream.id]
+                stream.request.resume()
+
+    def drain(self) -> None:
+        """End the responses that would never end by themselves."""
+        for stream in list(self.streams.values()):
+            stream.request.drain()
+
+
+class HttpStream:
+    """One request and its response; what a Request knows as its `connection` (http1.Responder)."""
+
+    certificate_name: Final = ""
+    """Calls made through the JSON gateway never act in the certificate's name, as in etcd."""
+
+    def __init__(self, owner: HttpStreams, stream_id: int, fields: tuple[Header, ...]) -> None:
+        self._owner = owner
+        self.id = stream_id
+        self.limits = owner.limits
+        self.peer = owner.peer
+        self.shown_name = owner.shown_name
+        self.body: bytearray | None = bytearray()  # None once it is complete or refused
+        headers = _request_headers(fields)
+        method, target = headers.pop(":method"), headers.pop(":path", "/")
+        headers.pop(":scheme", None)
+        if authority := headers.pop(":authority", ""):
+            headers["host"] = authority
+        self.request = Request(self, method, target.encode("latin-1"), headers)
+
+    @property
+    def unsent(self) -> int:
+        """Bytes of the response that the client has not yet accepted."""
+        try:
+            return self._owner.http2.queued_body_size(self.id)
+        except Http2Error:
+            return 0
+
+    @property
+    def queued(self) -> int:
+        """Return `unsent`; if that is too much, the request is resumed when it has shrunk."""
+        unsent = self.unsent
+        if unsent >= self.limits.stream_queue_bytes:
+            self._owner.blocked[self.id] = self
+        return unsent
+
+    def answer(self, request: Request, response: Response) -> None:
+        """Send a whole response."""
+        self._owner.wants_drain |= response.closes
+        has_body = bool(response.body) and request.method != "HEAD"
+        self._send_headers(request, response, len(response.body), end=not has_body)
+        if has_body:
+            self._send(response.body, end=True)
+
+    def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
+        """Decline: the prepared form is HTTP/1.1 text."""
+        return False
+
+    def begin(self, request: Request, response: Response) -> None:
+        """Send the headers and first bytes of a response of unknown length."""
+        self._send_headers(request, response, None, end=False)
+        self.write_chunk(request, response.body)
+
+    def write_chunk(self, request: Request, data: bytes) -> None:
+        """Send more of the response."""
+        if data and request.method != "HEAD":
+            self._send(data, end=False)
+
+    def end(self, request: Request) -> None:
+        """End a response of unknown length."""
+        self._send(b"", end=True)
+
+    def switch(self, head: bytes, protocol: Switched) -> None:
+        """Never called: libnghttp2 refuses requests with an Upgrade header."""
+        raise AssertionError("HTTP/2 has no protocol upgrade")
+
+    def end_now(self) -> None:
+        """Break the response off, so that the client sees that it is incomplete."""
+        with suppress(Http2Error):
+            self._owner.http2.reset_stream(self.id, ErrorCode.INTERNAL_ERROR)
+        self._owner.mark()
+
+    def _send_headers(
+        self, request: Request, response: Response, length: int | None, *, end: bool
+    ) -> None:
+        named = [*request.cors, *response.headers]
+        if response.content_type:
+            named.append(("content-type", response.content_type))
+        if self._owner.date is not None:
+            named.append(("date", self._owner.date()))
+        if length is not None and response.status != 204:
+            named.append(("content-length", str(length)))
+        pairs = [(name.encode(), value.encode("latin-1", "replace")) for name, value in named]
+        for line in response.lines.splitlines():
+            name, _, value = line.partition(b":")
+            pairs.append((name, value))
+        fields = [(name.lower(), value.strip()) for name, value in pairs]
+        fields = [field for field in fields if field[0] not in _HOP_BY_HOP]
+        http2 = self._owner.http2
+        http2.sent = True
+        with suppress(Http2Error):  # the client may have reset the stream
+            status = (b":status", b"%d" % response.status)
+            http2.send_response(self.id, (status, *fields), end_stream=end)
+        self._owner.mark()
+
+    def _send(self, data: bytes, *, end: bool) -> None:
+        http2 = self._owner.http2
+        http2.sent = True
+        with suppress(Http2Error):  # the client may have reset the stream
+            http2.send_data(self.id, data, end_stream=end)
+        self._owner.mark()
+
+
+def _request_headers(fields: tuple[Header, ...]) -> dict[str, str]:
+    """Return the fields by name; repeated ones are joined as HTTP/1.1 would carry them."""
+    headers: dict[str, str] = {}
+    for raw_name, raw_value in fields:
+        name, value = raw_name.decode("latin-1"), raw_value.decode("latin-1")
+        separator = "; " if name == "cookie" else ", "
+        headers[name] = headers[name] + separator + value if name in headers else value
+    return headers
+
+
+def _declared_length(headers: dict[str, str]) -> int:
+    """Return Content-Length, which libnghttp2 has checked to fit 63 bits; 0 without one."""
+    return int(headers.get("content-length", "0")[-_LENGTH_DIGITS_MAX:])

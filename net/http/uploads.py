@@ -1,0 +1,69 @@
+"""Flow control for large requests on one HTTP/2 connection.
+
+Clients interleave the frames of concurrent requests, so none is complete until almost all are.
+Receiving all of them at once would take unbounded memory. Instead a request that is longer than a
+stream's initial window is admitted only while the admitted ones fit `upload_bytes_max`, and the
+server is not congested. The others keep their window closed and wait, first come, first served.
+Small requests and open streams are never held up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from trouped.net.http.http2 import NEVER, Http2Connection, Limits
+
+RETRY_SECONDS: Final = 0.01
+
+
+class Uploads:
+    """The large requests of one connection, by stream. Call `admit` again at `wake_at`."""
+
+    __slots__ = ("_bytes", "_http2", "_is_congested", "_limits", "_waiting", "sizes", "wake_at")
+
+    def __init__(
+        self, http2: Http2Connection, limits: Limits, is_congested: Callable[[], bool]
+    ) -> None:
+        self._http2 = http2
+        self._limits = limits
+        self._is_congested = is_congested
+        self.sizes: dict[int, int] = {}  # of admitted and waiting requests
+        self._waiting: dict[int, None] = {}
+        self._bytes = 0  # the sum of the admitted sizes
+        self.wake_at = NEVER
+
+    def announce(self, stream_id: int, size: int, now: float) -> None:
+        """Note that a stream's request will have `size` bytes; repeating it changes nothing."""
+        if stream_id in self.sizes or size <= self._limits.stream_window:
+            return
+        self.sizes[stream_id] = size
+        self._waiting[stream_id] = None
+        self.admit(now)
+        if stream_id in self._waiting:
+            self._http2.set_stream_window(stream_id, 0)
+
+    def release(self, stream_id: int, now: float) -> None:
+        """Forget a request that is complete or was given up, and admit the next ones."""
+        size = self.sizes.pop(stream_id, 0)
+        if stream_id in self._waiting:
+            del self._waiting[stream_id]
+        else:
+            self._bytes -= size
+        self.admit(now)
+
+    def admit(self, now: float) -> None:
+        """Open the windows of as many waiting requests as fit."""
+        self.wake_at = NEVER
+        while self._waiting:
+            stream_id = next(iter(self._waiting))
+            size = self.sizes[stream_id]
+            if self._bytes and self._bytes + size > self._limits.upload_bytes_max:
+                return
+            if self._is_congested():
+                self.wake_at = now + RETRY_SECONDS
+                return
+            del self._waiting[stream_id]
+            self._bytes += size
+            # libnghttp2 offsets an increase against the earlier decrease before it tells the peer.
+            self._http2.set_stream_window(stream_id, size + self._limits.stream_window)

@@ -1,0 +1,1 @@
+"""TLS and certificates, for clients and peers."""

@@ -1,0 +1,394 @@
+"""What a member shows to clients by TLS and wants to be shown: files that may be replaced any time.
+
+Before each handshake the files are looked at, and read again if one has changed. Those that can't
+be used are told once and change nothing: the ones read before stay in use. Without any (a gateway
+that starts while they are broken) nobody gets in.
+
+Errors are etcd's and Go's texts, as far as they are about the same things.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import ssl
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any, Final, TypeAlias
+
+from trouped.base.records import field_names, frozen
+from trouped.net.go_syntax import quote
+from trouped.net.tls import pem
+from trouped.net.tls.cipher_suites import openssl_ciphers
+from trouped.net.tls.client_ca_list import name_authorities
+from trouped.net.tls.host_names import matches as matches
+from trouped.net.tls.tls_socket import TlsSocket
+from trouped.net.tls.verification import DER, disable_session_cache, verify_like_go
+
+PROTOCOLS: Final = ("h2", "http/1.1")
+"""By preference. Reverse proxies offer both and send gRPC, which needs `h2`."""
+VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
+NO_CERTIFICATE: Final = "tls: failed to find any PEM data in certificate input"
+WRONG_NAME: Final = "client certificate authentication failed"  # etcd's text
+NAMES_TOLD: Final = 5
+"""Of those in a certificate that is refused for them."""
+SECURITY_LEVEL_MIN: Final = 2
+"""OpenSSL's level for 112 bits of security: RSA keys of 2048 bits, and no SHA-1 signatures."""
+Connected: TypeAlias = ssl.SSLObject | ssl.SSLSocket
+_CERTIFICATE_LABELS: Final = (b"CERTIFICATE", b"X509 CERTIFICATE")
+_MFD_CLOEXEC: Final = 1
+_STRONGER_KEY: Final = "an RSA key of at least 2048 bits or an ECDSA key of at least 256 bits"
+_PAIR_ERRORS: Final = {
+    "KEY_VALUES_MISMATCH": "tls: private key does not match public key",
+    "KEY_TYPE_MISMATCH": "tls: private key type does not match public key type",
+    "EE_KEY_TOO_SMALL": "tls: the certificate's key is too small in {cert}: "
+    f"issue a certificate with {_STRONGER_KEY}",
+    "CA_KEY_TOO_SMALL": "tls: the key of a CA is too small in {cert}: "
+    f"use a CA with {_STRONGER_KEY}",
+    "CA_MD_TOO_WEAK": "tls: a certificate's signature is too weak in {cert}: "
+    "issue it again with SHA-256 or stronger",
+}
+
+
+class CertificateError(Exception):
+    """Files of certificates or keys that can't be used."""
+
+
+@frozen
+class TlsSettings:
+    """The flags of TLS for clients."""
+
+    cert_file: str
+    key_file: str
+    trusted_ca_file: str = ""
+    client_cert_auth: bool = False
+    client_crl_file: str = ""
+    client_cert_allowed_hostname: tuple[str, ...] = ()
+    cipher_suites: tuple[str, ...] = ()
+    tls_min_version: str = ""
+    tls_max_version: str = ""
+
+    @classmethod
+    def of(cls, config: Mapping[str, Any]) -> TlsSettings:
+        """Take them from a configuration's fields."""
+        fields = {name: config[name] for name in field_names(cls)}
+        for name in ("client_cert_allowed_hostname", "cipher_suites"):
+            fields[name] = tuple(fields[name])
+        return cls(**fields)
+
+    @property
+    def wants_certificate(self) -> bool:
+        """Whether clients must show one: an authority is enough for that, as in etcd."""
+        return self.client_cert_auth or bool(self.trusted_ca_file)
+
+
+def make_context(settings: TlsSettings) -> ssl.SSLContext:
+    """Read the files into what a server needs. Raises CertificateError."""
+    _check_pair(settings)
+    context = new_context(ssl.PROTOCOL_TLS_SERVER)
+    context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_CIPHER_SERVER_PREFERENCE
+    context.set_alpn_protocols(list(PROTOCOLS))
+    # OpenSSL does not verify the certificate of a resumed session, which may have expired since.
+    context.options |= ssl.OP_NO_TICKET  # of TLS 1.2
+    context.num_tickets = 0
+    disable_session_cache(context)
+    name_authorities(context, _set_up(context, settings))
+    return context
+
+
+def make_dialling_context(settings: TlsSettings) -> ssl.SSLContext:
+    """Read the files into what a member needs that dials another, which must have the name dialled.
+
+    Without `wants_certificate` the server is not verified. Raises CertificateError.
+    """
+    context = new_context(ssl.PROTOCOL_TLS_CLIENT)
+    if not settings.wants_certificate:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    if settings.cert_file or settings.key_file:
+        _check_pair(settings)
+    _set_up(context, settings)
+    return context
+
+
+def make_client_context(
+    protocol: str, *, authority: str = "", cert: str = "", key: str = "", trusting: bool = False
+) -> ssl.SSLContext:
+    """Return the context of an outgoing connection. Raises CertificateError.
+
+    `protocol` is offered by ALPN. A `trusting` client does not verify the server.
+    """
+    settings = TlsSettings(cert, key, trusted_ca_file=authority, client_cert_auth=True)
+    context = make_dialling_context(settings)
+    context.set_alpn_protocols([protocol])
+    if trusting:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def new_context(protocol: int) -> ssl.SSLContext:
+    """Return a context that refuses weak keys and signatures even if the system allows them."""
+    context = ssl.SSLContext(protocol)
+    context.sslsocket_class = TlsSocket
+    if context.security_level < SECURITY_LEVEL_MIN:
+        ciphers = [cipher["name"] for cipher in context.get_ciphers()]
+        context.set_ciphers(":".join([*ciphers, f"@SECLEVEL={SECURITY_LEVEL_MIN}"]))
+    return context
+
+
+def _check_pair(settings: TlsSettings) -> None:
+    cert, key = settings.cert_file, settings.key_file
+    if not cert or not key:
+        text = f"KeyFile and CertFile must both be present[key: {key}, cert: {cert}]"
+        raise CertificateError(text)
+
+
+def _set_up(context: ssl.SSLContext, settings: TlsSettings) -> list[bytes]:
+    """Apply the settings of both directions; return the certificates of the CA file."""
+    context.minimum_version = VERSIONS.get(settings.tls_min_version, ssl.TLSVersion.TLSv1_2)
+    if settings.tls_max_version:
+        context.maximum_version = VERSIONS[settings.tls_max_version]
+    if ciphers := openssl_ciphers(settings.cipher_suites):
+        context.set_ciphers(ciphers)
+    if settings.cert_file:
+        load_pair(context, settings.cert_file, settings.key_file)
+    if settings.wants_certificate:
+        verify_like_go(context)
+        if settings.trusted_ca_file:
+            return _trust(context, settings.trusted_ca_file)
+        context.set_default_verify_paths()  # the system's authorities, as for Go
+    return []
+
+
+def load_pair(context: ssl.SSLContext, cert: str, key: str) -> None:
+    """Have a context show a certificate, or say what is wrong with it. Raises CertificateError."""
+    cert_blocks, key_blocks = pem.decode(_read(cert)), pem.decode(_read(key))
+    chain = _certificates(cert_blocks)
+    if not chain:
+        if not cert_blocks:
+            raise CertificateError(NO_CERTIFICATE)
+        found = ", but did find a private key; PEM inputs may have been switched"
+        text = "tls: failed to find certificate PEM data in certificate input"
+        raise CertificateError(text + (found if _keys(cert_blocks) else ""))
+    if not _keys(key_blocks):
+        text = "tls: failed to find any PEM data in key input"
+        if _certificates(key_blocks):
+            text = "tls: found a certificate rather than a key in the PEM for the private key"
+        raise CertificateError(text)
+    try:
+        # With a password OpenSSL does not ask for one at the terminal.
+        try:
+            context.load_cert_chain(cert, key, password="")
+        except ssl.SSLError:  # perhaps a spelling of PEM that only Go reads
+            with _memory_file(pem.encode([*chain, _keys(key_blocks)[0]])) as path:
+                context.load_cert_chain(path, password="")
+    except (OSError, ValueError) as error:
+        if known := _PAIR_ERRORS.get(getattr(error, "reason", None) or ""):
+            raise CertificateError(known.format(cert=cert)) from None
+        text = "tls: failed to parse private key" if _is_parsable(chain) else NO_CERTIFICATE
+        raise CertificateError(text) from None
+
+
+def _certificates(blocks: list[pem.Block]) -> list[pem.Block]:
+    return [block for block in blocks if block.label in _CERTIFICATE_LABELS]
+
+
+def _keys(blocks: list[pem.Block]) -> list[pem.Block]:
+    return [block for block in blocks if block.label.endswith(b"PRIVATE KEY")]
+
+
+@contextmanager
+def _memory_file(data: bytes) -> Iterator[str]:
+    """Yield a path to `data`: `ssl` loads keys only from files, and no key may reach a disk."""
+    # os.memfd_create is missing from Pythons that were built for an old C library, such as conda's.
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise CertificateError(f"memfd_create: {os.strerror(ctypes.get_errno()).lower()}")
+    with open(descriptor, "wb") as file:
+        file.write(data)
+        file.flush()
+        yield f"/proc/self/fd/{descriptor}"
+
+
+def _is_parsable(certificates: list[pem.Block]) -> bool:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        context.load_verify_locations(cadata=pem.encode(certificates).decode())
+    except ssl.SSLError:
+        return False
+    return True
+
+
+def _trust(context: ssl.SSLContext, path: str) -> list[bytes]:
+    certificates = read_certificates(path)
+    try:
+        for der in certificates:
+            context.load_verify_locations(cadata=der)
+    except (ssl.SSLError, ValueError):
+        raise CertificateError(f"no certificate can be read from {path}") from None
+    return certificates
+
+
+def read_certificates(path: str) -> list[bytes]:
+    """Return the certificates of a PEM file as DER, at least one. Raises CertificateError."""
+    certificates = [block.der for block in _certificates(pem.decode(_read(path)))]
+    if not certificates:
+        raise CertificateError(f"no certificate can be read from {path}")
+    return certificates
+
+
+def _read(path: str) -> bytes:
+    """Return what a file holds; errors are told as Go tells them."""
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except OSError as error:
+        verb = "read" if isinstance(error, IsADirectoryError) else "open"
+        reason = os.strerror(error.errno or 0).lower()
+        raise CertificateError(f"{verb} {path}: {reason}") from None
+
+
+def revoked_serials(path: str) -> frozenset[int]:
+    """Return the numbers in a revocation list, DER as etcd has it or PEM. Raises CertificateError.
+
+    Nothing else of it counts, neither its issuer nor its date: so it is in etcd.
+    """
+    from cryptography import x509
+
+    data = _read(path)
+    lists = [block.der for block in pem.decode(data) if block.label == b"X509 CRL"] or [data]
+    try:
+        found = [revoked for der in lists for revoked in x509.load_der_x509_crl(der)]
+        return frozenset(revoked.serial_number for revoked in found)
+    except ValueError:
+        raise CertificateError(f"no revocation list can be read from {path}") from None
+
+
+class Certificates:
+    """The files in use; `context` for the next handshake, `refusal` and `name_of` after it."""
+
+    def __init__(
+        self,
+        settings: TlsSettings,
+        told: Callable[[str, str], None],
+        make: Callable[[TlsSettings], ssl.SSLContext] = make_context,
+    ) -> None:
+        """`told(msg, error)` hears of replaced files; `error` is "" for those that are used."""
+        self._make = make
+        self._settings = settings
+        self._told = told
+        self._paths = [
+            path
+            for path in (
+                settings.cert_file,
+                settings.key_file,
+                settings.trusted_ca_file,
+                settings.client_crl_file,
+            )
+            if path
+        ]
+        self._seen: object = None
+        self._context: ssl.SSLContext | None = None
+        self._revoked: frozenset[int] | None = None if settings.client_crl_file else frozenset()
+        self._names = settings.client_cert_allowed_hostname
+
+    @property
+    def context(self) -> ssl.SSLContext | None:
+        """What the next handshake is made with; None as long as no files could be used."""
+        self.look()
+        return self._context
+
+    def look(self) -> None:
+        """Read the files if one of them has changed."""
+        seen = [_state(path) for path in self._paths]
+        if seen != self._seen:
+            first, self._seen = self._seen is None, seen
+            self._load(first=first)
+        elif self._context is not None and self._context.session_stats()["number"]:
+            # The session cache could not be disabled. A new context has an empty one.
+            with suppress(CertificateError):  # the files are broken now, and that was told
+                self._context = self._make(self._settings)
+
+    def _load(self, *, first: bool) -> None:
+        errors = []
+        try:
+            self._context = self._make(self._settings)
+        except CertificateError as error:
+            errors.append(str(error))
+        if self._settings.client_crl_file:
+            try:
+                self._revoked = revoked_serials(self._settings.client_crl_file)
+            except CertificateError as error:
+                errors.append(str(error))
+        if errors:
+            kept = self._context is not None and self._revoked is not None
+            msg = "certificates can't be used" + (", keeping those read before" if kept else "")
+            self._told(msg, "; ".join(errors))
+        elif not first:
+            self._told("certificates were replaced", "")
+
+    def refusal(self, tls: Connected) -> str:
+        """Return why a client whose handshake has succeeded is not let in all the same, or "".
+
+        This and `name_of` raise ValueError or SSLError for a certificate that can't be read:
+        OpenSSL takes more for one than those who read it.
+        """
+        if not self._settings.wants_certificate:
+            return ""
+        if self._revoked is None:
+            return "the revocation list can't be read"
+        if self._revoked:
+            for serial in _serials(tls) & self._revoked:
+                return f"transport: certificate serial {serial:x} revoked"  # etcd's text
+        if self._names:
+            shown = subject_names(tls)
+            if not any(matches(allowed, shown) for allowed in self._names):
+                names = ", ".join(quote(value) for _, value in shown[:NAMES_TOLD])
+                return f"{WRONG_NAME}: it is for {names or 'no host'}, which is not allowed"
+        return ""
+
+    def name_of(self, tls: Connected) -> str:
+        """Return the common name a client is known by: only with --client-cert-auth."""
+        return common_name(tls) if self._settings.client_cert_auth else ""
+
+
+def _state(path: str) -> tuple[int, ...]:
+    """Return what changes when a file is replaced or written to."""
+    try:
+        found = os.stat(path)
+    except OSError:
+        return ()
+    return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+
+
+def _serials(tls: Connected) -> set[int]:
+    """Return the numbers of the client's certificate and of those it has sent with it."""
+    from cryptography import x509
+
+    own: Any = tls.getpeercert()
+    chain: Any = getattr(tls, "get_unverified_chain", None)  # since Python 3.13
+    if chain is not None:
+        sent = chain() or []
+    else:
+        found = tls._sslobj.get_unverified_chain() or []  # type: ignore[union-attr]
+        sent = [each.public_bytes(DER) for each in found if each is not None]
+    others = {x509.load_der_x509_certificate(each).serial_number for each in sent}
+    return {int(own["serialNumber"], 16), *others}
+
+
+def common_name(tls: Connected) -> str:
+    """Return the common name in the client's certificate, "" without one; the last, as for Go."""
+    name = ""
+    subject: Any = (tls.getpeercert() or {}).get("subject", ())
+    for part in subject:
+        for kind, value in part:
+            if kind == "commonName":
+                name = value
+    return name
+
+
+def subject_names(tls: Connected) -> tuple[tuple[str, str], ...]:
+    """Return the names and addresses that the client's certificate is for."""
+    names: Any = (tls.getpeercert() or {}).get("subjectAltName", ())
+    return tuple(names)

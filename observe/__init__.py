@@ -1,0 +1,1 @@
+"""Reads a running member from outside, for `troupectl` and the debug endpoints."""

@@ -1,0 +1,70 @@
+"""`troupectl top`: what every actor does now, from two samples of the board."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Final
+
+from trouped.observe.member_view import MemberView, Sample
+
+INTERVAL_SECONDS: Final = 0.5
+
+
+def samples(view: MemberView, *, memory: bool = False) -> dict[str, Sample]:
+    """Look at all actors; their memory takes a millisecond each."""
+    return {name: view.sample(name, memory=memory) for name in view.actors()}
+
+
+def rates(view: MemberView, before: dict[str, Sample], seconds: float) -> list[dict[str, Any]]:
+    """Return a row per actor: what has changed since `before`, `seconds` ago."""
+    return [
+        row(view.sample(name, memory=True), before[name], seconds)
+        for name in view.actors()
+        if name in before
+    ]
+
+
+def row(now: Sample, then: Sample, seconds: float) -> dict[str, Any]:
+    """Return what an actor did between two samples.
+
+    `handled_per_second` counts messages from other actors, `batch_mean` the requests in one of
+    them; a restart in between counts as 0. `cpu` and `busy` are fractions of one core; `busy` is
+    the time inside handlers. Quantiles are of the time between the samples, None without messages.
+    """
+    same = now.pid == then.pid
+    handled = max(0, now.handled - then.handled)
+    items = max(0, now.handled_items - then.handled_items)
+    wait, work = now.wait.since(then.wait), now.work.since(then.work)
+    busy = max(0, now.busy_ns - then.busy_ns) / 1e9 / seconds
+    return {
+        "name": now.name,
+        "state": now.state,
+        "pid": now.pid,
+        "incarnation": now.incarnation,
+        "restarts": now.restarts,
+        "mailbox_depth": now.depth,
+        "oldest_seconds": round(now.oldest_seconds, 4),
+        "handled_per_second": round(handled / seconds, 1),
+        "sent_per_second": round(max(0, now.sent - then.sent) / seconds, 1),
+        "batch_mean": round(items / handled, 2) if handled else 0.0,
+        "wait_p50_ns": wait.quantile(0.5),
+        "wait_p99_ns": wait.quantile(0.99),
+        "work_p50_ns": work.quantile(0.5),
+        "work_p99_ns": work.quantile(0.99),
+        "flush_p99_ns": now.flush.since(then.flush).quantile(0.99),
+        "busy": round(busy, 3),
+        "cpu": round((now.cpu_seconds - then.cpu_seconds) / seconds, 3) if same else 0.0,
+        "pss_bytes": now.pss_bytes,
+        "dropped": now.dropped,
+        "lost": now.lost,
+        "expired": now.expired,
+        "doing": now.doing,
+        "doing_seconds": round(now.doing_seconds, 4),
+    }
+
+
+def once(view: MemberView, seconds: float = INTERVAL_SECONDS) -> list[dict[str, Any]]:
+    """Sample twice, `seconds` apart."""
+    before, began = samples(view), time.monotonic()
+    time.sleep(seconds)
+    return rates(view, before, time.monotonic() - began)

@@ -1,0 +1,1 @@
+"""`trouped gateway`, the TCP proxy, and what it shares with the gRPC proxy."""

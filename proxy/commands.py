@@ -1,0 +1,83 @@
+"""The sub-commands `trouped gateway` and `trouped grpc-proxy`, with etcd's usage and exit codes.
+
+They are processes of their own, without actors: what they hold is connections, and whoever started
+them starts them again. A member's start does not load them.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from typing import Any, Final, NamedTuple
+
+from trouped.proxy.options import (
+    Option,
+    OptionError,
+    describe,
+    read_options,
+)
+from trouped.supervisor.config.errors import HelpRequested, StartError
+
+
+class Command(NamedTuple):
+    """A sub-command: its module has OPTIONS and `start`, which returns the exit code."""
+
+    module: str
+    about: str
+
+
+COMMANDS: Final = {
+    "gateway": Command("trouped.proxy.tcp_command", "start the gateway"),
+    "grpc-proxy": Command("trouped.proxy.grpc.server", "start the grpc proxy"),
+}
+
+
+def run(argv: Sequence[str]) -> int:
+    """Run the sub-command that `argv` begins with until it is stopped; return the exit code."""
+    name, *rest = argv
+    command = COMMANDS[name]
+    at = next((n for n, word in enumerate(rest) if not word.startswith("-")), None)
+    if at is None or rest[at] != "start":
+        return _without_start(name, command, rest)
+    module = import_module(command.module)
+    options: tuple[Option, ...] = module.OPTIONS
+    start: Callable[[dict[str, Any]], int] = module.start
+    usage = f"Usage:\n  trouped {name} start [flags]\n\nFlags:\n{describe(options, 'start')}"
+    try:
+        values = read_options(options, [*rest[:at], *rest[at + 1 :]])
+    except HelpRequested:
+        print(f"{command.about}\n\n{usage}", end="")  # noqa: T201 - what was asked for
+        return 0
+    except OptionError as error:
+        return _refuse(error, usage)
+    gc.enable()  # it was turned off while modules were loaded
+    try:
+        return start(values)
+    except StartError as error:
+        print(error, file=sys.stderr)  # noqa: T201 - as etcd does
+        return 1
+
+
+def _without_start(name: str, command: Command, rest: Sequence[str]) -> int:
+    """Tell of the only thing a sub-command can do."""
+    usage = (
+        f"Usage:\n  trouped {name} [command]\n\n"
+        f"Available Commands:\n  start       {command.about}\n\n"
+        f"Flags:\n{describe((), name)}\n"
+        f'Use "trouped {name} [command] --help" for more information about a command.\n'
+    )
+    try:
+        read_options((), rest)
+    except OptionError as error:
+        return _refuse(error, usage)
+    except HelpRequested:
+        pass
+    print(f"{name} related command\n\n{usage}", end="")  # noqa: T201 - there is nothing else to do
+    return 0
+
+
+def _refuse(error: OptionError, usage: str) -> int:
+    print(f"Error: {error}\n{usage}\n{error}", file=sys.stderr)  # noqa: T201 - as etcd does
+    return 1

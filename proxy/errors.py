@@ -1,0 +1,25 @@
+"""How a proxy treats unexpected exceptions: it logs them and goes on (net/containment.py)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from trouped.net import containment
+
+
+def contain_exceptions(log: Callable[..., None], count: Callable[[], None] = lambda: None) -> None:
+    """Contain the exceptions of requests, and those of the running loop's callbacks and tasks."""
+    reporter = containment.Containment(partial(log, "error"), count)
+    containment.install(reporter)
+
+    def handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        error = context.get("exception")
+        if isinstance(error, Exception):
+            reporter.report(error)
+        else:
+            loop.default_exception_handler(context)
+
+    asyncio.get_running_loop().set_exception_handler(handle)

@@ -1,0 +1,1 @@
+"""`trouped grpc-proxy`: forwards calls to members and coalesces watches."""

@@ -1,0 +1,172 @@
+"""Calls that go to a member as they are: bytes in, bytes out, with whoever makes them.
+
+A client's deadline, its token and its leaving are handed on. What a member answers is not looked
+into, unless the proxy has a namespace.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import Final, cast
+
+from google.protobuf.message import DecodeError
+
+from trouped.etcdpb import election_pb2, lock_pb2, rpc_pb2
+from trouped.kv.errors import Code
+from trouped.net.containment import fail_request
+from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
+from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.failover_client import Upstream
+from trouped.net.grpc.frames import MALFORMED_REQUEST
+from trouped.proxy.grpc.flow_control import READS, Readers
+
+Change = Callable[[bytes], bytes]
+"""What becomes of a message on its way. Raises DecodeError."""
+CREDENTIALS: Final = (b"token", b"authorization")
+MALFORMED_RESPONSE: Final = "grpc: failed to unmarshal the received message"
+
+
+def credentials(fields: Mapping[bytes, bytes]) -> tuple[Header, ...]:
+    """Return the headers that say who makes a call."""
+    return tuple((name, fields[name]) for name in CREDENTIALS if name in fields)
+
+
+def headers_of(call: Call) -> tuple[Header, ...]:
+    """Return what a member is to know of a call beside its message."""
+    headers = cast("tuple[Header, ...]", call.identity or ())
+    if call.deadline is None:
+        return headers
+    left = max(1, round((call.deadline - time.monotonic()) * 1000))
+    return (*headers, (b"grpc-timeout", b"%dm" % min(left, 99_999_999)))
+
+
+class Forwarder:
+    """Makes the methods of a proxy that are forwarded."""
+
+    def __init__(self, upstream: Upstream, request_bytes_max: int) -> None:
+        self.upstream = upstream
+        self._request_bytes_max = request_bytes_max
+        self._reading = Readers()
+
+    def methods(self, changes: Mapping[bytes, tuple[Change, Change]]) -> dict[bytes, Method]:
+        """Return all methods of etcd's services but those whose requests are streams.
+
+        `changes`: path -> what becomes of its requests and of its responses.
+        """
+        found: dict[bytes, Method] = {}
+        for module in (rpc_pb2, lock_pb2, election_pb2):
+            for service in module.DESCRIPTOR.services_by_name.values():
+                for method in service.methods:
+                    path = f"/{service.full_name}/{method.name}".encode()
+                    if not method.client_streaming:
+                        changed = changes.get(path, (None, None))
+                        found[path] = self._method(path, method.server_streaming, *changed)
+        return found
+
+    def _method(
+        self, path: bytes, is_stream: bool, before: Change | None, after: Change | None
+    ) -> Method:
+        reads = path in READS
+
+        def forward(call: Call, message: bytes) -> None:
+            if before is not None:
+                try:
+                    message = before(message)
+                except DecodeError:
+                    call.finish(Code.INTERNAL, MALFORMED_REQUEST)
+                    return
+            if len(message) > self._request_bytes_max:
+                limit = self._request_bytes_max
+                text = f"trying to send message larger than max ({len(message)} vs. {limit})"
+                call.finish(Code.RESOURCE_EXHAUSTED, text)
+                return
+            forwarded = Forwarded(self.upstream, call, message, after, is_stream=is_stream)
+            if reads:
+                self._reading.begin(call, forwarded)
+            else:
+                forwarded.start()
+
+        return Method.server_stream(forward) if is_stream else Method.unary(forward)
+
+
+class Forwarded:
+    """One call on its way; the receiver of its answers."""
+
+    __slots__ = ("_after", "_call", "_is_stream", "_message", "_upstream", "_upward", "over")
+
+    def __init__(
+        self,
+        upstream: Upstream,
+        call: Call,
+        message: bytes,
+        after: Change | None,
+        *,
+        is_stream: bool,
+    ) -> None:
+        self._upstream = upstream
+        self._call = call
+        self._message = message
+        self._after = after
+        self._is_stream = is_stream
+        self._upward: ClientCall | None = None
+        self.over: Callable[[], None] | None = None  # called once, however it ends
+
+    def start(self) -> None:
+        """Hand the call on, as soon as there is a member."""
+        self._upstream.connected(self._begin)
+
+    def _begin(self, connection: GrpcClientConnection | None) -> None:
+        call = self._call
+        if call.closed:
+            self._tell_over()
+            return
+        if connection is None:
+            self.on_end(Code.UNAVAILABLE, self._upstream.error)
+            return
+        call.on_close = self._leave
+        try:
+            self._upward = connection.call(call.path, self, headers_of(call))
+            self._upward.send(self._message, last=True)
+        except Exception as error:  # noqa: BLE001 - this may run for another client's request
+            fail_request(call, error)
+        self._message = b""
+
+    def on_message(self, message: bytes) -> None:
+        """Hand an answer back, as fast as the client reads."""
+        if self._after is not None:
+            try:
+                message = self._after(message)
+            except DecodeError as error:
+                self._call.finish(Code.INTERNAL, f"{MALFORMED_RESPONSE}: {error}")
+                self._leave()
+                return
+        call = self._call
+        if not self._is_stream:
+            call.take_room(len(message))
+            call.reply(message)
+            return
+        call.send(message)
+        if self._upward is not None and not call.writable:
+            self._upward.reading = False
+            call.on_drain = self._read_on
+
+    def _leave(self) -> None:
+        """End the member's call as the client has ended his."""
+        if self._upward is not None:
+            self._upward.cancel()
+        self._tell_over()
+
+    def _tell_over(self) -> None:
+        over, self.over = self.over, None
+        if over is not None:
+            over()
+
+    def _read_on(self) -> None:
+        if self._upward is not None:
+            self._upward.reading = True
+
+    def on_end(self, code: int, text: str) -> None:
+        """End the client's call as the member has."""
+        self._call.finish(code, text)
+        self._tell_over()

@@ -1,0 +1,150 @@
+"""The pages of a gRPC proxy: a member's metrics and health, and its own below /proxy."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import ssl
+import urllib.request
+from collections.abc import Callable
+from http.client import HTTPException
+from typing import Final
+
+from prometheus_client import CollectorRegistry, Counter, ProcessCollector
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.exposition import generate_latest
+from prometheus_client.registry import Collector
+
+from trouped.etcdpb.rpc_pb2 import RangeRequest
+from trouped.kv.errors import PERMISSION_DENIED
+from trouped.net.grpc.client import ClientCall, GrpcClientConnection
+from trouped.net.grpc.failover_client import Upstream
+from trouped.net.http.http1 import HttpRoutes, Request, Response
+from trouped.proxy.grpc.watch_upstream import coalesced_watchers
+from trouped.proxy.grpc.watches import Watches
+
+TIMEOUT_SECONDS: Final = 10.0
+HEALTH_SECONDS: Final = 1.0
+_METRICS: Final = "text/plain; version=0.0.4"
+
+
+class Pages:
+    """What answers clients that speak HTTP/1.1."""
+
+    def __init__(
+        self, upstream: Upstream, watches: Watches, tls: Callable[[], ssl.SSLContext | None]
+    ) -> None:
+        self._upstream = upstream
+        self._tls = tls
+        self._registry = CollectorRegistry()
+        self._registry.register(OwnFigures(watches))
+        ProcessCollector(registry=self._registry)
+        self.contained = Counter(
+            "trouped_proxy_contained_exceptions",
+            "Unexpected exceptions that have failed one request or connection",
+            registry=self._registry,
+        )
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def routes(self) -> HttpRoutes:
+        """Return what to route here."""
+        routes = HttpRoutes()
+        routes.add("/metrics", self._metrics)
+        routes.add("/health", self._health)
+        routes.add("/proxy/metrics", self._own_metrics)
+        routes.add("/proxy/health", self._health)
+        return routes
+
+    def _own_metrics(self, request: Request) -> Response:
+        del request
+        return Response(body=generate_latest(self._registry), content_type=_METRICS)
+
+    def _metrics(self, request: Request) -> None:
+        task = asyncio.get_running_loop().create_task(self._fetch(request))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _fetch(self, request: Request) -> None:
+        """Answer with the metrics of the member that was connected last."""
+        url = f"{self._upstream.endpoints[-1].url}/metrics"
+        try:
+            body = await asyncio.to_thread(self._read, url, self._tls())
+        except (OSError, ValueError, HTTPException):
+            request.reply(Response(500, b"Internal server error\n"))
+            return
+        request.reply(Response(body=body, content_type=_METRICS))
+
+    @staticmethod
+    def _read(url: str, tls: ssl.SSLContext | None) -> bytes:
+        with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS, context=tls) as page:
+            data: bytes = page.read()
+            return data
+
+    def _health(self, request: Request) -> None:
+        """Answer whether a member answers a linearizable read."""
+        read = HealthRead(self._upstream, lambda reason: request.reply(_health_of(reason)))
+        self._upstream.connected(read.begin)
+
+
+def _health_of(reason: str) -> Response:
+    body = {"health": "false" if reason else "true", "reason": reason}
+    status = 503 if reason else 200
+    return Response(status, json.dumps(body, separators=(",", ":")).encode())
+
+
+class HealthRead:
+    """One read; `answer` gets why there is no health, "" if there is."""
+
+    def __init__(self, upstream: Upstream, answer: Callable[[str], None]) -> None:
+        self._upstream = upstream
+        self._answer = answer
+        self._call: ClientCall | None = None
+
+    def begin(self, connection: GrpcClientConnection | None) -> None:
+        """Read the key that etcd reads."""
+        if connection is None:
+            self._answer(f"GET ERROR:{self._upstream.error}")
+            return
+        timeout = b"%dm" % round(HEALTH_SECONDS * 1000)
+        self._call = connection.call(b"/etcdserverpb.KV/Range", self, ((b"grpc-timeout", timeout),))
+        self._call.send(RangeRequest(key=b"a").SerializeToString(), last=True)
+        asyncio.get_running_loop().call_later(HEALTH_SECONDS, self._give_up)
+
+    def _give_up(self) -> None:
+        if self._call is not None and not self._call.ended:
+            self._call.cancel()
+            self._answer("GET ERROR:context deadline exceeded")
+
+    def on_message(self, message: bytes) -> None:
+        """Know that it can be read; what it says does not matter."""
+
+    def on_end(self, code: int, text: str) -> None:
+        """Answer."""
+        self._answer(f"GET ERROR:{text}" if code and text != PERMISSION_DENIED.text else "")
+
+
+class OwnFigures(Collector):
+    """How much is spared the members, by etcd's names. There is no cache: its figures stay 0."""
+
+    def __init__(self, watches: Watches) -> None:
+        self._watches = watches
+
+    def collect(self) -> list[Metric]:
+        """Return today's figures."""
+        watches = self._watches
+        name = "etcd_grpc_proxy_"
+        return [
+            GaugeMetricFamily(
+                f"{name}watchers_coalescing_total",
+                "Total number of current watchers coalescing",
+                coalesced_watchers(watches.sources.values()),
+            ),
+            CounterMetricFamily(
+                f"{name}events_coalescing",
+                "Total number of events coalescing",
+                watches.events_coalesced,
+            ),
+            GaugeMetricFamily(f"{name}cache_keys_total", "Total number of keys/ranges cached", 0),
+            GaugeMetricFamily(f"{name}cache_hits_total", "Total number of cache hits", 0),
+            GaugeMetricFamily(f"{name}cache_misses_total", "Total number of cache misses", 0),
+        ]

@@ -1,0 +1,275 @@
+"""`trouped grpc-proxy start`: clients of one proxy are few clients of the members.
+
+Calls go on as they are (forwarding.py), watches and keep-alives are made few (watches.py,
+keepalive.py). Nothing is kept here: when the proxy ends its clients connect again, to another one or
+to a member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import socket
+import ssl
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import uvloop
+
+from trouped.etcdpb.rpc_pb2 import Member, MemberListResponse
+from trouped.net.go_syntax import SECOND, quote
+from trouped.net.grpc.connection import Call, Method
+from trouped.net.grpc.failover_client import Endpoint, Upstream
+from trouped.net.http.http2 import NEVER, Limits
+from trouped.net.server import ClientProtocol, ClientServer
+from trouped.net.tls.certificates import (
+    VERSIONS,
+    CertificateError,
+    Certificates,
+    TlsSettings,
+    make_client_context,
+    make_context,
+    read_certificates,
+)
+from trouped.net.tls.protocol import Handshakes, TlsProtocol
+from trouped.net.urls import Url, parse_url, split_host_port
+from trouped.proxy.endpoints import addresses_of, discover
+from trouped.proxy.errors import contain_exceptions
+from trouped.proxy.grpc.flags import NOT_BUILT, OPTIONS
+from trouped.proxy.grpc.forwarding import Forwarder, credentials
+from trouped.proxy.grpc.http import Pages
+from trouped.proxy.grpc.keepalive import Renewals
+from trouped.proxy.grpc.namespace import Namespace
+from trouped.proxy.grpc.watches import Watches
+from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.spawn.child import raise_descriptor_limit
+from trouped.supervisor.startup.listen import bind_urls
+from trouped.supervisor.startup.sd_notify import READY, tell
+
+__all__ = ["OPTIONS", "start"]
+
+REQUEST_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Of clients: what grpc-go takes."""
+
+
+def start(values: dict[str, Any]) -> int:
+    """Serve until the process is ended; return the exit code. Raises StartError."""
+    sink = LogSink(
+        level="debug" if values["debug"] else "info", log_format="json", outputs=("stderr",)
+    )
+    for name in NOT_BUILT:
+        if values[name]:
+            raise StartError(f"--{name} is not built yet")
+    listening = tls_settings(values)
+    try:
+        found = discover(
+            sink,
+            values["discovery-srv"],
+            values["discovery-srv-name"],
+            authority=values["cacert"],
+            insecure=values["insecure-discovery"],
+        )
+        endpoints = [url for url, _ in found] or values["endpoints"]
+        if not endpoints:
+            raise StartError("etcdclient: no available endpoints")
+        proxy = GrpcProxy(values, endpoints, sink)
+        if listening is not None:
+            make_context(listening)
+    except CertificateError as error:
+        raise StartError(str(error)) from None
+    raise_descriptor_limit()
+    uvloop.run(proxy.serve(listening))
+    return 0
+
+
+def tls_settings(values: dict[str, Any]) -> TlsSettings | None:
+    """Return how clients are served by TLS, None if they aren't. Raises StartError."""
+    versions = [values["tls-min-version"], values["tls-max-version"]]
+    for name, version in zip(("tls-min-version", "tls-max-version"), versions, strict=True):
+        if version and version not in VERSIONS:
+            text = f'unexpected TLS version "{version}" (must be one of: TLS1.2, TLS1.3)'
+            raise StartError(f"{name} is invalid: {text}")
+    if versions[1] and versions[0] > versions[1]:
+        raise StartError(f"min version ({versions[0]}) is greater than max version ({versions[1]})")
+    suites = values["listen-cipher-suites"]
+    if versions[0] == "TLS1.3" and suites:
+        raise StartError("cipher suites cannot be configured when only TLS1.3 is enabled")
+    if not any(values[name] for name in ("cert-file", "key-file", "trusted-ca-file")):
+        return None
+    return TlsSettings(
+        cert_file=values["cert-file"],
+        key_file=values["key-file"],
+        trusted_ca_file=values["trusted-ca-file"],
+        client_crl_file=values["client-crl-file"],
+        cipher_suites=suites,
+        tls_min_version=versions[0],
+        tls_max_version=versions[1],
+    )
+
+
+def member_tls(values: dict[str, Any], protocol: str) -> ssl.SSLContext:
+    """Return how members are spoken to by TLS. Raises CertificateError."""
+    cert = values["cert"]
+    context = make_client_context(
+        protocol,
+        authority=values["cacert"],
+        cert=cert,
+        key=values["key"],
+        trusting=values["insecure-skip-tls-verify"],
+    )
+    if cert and (name := common_name_in(cert)):
+        # Who has a name in his certificate is that user: all clients of the proxy would be.
+        raise CertificateError(f"cert has non empty Common Name ({name}): {cert}")
+    return context
+
+
+def common_name_in(path: str) -> str:
+    """Return the common name in a certificate's file, "" without one. Raises CertificateError."""
+    from cryptography import x509
+
+    try:
+        subject = x509.load_der_x509_certificate(read_certificates(path)[0]).subject
+    except (ValueError, x509.InvalidVersion) as error:
+        raise CertificateError(f"no certificate can be read from {path}: {error}") from None
+    found = subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    return str(found[-1].value) if found else ""
+
+
+class GrpcProxy:
+    """A proxy's parts, wired."""
+
+    def __init__(self, values: dict[str, Any], endpoints: Sequence[str], sink: LogSink) -> None:
+        self._values = values
+        self._sink = sink
+        by_tls = any(values[name] for name in ("cacert", "cert", "key", "insecure-skip-tls-verify"))
+        members = [Endpoint.parse(endpoint, secure=by_tls) for endpoint in endpoints]
+        secure = any(member.secure for member in members)
+        self._upstream = Upstream(
+            members,
+            self._log,
+            self._reloading_tls("h2") if secure else lambda: None,
+            message_bytes_max=values["max-recv-bytes"],
+            keepalive=(
+                values["dial-keepalive-time"] / SECOND,
+                values["dial-keepalive-timeout"] / SECOND,
+            ),
+        )
+        namespace = Namespace(values["namespace"].encode()) if values["namespace"] else None
+        self._watches = Watches(self._upstream, namespace)
+        forwarder = Forwarder(self._upstream, values["max-send-bytes"])
+        self._router = forwarder.methods(namespace.changes() if namespace else {})
+        self._router |= self._watches.methods() | Renewals(self._upstream).methods()
+        if values["advertise-client-url"]:
+            self._router[b"/etcdserverpb.Cluster/MemberList"] = Method.unary(self._list_itself)
+        page_tls = self._reloading_tls("http/1.1") if secure else lambda: None
+        self._pages = Pages(self._upstream, self._watches, page_tls)
+
+    def _log(self, level: str, msg: str, **fields: object) -> None:
+        self._sink.log(level, msg, caller="grpc-proxy", **fields)
+
+    def _log_reload(self, msg: str, error: str) -> None:
+        self._log("warn" if error else "info", msg, error=error)
+
+    def _reloading_tls(self, protocol: str) -> Callable[[], ssl.SSLContext | None]:
+        """Return the source of contexts for members, which rereads files that have changed.
+
+        Raises CertificateError if the files can't be used now.
+        """
+        values = self._values
+        member_tls(values, protocol)
+        files = TlsSettings(values["cert"], values["key"], values["cacert"])
+        certificates = Certificates(files, self._log_reload, lambda _: member_tls(values, protocol))
+        certificates.look()
+        return lambda: certificates.context
+
+    def _list_itself(self, call: Call, message: bytes) -> None:
+        """Name the proxy as the only member, lest clients that ask for members pass it by."""
+        del message
+        url = self._values["advertise-client-url"]
+        member = Member(name=socket.gethostname(), clientURLs=[url])
+        call.reply(MemberListResponse(members=[member]).SerializeToString())
+
+    async def serve(self, listening: TlsSettings | None) -> None:
+        """Serve clients until the process ends."""
+        loop = asyncio.get_running_loop()
+        contain_exceptions(self._log, self._pages.contained.inc)
+        if (interval := self._values["endpoints-auto-sync-interval"]) > 0:
+            self._upstream.sync_endpoints(interval / SECOND)
+        metrics = self._values["metrics-addr"]
+        url = pages_url(metrics) if metrics else None
+        if url is not None and url.is_secure and listening is None:
+            text = "KeyFile and CertFile are not presented"
+            raise StartError(f"cannot listen on TLS for {url.address}: {text}")
+        server = ClientServer(loop, self._router, self._pages.routes(), self._limits())
+        server.identify = credentials
+        speak = ClientProtocol if listening is None else self._by_tls(listening, server)
+        address = self._values["listen-addr"]
+        for bound in bind_urls([address_to_bind(address)]):
+            server.listen(bound.socket, speak)
+        self._log("info", "listening for gRPC proxy client requests", address=address)
+        if url is not None:
+            pages = ClientServer(loop, {}, self._pages.routes(), self._limits())
+            for bound in bind_urls([url]):
+                pages.listen(bound.socket, speak if url.is_secure else ClientProtocol)
+            self._log("info", "gRPC proxy listening for metrics", address=metrics)
+        self._log("info", "started gRPC proxy", address=address)
+        if notified := os.environ.get("NOTIFY_SOCKET"):
+            tell(notified, READY, self._sink)
+        await loop.create_future()  # for ever
+
+    def _limits(self) -> Limits:
+        values = self._values
+        interval, timeout = (
+            values[name] / SECOND or NEVER
+            for name in ("grpc-keepalive-interval", "grpc-keepalive-timeout")
+        )
+        return Limits(
+            message_bytes_max=REQUEST_BYTES_MAX,
+            concurrent_streams=values["max-concurrent-streams"],
+            keepalive_min_time=values["grpc-keepalive-min-time"] / SECOND,
+            keepalive_interval=interval,
+            keepalive_timeout=timeout,
+        )
+
+    def _by_tls(
+        self, settings: TlsSettings, server: ClientServer
+    ) -> Callable[[ClientServer], ClientProtocol]:
+        def rejected(peer: str, why: str) -> None:
+            self._log("warn", "rejected connection", error=why, **{"remote-addr": peer})
+
+        server.on_rejected = rejected
+        certificates = Certificates(settings, self._log_reload)
+        certificates.look()
+        return partial(TlsProtocol, Handshakes(certificates, asyncio.get_running_loop().call_soon))
+
+
+def pages_url(text: str) -> Url:
+    """Return what --metrics-addr names: a URL whose path doesn't matter. Raises StartError."""
+    scheme, separator, rest = text.strip().partition("://")
+    is_unix = scheme.lower() in ("unix", "unixs")
+    try:
+        url = parse_url(scheme + separator + (rest if is_unix else re.split("[/?#]", rest)[0]))
+    except ValueError as error:
+        reason = str(error)
+        is_no_url = reason.startswith("parse ")  # of which etcd does not say more
+        raise StartError(f"cannot parse {quote(text)}" if is_no_url else reason) from None
+    return url if is_unix else address_to_bind(url.host)._replace(scheme=url.scheme)
+
+
+def address_to_bind(text: str) -> Url:
+    """Return what --listen-addr names; no host is all addresses. Raises StartError."""
+    try:
+        host, port = split_host_port(text)
+    except ValueError as error:
+        raise StartError(f"listen tcp: {error}") from None
+    if not host:
+        return Url("http", f"[::]:{port}", "", text)
+    found = addresses_of(host)
+    if not found:
+        raise StartError(f"listen tcp: lookup {host}: no such host")
+    return Url(
+        "http", f"[{found[0]}]:{port}" if ":" in found[0] else f"{found[0]}:{port}", "", text
+    )

@@ -1,0 +1,118 @@
+"""`trouped gateway start`: a TCP proxy before the members of a cluster, as etcd's."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import uvloop
+
+from trouped.net.go_syntax import MINUTE, SECOND, quote
+from trouped.net.urls import Url, split_host_port
+from trouped.proxy.endpoints import addresses_of, discover
+from trouped.proxy.errors import contain_exceptions
+from trouped.proxy.options import Option
+from trouped.proxy.tcp_proxy import TcpProxy
+from trouped.supervisor.bootstrap.srv_records import SrvRecord
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.spawn.child import raise_descriptor_limit
+from trouped.supervisor.startup.listen import bind_urls
+from trouped.supervisor.startup.sd_notify import READY, tell
+
+OPTIONS: Final = (
+    Option("listen-addr", "string", "127.0.0.1:23790", "listen address"),
+    Option("discovery-srv", "string", "", "DNS domain used to bootstrap initial cluster"),
+    Option("discovery-srv-name", "string", "", "service name to query when using DNS discovery"),
+    Option("insecure-discovery", "bool", False, "accept insecure SRV records"),
+    Option(
+        "trusted-ca-file",
+        "string",
+        "",
+        "path to the client server TLS CA file for verifying the discovered endpoints when "
+        "discovery-srv is provided.",
+    ),
+    Option("endpoints", "strings", ("127.0.0.1:2379",), "comma separated etcd cluster endpoints"),
+    Option("retry-delay", "duration", MINUTE, "duration of delay before retrying failed endpoints"),
+)
+RETRY_WITHOUT_DELAY: Final = 5 * MINUTE
+"""What a delay of 0 stands for."""
+
+
+class RefusedError(Exception):
+    """The gateway can't stand where it should; the text goes to stdout, as etcd's does."""
+
+
+def start(values: dict[str, Any]) -> int:
+    """Serve until the process is ended; return the exit code. Raises StartError."""
+    sink = LogSink(level="info", log_format="json", outputs=("stderr",))
+    sink.log("info", "Running: ", args=sys.argv, caller="gateway")
+    found = discover(
+        sink,
+        values["discovery-srv"],
+        values["discovery-srv-name"],
+        authority=values["trusted-ca-file"],
+        insecure=values["insecure-discovery"],
+    )
+    try:
+        records = [record for _, record in found] or list(map(_record, values["endpoints"]))
+        address = _listen_address(values["listen-addr"], records)
+    except RefusedError as error:
+        print(error)  # noqa: T201 - as etcd does
+        return 1
+    raise_descriptor_limit()
+    listener = bind_urls([Url("http", address, "", "")])[0].socket
+    retry = values["retry-delay"]
+    log = partial(sink.log, caller="gateway")
+    proxy = TcpProxy(records, (retry if retry > 0 else RETRY_WITHOUT_DELAY) / SECOND, log)
+    if notified := os.environ.get("NOTIFY_SOCKET"):
+        tell(notified, READY, sink)
+    addresses = [remote.address for remote in proxy.remotes]
+    sink.log("info", "ready to proxy client requests", endpoints=addresses, caller="gateway")
+    uvloop.run(_serve(proxy, listener, log))
+    return 0
+
+
+async def _serve(proxy: TcpProxy, listener: socket.socket, log: Callable[..., None]) -> None:
+    contain_exceptions(log)
+    await proxy.serve(listener)
+
+
+def _record(endpoint: str) -> SrvRecord:
+    """Read `host:port`, or a URL of it."""
+    address = re.sub(r"^[a-zA-Z][a-zA-Z0-9+.-]*://([^/?#]+).*", r"\1", endpoint.strip())
+    try:
+        host, port = split_host_port(address)
+    except ValueError:
+        raise RefusedError(f"error parsing endpoint {quote(address)}") from None
+    number = re.match(r"[0-9]*", port)
+    assert number is not None
+    return SrvRecord(host, int(number[0] or "0") % (1 << 16))
+
+
+def _listen_address(text: str, records: Sequence[SrvRecord]) -> str:
+    """Return the address to listen on, which must not be one of those to connect to."""
+    try:
+        host, port = split_host_port(text)
+    except ValueError:
+        raise RefusedError(f"failed to validate listen address: {text}") from None
+    own = addresses_of(host)
+    if not own:
+        raise RefusedError(f"failed to resolve listen host: {host}")
+    for record in records:
+        theirs = addresses_of(record.target)
+        if not theirs:
+            raise RefusedError(f"failed to resolve endpoint host: {record.target}")
+        shared = next((each for each in theirs if each in own), None)
+        if shared is not None and str(record.port) == port:
+            raise RefusedError(
+                f"SRV or endpoint ({record.target}:{record.port}->{shared}:{record.port}) should "
+                f"not resolve to the gateway listen addr ({text})"
+            )
+    if not records:
+        raise RefusedError("no endpoints found")
+    return f"[{own[0]}]:{port}" if ":" in own[0] else f"{own[0]}:{port}"

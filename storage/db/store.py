@@ -1,0 +1,366 @@
+"""The state machine's store in SQLite: the only writer of the database.
+
+One transaction per batch of entries: BEGIN IMMEDIATE ... COMMIT. Nothing is held in memory that
+grows with the number of keys; opening reads a handful of rows.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import apsw
+import msgpack
+
+from trouped.kv.auth.state import FRESH
+from trouped.kv.cluster import Member, Past
+from trouped.kv.store import HistoryRow, Latest, Progress, State
+from trouped.raft.state import ConfState
+from trouped.storage.db.bulk_insert import BulkInsert
+from trouped.storage.db.database import BUSY_MILLISECONDS, log_bytes
+from trouped.storage.db.queries import Queries
+from trouped.storage.db.schema import V2_EXISTS, signed, unsigned
+from trouped.storage.db.sessions import SessionTable
+from trouped.storage.fs.failures import DISK_ERRORS, is_for_space
+from trouped.storage.fs.read_ahead import ReadAhead, begin_reading_at
+
+if TYPE_CHECKING:
+    from trouped.kv.v2.rows import Rows
+
+AUTH: Final = "auth"
+"""In the table meta: State.auth."""
+RELEASE: Final = "release"
+"""In the table meta: State.release."""
+# OR FAIL spares SQLite a journal for the statement: after an error all is rolled back anyway.
+_INSERT_HISTORY: Final = BulkInsert("INSERT OR FAIL INTO history VALUES {}", columns=7)
+_UPSERT_KEY: Final = BulkInsert(
+    "INSERT INTO key VALUES {} ON CONFLICT (key) DO UPDATE SET id = excluded.id, "
+    "create_revision = excluded.create_revision, version = excluded.version, "
+    "lease = excluded.lease",
+    columns=5,
+)
+_PROGRESS: Final = (
+    "UPDATE progress SET applied_index = ?, applied_term = ?, revision = ?, "
+    "compact_revision = ?, hash = ? WHERE one = 1"
+)
+
+
+class SqliteStore(SessionTable):
+    """Implements kv.store.Store on the writer's connection."""
+
+    __slots__ = ("_connection", "_frames", "_read_ahead", "executemany", "page_bytes")
+
+    def __init__(self, connection: apsw.Connection) -> None:
+        super().__init__(connection)
+        self._connection = connection
+        self.executemany: Callable[..., Any] = connection.executemany
+        self._frames = 0
+        self.page_bytes: int = connection.pragma("page_size")
+        self._read_ahead = ReadAhead(partial(begin_reading_at, self._path() + b"-wal"))
+        connection.set_wal_hook(self._committed)
+
+    def _committed(self, connection: apsw.Connection, name: str, frames: int) -> int:
+        self._frames = frames
+        return apsw.SQLITE_OK
+
+    def total_changes(self) -> int:
+        """Return how many rows this connection has changed so far."""
+        return self._connection.total_changes()
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._connection.close()
+
+    def abandon(self) -> None:
+        """Close the connection to a file that another has replaced: its log need not be copied."""
+        self.rollback()
+        self._connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+        self._connection.close()
+
+    # --- transactions -----------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        """See Store."""
+        self.execute("BEGIN IMMEDIATE")
+
+    def commit(self) -> None:
+        """See Store. Raises DiskFullError."""
+        self.execute("COMMIT")
+
+    def lacks_space(self, error: Exception) -> bool:
+        """Tell whether the last call raised `error` for want of space."""
+        return is_for_space(error, self._connection.system_errno)
+
+    def rollback(self) -> None:
+        """See Store. Some errors have rolled back already."""
+        if self._connection.in_transaction:
+            self.execute("ROLLBACK")
+
+    # --- the database's own log -------------------------------------------------------------------
+
+    def wal_frames(self) -> int:
+        """Return the length of the -wal file in pages, as of the last commit."""
+        return self._frames
+
+    def wal_bytes(self) -> int:
+        """Return the same in bytes."""
+        return log_bytes(self._frames, self.page_bytes)
+
+    def read_ahead(self) -> None:
+        """Have the part of the -wal file fetched that the next commits write over."""
+        self._read_ahead.follow(self.wal_bytes())
+
+    def restart_wal(self) -> bool:
+        """Have the next commit write to the start of the -wal; False if that can't be done now.
+
+        A reader is in the way then, or the disk has no room for what has to be copied: what no
+        checkpoint has copied yet is copied first: the caller sees to it that it is little.
+        """
+        self._connection.set_busy_timeout(0)
+        try:
+            self._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_RESTART)
+        except apsw.BusyError:
+            return False
+        except DISK_ERRORS as error:
+            if not self.lacks_space(error):
+                raise
+            return False
+        finally:
+            self._connection.set_busy_timeout(BUSY_MILLISECONDS)
+        self._frames = 0
+        return True
+
+    def is_short(self) -> bool:
+        """Tell whether the file is no longer than the database; between transactions."""
+        pages: int = self.execute("PRAGMA page_count").get
+        return os.stat(self._path()).st_size <= pages * self.page_bytes
+
+    def _path(self) -> bytes:
+        """Return the file's name, which need not be UTF-8, as apsw's `filename` has to."""
+        query = "SELECT CAST(file AS BLOB) FROM pragma_database_list WHERE name = 'main'"
+        path: bytes = self._connection.execute(query).get
+        return path
+
+    def keep_room(self, size: int) -> bool:
+        """Allocate `size` bytes of the -wal file beyond its last page; tell if they are there.
+
+        Zeros there are to SQLite what pages left from before a restart are: no part of the log. It
+        has no locks on this file that closing a second descriptor could drop.
+        """
+        end = self.wal_bytes() + size
+        path = self._path() + b"-wal"
+        try:
+            descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        except FileNotFoundError:
+            return False
+        try:
+            if os.fstat(descriptor).st_size < end:
+                os.posix_fallocate(descriptor, 0, end)
+        except OSError as error:
+            if not is_for_space(error):
+                raise
+            return False
+        finally:
+            os.close(descriptor)
+        return True
+
+    # --- state ------------------------------------------------------------------------------------
+
+    def load(self) -> State:
+        """See Store."""
+        ((progress),) = self.execute(
+            "SELECT applied_index, applied_term, revision, compact_revision, hash FROM progress"
+        ).fetchall()
+        return State(
+            Progress(*progress),
+            load_conf_state(self),
+            load_cluster_version(self),
+            {member.id: member for member in load_members(self)},
+            load_past(self),
+            set(load_alarms(self)),
+            self.load_sessions(),
+            meta(self, RELEASE, 0),
+            meta(self, AUTH, FRESH),
+            load_downgrade(self),
+        )
+
+    def save_progress(self, progress: Progress) -> None:
+        """See Store."""
+        self.execute(
+            _PROGRESS,
+            (
+                progress.applied_index,
+                progress.applied_term,
+                progress.revision,
+                progress.compact_revision,
+                progress.hash,
+            ),
+        )
+
+    def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
+        """See Store. Keys first and in order: `latest` has just been on the same pages."""
+        _UPSERT_KEY.run(self.execute, [(key, *latest[key]) for key in sorted(latest)])
+        _INSERT_HISTORY.run(self.execute, history)
+
+    def save_conf_state(self, conf_state: ConfState) -> None:
+        """See Store."""
+        self.set_meta(
+            "conf_state",
+            msgpack.packb(
+                (
+                    conf_state.voters,
+                    conf_state.learners,
+                    conf_state.voters_outgoing,
+                    conf_state.learners_next,
+                    conf_state.auto_leave,
+                )
+            ),
+        )
+
+    def save_cluster_version(self, version: str) -> None:
+        """See Store."""
+        self.set_meta("cluster_version", version)
+
+    def save_downgrade(self, target: str) -> None:
+        """See Store."""
+        self.set_meta("downgrade", target)
+
+    def set_meta(self, name: str, value: bytes | str | int) -> None:
+        """Set a value of the meta table."""
+        self.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (name, value))
+
+    def save_release(self, release: int) -> None:
+        """See Store."""
+        self.set_meta(RELEASE, release)
+
+    def save_member(self, member: Member) -> None:
+        """See Store."""
+        self.execute(
+            "INSERT OR REPLACE INTO members VALUES (?, ?, ?, ?, ?)",
+            (
+                signed(member.id),
+                member.name,
+                msgpack.packb(member.peer_urls),
+                msgpack.packb(member.client_urls),
+                member.is_learner,
+            ),
+        )
+
+    def delete_member(self, member_id: int) -> None:
+        """See Store."""
+        self.execute("DELETE FROM members WHERE id = ?", (signed(member_id),))
+
+    def save_past(self, past: Past) -> None:
+        """See Store."""
+        self.set_meta("members_past", msgpack.packb((list(past.removed.items()), past.requests)))
+
+    def save_alarms(self, alarms: Iterable[tuple[int, int]]) -> None:
+        """See Store."""
+        self.execute("DELETE FROM alarms")
+        self.executemany(
+            "INSERT INTO alarms VALUES (?, ?)", [(signed(m), alarm) for m, alarm in alarms]
+        )
+
+    def auth_rows(self, prefix: str) -> dict[str, bytes]:
+        """See AuthRows."""
+        return load_auth_rows(self, prefix)
+
+    def save_auth(self, name: str, value: bytes) -> None:
+        """See AuthRows."""
+        self.set_meta(name, value)
+
+    def delete_auth(self, name: str) -> None:
+        """See AuthRows."""
+        self.execute("DELETE FROM meta WHERE name = ?", (name,))
+
+    def save_auth_state(self, packed: int) -> None:
+        """See AuthRows."""
+        self.set_meta(AUTH, packed)
+
+    def v2_rows(self, *, make: bool = False) -> Rows | None:
+        """See Store."""
+        if not make and not self.execute(V2_EXISTS).fetchall():
+            return None
+        from trouped.storage.db.v2_tree import tree_rows
+
+        return tree_rows(self)
+
+    def pruned_to(self) -> int:
+        """Return the compact revision up to which history has been pruned; -1 for none."""
+        return meta(self, "pruned_to", -1)
+
+
+def meta(queries: Queries, name: str, default: int) -> int:
+    """Return an integer of the meta table."""
+    for (value,) in queries.execute("SELECT value FROM meta WHERE name = ?", (name,)).fetchall():
+        number: int = value
+        return number
+    return default
+
+
+def load_auth_rows(queries: Queries, prefix: str) -> dict[str, bytes]:
+    """Return the rows of users, roles or tokens whose names begin with a prefix."""
+    statement = "SELECT name, value FROM meta WHERE name >= ? AND name < ?"
+    end = prefix[:-1] + chr(ord(prefix[-1]) + 1)
+    return dict(queries.execute(statement, (prefix, end)).fetchall())
+
+
+def load_conf_state(queries: Queries) -> ConfState:
+    """Return raft's configuration."""
+    statement = "SELECT value FROM meta WHERE name = 'conf_state'"
+    for (value,) in queries.execute(statement).fetchall():
+        voters, learners, outgoing, following, auto_leave = msgpack.unpackb(value)
+        return ConfState(
+            tuple(voters), tuple(learners), tuple(outgoing), tuple(following), auto_leave
+        )
+    return ConfState()
+
+
+def load_cluster_version(queries: Queries) -> str | None:
+    """Return the decided version of the cluster."""
+    statement = "SELECT value FROM meta WHERE name = 'cluster_version'"
+    for (value,) in queries.execute(statement).fetchall():
+        return str(value)
+    return None
+
+
+def load_downgrade(queries: Queries) -> str:
+    """Return the version that the cluster is to go down to, "" for none."""
+    statement = "SELECT value FROM meta WHERE name = 'downgrade'"
+    for (value,) in queries.execute(statement).fetchall():
+        return str(value)
+    return ""
+
+
+def load_members(queries: Queries) -> list[Member]:
+    """Return the members by id."""
+    members = [
+        Member(
+            unsigned(row),
+            name,
+            tuple(msgpack.unpackb(peer_urls)),
+            tuple(msgpack.unpackb(client_urls)),
+            bool(is_learner),
+        )
+        for row, name, peer_urls, client_urls, is_learner in queries.execute(
+            "SELECT id, name, peer_urls, client_urls, is_learner FROM members"
+        ).fetchall()
+    ]
+    return sorted(members, key=lambda member: member.id)
+
+
+def load_past(queries: Queries) -> Past:
+    """Return what is remembered of changes to the members."""
+    statement = "SELECT value FROM meta WHERE name = 'members_past'"
+    for (value,) in queries.execute(statement).fetchall():
+        removed, requests = msgpack.unpackb(value)
+        return Past({member_id: tuple(urls) for member_id, urls in removed}, tuple(requests))
+    return Past({})
+
+
+def load_alarms(queries: Queries) -> list[tuple[int, int]]:
+    """Return (member id, alarm type) of every raised alarm."""
+    rows = queries.execute("SELECT member_id, alarm FROM alarms").fetchall()
+    return sorted((unsigned(member_id), alarm) for member_id, alarm in rows)

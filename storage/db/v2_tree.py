@@ -1,0 +1,350 @@
+"""The tables of the v2 API, made when it is first used: without it a database has none of them.
+
+Rules:
+1. A node is found by its directory's path and its name, so a directory is a range of one index, and
+   so is all that is below it.
+2. Values stand last in their rows: what is looked for among nodes or events is found without them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import apsw
+import msgpack
+
+from trouped.kv.v2.node import NEVER, Node
+from trouped.kv.v2.rows import EVENTS_KEPT, FIRST_INDEX
+from trouped.storage.db.queries import Queries
+from trouped.storage.db.schema import V2_EXISTS
+
+if TYPE_CHECKING:
+    from trouped.storage.db.store import SqliteStore
+
+TABLES: Final = f"""
+-- Files and directories. `parent` is the path of the directory, empty for the root.
+-- `expires` in ns of Unix time; 0: never.
+CREATE TABLE v2_node (
+    id INTEGER PRIMARY KEY,
+    parent BLOB NOT NULL,
+    name BLOB NOT NULL,
+    is_dir INTEGER NOT NULL,
+    created INTEGER NOT NULL,
+    modified INTEGER NOT NULL,
+    expires INTEGER NOT NULL,
+    value BLOB NOT NULL
+);
+CREATE UNIQUE INDEX v2_node_path ON v2_node (parent, name);
+CREATE INDEX v2_node_expires ON v2_node (expires, parent, name) WHERE expires != 0;
+-- The newest events; those of a transaction together: then pages are full, and are let go without
+-- being written again. `heads`: msgpack, (path, kind, length) of each, see kv.v2.rows; `events`:
+-- one after the other.
+CREATE TABLE v2_events (
+    last INTEGER PRIMARY KEY,
+    first INTEGER NOT NULL,
+    heads BLOB NOT NULL,
+    events BLOB NOT NULL
+);
+-- One row: the store's index; how many requests there were, as msgpack.
+CREATE TABLE v2_state (
+    one INTEGER PRIMARY KEY CHECK (one = 1),
+    number INTEGER NOT NULL,
+    counts BLOB NOT NULL
+);
+INSERT INTO v2_state VALUES (1, {FIRST_INDEX}, x'90');
+"""
+
+_COLUMNS: Final = "is_dir, value, created, modified, expires"
+_NODE: Final = f"SELECT {_COLUMNS} FROM v2_node WHERE parent = ? AND name = ?"
+_LOOK_UP: Final = (
+    "SELECT wanted.value, id, is_dir, CASE WHEN length(node.value) <= ? THEN node.value END, "
+    "created, modified, expires FROM carray(?) wanted "
+    "CROSS JOIN v2_node node ON parent = ? AND name = wanted.value"
+)
+LOOK_UP_BYTES: Final = 64 << 10
+"""Larger values are read one by one, when it is their turn."""
+_HEADS: Final = (
+    "SELECT last, first, heads FROM v2_events WHERE last >= ? AND first <= ? ORDER BY last"
+)
+_CHILDREN: Final = (
+    f"SELECT name, {_COLUMNS} FROM v2_node WHERE parent = ? AND name > ? ORDER BY name LIMIT ?"
+)
+_PUT: Final = (
+    "INSERT INTO v2_node (parent, name, is_dir, created, modified, expires, value) "
+    "VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT (parent, name) DO UPDATE SET "
+    "is_dir = excluded.is_dir, created = excluded.created, modified = excluded.modified, "
+    "expires = excluded.expires, value = excluded.value"
+)
+_CHANGE: Final = (
+    "UPDATE v2_node SET is_dir = ?, created = ?, modified = ?, expires = ?, value = ? WHERE id = ?"
+)
+EVENTS_ROW_BYTES: Final = 1 << 20
+"""Whoever reads one event has those of its row in memory."""
+BUFFER_BYTES_MAX: Final = 16 << 20
+"""Of the paths, values and events that the writer holds in memory. Requests of a few bytes can
+each produce megabytes of them, and running out of memory would stop every member."""
+_DUE: Final = (
+    "SELECT expires, parent, name FROM v2_node WHERE expires != 0 "
+    "ORDER BY expires, parent, name LIMIT 1"
+)
+
+
+class TreeReads:
+    """Reads of the tree in one transaction, the caller's; implements kv.v2.rows.Reads.
+
+    Invariants: `_known` has nodes as they are in it, None for one that is not there; `_ids` has
+    rows of nodes that are in the table; `_places` has (row, offset, length) of the events that
+    `events` told of last, `_row` and `_data` one of those rows.
+    """
+
+    __slots__ = (
+        "_cached_bytes",
+        "_data",
+        "_execute",
+        "_ids",
+        "_index",
+        "_known",
+        "_places",
+        "_row",
+    )
+
+    def __init__(self, queries: Queries) -> None:
+        self._execute = queries.execute
+        self._index = 0
+        self._known: dict[bytes, Node | None] = {}
+        self._cached_bytes = 0
+        self._ids: dict[bytes, int] = {}
+        self._places: dict[int, tuple[int, int, int]] = {}
+        self._row, self._data = 0, b""
+
+    def index(self) -> int:
+        """See Rows."""
+        if not self._index:
+            self._index = self._execute("SELECT number FROM v2_state").get
+        return self._index
+
+    def counts(self) -> list[int]:
+        """See Rows."""
+        counts: list[int] = msgpack.unpackb(self._execute("SELECT counts FROM v2_state").get)
+        return counts
+
+    def node(self, path: bytes) -> Node | None:
+        """See Reads."""
+        known = self._known
+        if path in known:
+            return known[path]
+        rows = self._execute(_NODE, path.rpartition(b"/")[::2]).fetchall()
+        node = known[path] = Node(path, bool(rows[0][0]), *rows[0][1:]) if rows else None
+        self._cached_bytes += len(path) + (len(node.value) if node else 0)
+        if self._cached_bytes > BUFFER_BYTES_MAX:
+            self._empty_cache()
+        return node
+
+    def _empty_cache(self) -> None:
+        self._known, self._ids, self._cached_bytes = {}, {}, 0
+
+    def look_up(self, paths: Sequence[bytes]) -> None:
+        """Read many nodes by one statement; `node` is asked for them then."""
+        wanted: dict[bytes, dict[bytes, bytes]] = {}
+        for path in paths:
+            if path and path not in self._known:
+                parent, _, name = path.rpartition(b"/")
+                wanted.setdefault(parent, {})[name] = path
+        for parent, names in wanted.items():
+            if len(names) == 1:
+                continue
+            values = LOOK_UP_BYTES, apsw.carray(tuple(names)), parent
+            found = self._execute(_LOOK_UP, values).fetchall()
+            known, ids = self._known, self._ids
+            known.update(dict.fromkeys(names.values()))
+            for name, row, is_dir, value, created, modified, expires in found:
+                path = names[name]
+                ids[path] = row
+                if value is None:
+                    del known[path]
+                else:
+                    known[path] = Node(path, bool(is_dir), value, created, modified, expires)
+
+    def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
+        """See Reads."""
+        rows = self._execute(_CHILDREN, (path, after, limit)).fetchall()
+        return [Node(b"%b/%b" % (path, name), bool(is_dir), *rest) for name, is_dir, *rest in rows]
+
+    def events(self, first: int, last: int) -> list[tuple[int, bytes, int]]:
+        """Return (index, path, kind) of the events from `first` to `last` that are there."""
+        first = max(first, self.index() - EVENTS_KEPT + 1)
+        found: list[tuple[int, bytes, int]] = []
+        places = self._places = {}
+        for row, number, heads in self._execute(_HEADS, (first, last)).fetchall():
+            offset = 0
+            for path, kind, length in msgpack.unpackb(heads):
+                if first <= number <= last:
+                    found.append((number, path, kind))
+                    places[number] = row, offset, length
+                offset += length
+                number += 1
+        return found
+
+    def event_bytes(self, index: int) -> int:
+        """Return the length of an event that `events` told of."""
+        return self._places[index][2]
+
+    def event(self, index: int) -> bytes:
+        """Return an event that `events` told of, as kv.v2.text.kept_event wrote it."""
+        row, offset, length = self._places[index]
+        if row != self._row:
+            self._data = self._execute("SELECT events FROM v2_events WHERE last = ?", (row,)).get
+            self._row = row
+        return self._data[offset : offset + length]
+
+
+class EmptyTree:
+    """The reads of a tree that nobody has used yet."""
+
+    def index(self) -> int:
+        """See Rows."""
+        return FIRST_INDEX
+
+    def counts(self) -> list[int]:
+        """See Rows."""
+        return []
+
+    def node(self, path: bytes) -> Node | None:
+        """See Reads."""
+        return None
+
+    def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
+        """See Reads."""
+        return ()
+
+    def events(self, first: int, last: int) -> list[tuple[int, bytes, int]]:
+        """See TreeReads."""
+        return []
+
+    def event(self, index: int) -> bytes:
+        """See TreeReads."""
+        raise LookupError(index)
+
+    def look_up(self, paths: Sequence[bytes]) -> None:
+        """See TreeReads."""
+
+
+class TreeRows(TreeReads):
+    """Implements kv.v2.rows.Rows on the writer's connection.
+
+    Nodes that were put and events are written together when somebody looks for more than a node, or
+    saves: a statement for each costs more than all else about it.
+
+    Invariant: all that is in `_nodes`, which is not written yet, is in `_known`.
+    """
+
+    __slots__ = ("_event_bytes", "_events", "_heads", "_nodes", "_write")
+
+    def __init__(self, store: SqliteStore) -> None:
+        super().__init__(store)
+        self._write = store.executemany
+        self._nodes: dict[bytes, Node] = {}
+        self._heads: list[tuple[bytes, int, int]] = []
+        self._events: list[bytes] = []
+        self._event_bytes = 0
+
+    def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
+        """See Reads."""
+        self._write_nodes()
+        return super().children(path, after, limit)
+
+    def save(self, index: int, counts: list[int]) -> None:
+        """See Rows."""
+        self._write_events(index)
+        self._execute("UPDATE v2_state SET number = ?, counts = ?", (index, msgpack.packb(counts)))
+        self._index = index
+        self._forget()
+
+    def _write_events(self, index: int) -> None:
+        """Write the buffered events, the last of which has this index."""
+        if self._events:
+            self._write("INSERT INTO v2_events VALUES (?, ?, ?, ?)", self._event_rows(index))
+            self._execute("DELETE FROM v2_events WHERE last <= ?", (index - EVENTS_KEPT,))
+            self._heads, self._events, self._event_bytes = [], [], 0
+
+    def _event_rows(self, index: int) -> Iterator[tuple[int, int, bytes, bytes]]:
+        """Return the rows of the buffered events, the last of which has this index."""
+        heads, events = self._heads, self._events
+        first, begin, size = index - len(events) + 1, 0, 0
+        for end, (_, _, length) in enumerate(heads, 1):
+            size += length
+            if size >= EVENTS_ROW_BYTES or end == len(heads):
+                packed = msgpack.packb(heads[begin:end])
+                yield first + end - 1, first + begin, packed, b"".join(events[begin:end])
+                begin, size = end, 0
+
+    def _forget(self) -> None:
+        self._empty_cache()
+        self._places, self._row = {}, 0
+
+    def _empty_cache(self) -> None:
+        self._write_nodes()
+        super()._empty_cache()
+
+    def put(self, node: Node) -> None:
+        """See Rows."""
+        self._nodes[node.path] = self._known[node.path] = node
+
+    def _write_nodes(self) -> None:
+        if self._nodes:
+            nodes, ids, self._nodes = self._nodes, self._ids, {}
+            changed = [
+                (node.is_dir, node.created, node.modified, node.expires, node.value, ids[path])
+                for path, node in nodes.items()
+                if path in ids
+            ]
+            if changed:
+                self._write(_CHANGE, changed)
+            if len(changed) < len(nodes):
+                self._write(_PUT, [_row(node) for path, node in nodes.items() if path not in ids])
+
+    def remove(self, node: Node) -> None:
+        """See Rows."""
+        self._forget()
+        parent, _, name = node.path.rpartition(b"/")
+        self._execute("DELETE FROM v2_node WHERE parent = ? AND name = ?", (parent, name))
+        if node.is_dir:
+            self._execute("DELETE FROM v2_node WHERE parent = ?", (node.path,))
+            bounds = node.path + b"/", node.path + b"0"  # what follows the slash in ASCII
+            self._execute("DELETE FROM v2_node WHERE parent >= ? AND parent < ?", bounds)
+
+    def next_expiry(self) -> tuple[int, bytes] | None:
+        """See Rows."""
+        self._write_nodes()
+        for expires, parent, name in self._execute(_DUE).fetchall():
+            assert expires != NEVER
+            return expires, b"%b/%b" % (parent, name)
+        return None
+
+    def add_event(self, index: int, path: bytes, kind: int, data: bytes) -> None:
+        """See Rows."""
+        self._heads.append((path, kind, len(data)))
+        self._events.append(data)
+        self._event_bytes += len(data)
+        if self._event_bytes > BUFFER_BYTES_MAX:
+            self._write_events(index)
+
+
+def _row(node: Node) -> tuple[Any, ...]:
+    parent, _, name = node.path.rpartition(b"/")
+    return parent, name, node.is_dir, node.created, node.modified, node.expires, node.value
+
+
+def tree_reads(queries: Queries) -> TreeReads | EmptyTree:
+    """Return the reads of the tree in an open transaction of a connection that never writes."""
+    if not queries.has_tree:
+        queries.has_tree = bool(queries.execute(V2_EXISTS).fetchall())
+    return TreeReads(queries) if queries.has_tree else EmptyTree()
+
+
+def tree_rows(store: SqliteStore) -> TreeRows:
+    """Return the tables, made in the open transaction if there are none."""
+    if not store.execute(V2_EXISTS).fetchall():
+        store.execute(TABLES)
+    return TreeRows(store)

@@ -1,0 +1,1 @@
+"""File operations, and the variants of them that record or inject faults."""

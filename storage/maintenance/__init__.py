@@ -1,0 +1,1 @@
+"""Checkpoints, pruning, vacuum and snapshot files."""

@@ -1,0 +1,1 @@
+"""Read views of the database, and scans that run in slices."""

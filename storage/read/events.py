@@ -1,0 +1,110 @@
+"""Reads the history as a watch hub needs it: by row id, in slices, a transaction for each.
+
+Rules:
+1. A slice says what its transaction knows: the store's revision, the compact revision and the row
+   id from which on nothing has been pruned. Nobody believes rows below both.
+2. The transaction ends with the slice; nothing is pinned between slices.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import apsw
+
+from trouped.kv.store import HistoryRow, row_id
+from trouped.storage.db.queries import Queries
+from trouped.storage.db.store import load_auth_rows
+from trouped.storage.read.reopening_reader import FollowingReader
+
+CACHE_KIB: Final = 4096
+
+_AUTH: Final = "(SELECT value FROM meta WHERE name = 'auth')"
+_PROGRESS: Final = (
+    "SELECT revision, compact_revision, "
+    f"ifnull((SELECT value FROM meta WHERE name = 'prune_place'), 0), {_AUTH} FROM progress"
+)
+_REVISION: Final = f"SELECT revision, {_AUTH} FROM progress"
+_COLUMNS: Final = "id, key, prev, create_revision, version, lease, value"
+_ROWS: Final = f"SELECT {_COLUMNS} FROM history WHERE id >= ? AND id < ? ORDER BY id LIMIT ?"
+_SOME: Final = (
+    "SELECT h.id, h.key, h.prev, h.create_revision, h.version, h.lease, h.value "
+    "FROM carray(?) wanted CROSS JOIN history h ON h.id = wanted.value"
+)
+
+
+class Slice:
+    """One read transaction. `rows` is what `read` found, `rest` the first row id left out."""
+
+    __slots__ = ("_execute", "auth", "compact_revision", "intact_from", "rest", "revision", "rows")
+
+    revision: int
+    compact_revision: int
+    intact_from: int
+    auth: int | None
+
+    def __init__(self, queries: Queries) -> None:
+        self._execute = queries.execute
+        (progress,) = self._execute(_PROGRESS).fetchall()
+        self.revision, self.compact_revision, self.intact_from, self.auth = progress
+        self.rows: list[HistoryRow] = []
+        self.rest = 0
+
+    def read(self, place: int, to: int, rows_max: int, bytes_max: int) -> None:
+        """Read rows from row id `place` up to all of revision `to`; at least one, if there is."""
+        rows = self.rows
+        cursor = self._execute(_ROWS, (place, row_id(to + 1), rows_max + 1))
+        size = 0
+        for row in cursor:
+            if rows and (size > bytes_max or len(rows) == rows_max):
+                self.rest = row[0]
+                break
+            rows.append(row)
+            size += len(row[1]) + len(row[6])
+        cursor.close()
+
+    def previous(self, ids: Collection[int]) -> dict[int, HistoryRow]:
+        """Return rows by id; what was pruned is missing."""
+        if not ids:
+            return {}
+        found = self._execute(
+            _SOME, (apsw.carray(array("q", ids), flags=apsw.SQLITE_CARRAY_INT64),)
+        ).fetchall()
+        return {row[0]: row for row in found}
+
+
+class EventReader(FollowingReader):
+    """One connection of one process to the history. Not thread-safe."""
+
+    auth: int | None = None
+    """The state of users and roles as of the last read (AuthState.packed)."""
+
+    def _open(self) -> None:
+        super()._open()
+        self._connection.pragma("cache_size", -CACHE_KIB)
+
+    def revision(self) -> int:
+        """Return the store's revision as it is now."""
+        ((revision, self.auth),) = self._queries.execute(_REVISION).fetchall()
+        found: int = revision
+        return found
+
+    def auth_rows(self, prefix: str) -> dict[str, bytes]:
+        """Return the rows of users, roles or tokens whose names begin with a prefix."""
+        return load_auth_rows(self._queries, prefix)
+
+    @contextmanager
+    def slice(self) -> Iterator[Slice]:
+        """Open a read transaction; slices don't nest."""
+        connection = self._connection
+        assert connection.txn_state() == apsw.SQLITE_TXN_NONE, "a slice was left open"
+        connection.execute("BEGIN")
+        try:
+            part = Slice(self._queries)
+            self.auth = part.auth
+            yield part
+        finally:
+            connection.execute("COMMIT")

@@ -1,0 +1,360 @@
+"""A gateway's read-only window on the database.
+
+Rules:
+1. The applied index is read in the same transaction as the data: whoever waits for an index looks
+   at the view, not at messages.
+2. Every statement on the point connection is exhausted in the method that runs it, and no
+   transaction is open between views.
+3. What takes long has a connection of its own (scan.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import apsw
+
+from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest
+from trouped.kv.auth.state import TOKEN_ROW
+from trouped.kv.cluster import Member, Past
+from trouped.kv.range import is_small, range_response
+from trouped.kv.store import Lease, Result
+from trouped.kv.txn import check_in_order, read_txn
+from trouped.raft.state import ConfState
+from trouped.storage.db.database import generation, open_current
+from trouped.storage.db.leases import (
+    load_lease,
+    load_lease_ids,
+    load_lease_key,
+    load_lease_keys,
+    load_leased_keys,
+    load_leases,
+)
+from trouped.storage.db.queries import NEWEST, Queries
+from trouped.storage.db.schema import signed
+from trouped.storage.db.sessions import load_results
+from trouped.storage.db.store import (
+    RELEASE,
+    load_alarms,
+    load_auth_rows,
+    load_cluster_version,
+    load_conf_state,
+    load_downgrade,
+    load_members,
+    load_past,
+    meta,
+)
+from trouped.storage.read.scan import HashScan, Scan, ScanPool, never
+from trouped.storage.read.txn_scan import TxnScan
+
+if TYPE_CHECKING:
+    from trouped.storage.db.v2_tree import EmptyTree, TreeReads
+    from trouped.storage.read.history_hash import HistoryHash
+    from trouped.storage.read.state_hash import StateHash
+    from trouped.storage.read.v2_scan import TreeScan, Write
+
+__all__ = ["Reader", "View", "is_small"]
+
+_PROGRESS: Final = (
+    "SELECT applied_index, applied_term, revision, compact_revision, hash, "
+    "(SELECT value FROM meta WHERE name = 'auth') FROM progress"
+)
+_SIZES: Final = "SELECT page_count, freelist_count FROM pragma_page_count, pragma_freelist_count"
+
+
+class View:
+    """One read transaction: all that is asked of it is of the same moment."""
+
+    __slots__ = (
+        "_execute",
+        "_queries",
+        "_v2",
+        "applied_index",
+        "applied_term",
+        "auth",
+        "compact_revision",
+        "hash",
+        "revision",
+    )
+
+    def __init__(self, queries: Queries) -> None:
+        self._queries = queries
+        self._execute = queries.execute
+        self._v2: TreeReads | EmptyTree | None = None
+        ((progress),) = queries.execute(_PROGRESS).fetchall()
+        self.applied_index: int
+        self.applied_term: int
+        self.revision: int
+        self.compact_revision: int
+        self.hash: int
+        self.auth: int | None
+        (
+            self.applied_index,
+            self.applied_term,
+            self.revision,
+            self.compact_revision,
+            self.hash,
+            self.auth,
+        ) = progress
+
+    def range(self, request: RangeRequest) -> bytes:
+        """Return a RangeResponse without header. Raises EtcdError.
+
+        For what `is_small` says is small; anything else takes as long as it takes.
+        """
+        if (
+            request.range_end
+            or request.revision > 0
+            or request.count_only
+            or request.keys_only
+            or request.limit
+            or request.sort_order
+            or request.min_mod_revision
+            or request.max_mod_revision
+            or request.min_create_revision
+            or request.max_create_revision
+        ):
+            return range_response(
+                self._queries, request, self.revision, self.compact_revision
+            ).SerializeToString()
+        key = request.key
+        found = self._execute(NEWEST, (key,)).fetchall()
+        if not found:
+            return b""
+        value, create_revision, mod_revision, version, lease = found[0]
+        response = RangeResponse(count=1)
+        response.kvs.add(
+            key=key,
+            value=value,
+            create_revision=create_revision,
+            mod_revision=mod_revision,
+            version=version,
+            lease=lease,
+        )
+        return response.SerializeToString()
+
+    def txn(self, request: TxnRequest) -> bytes:
+        """Return the TxnResponse of a read-only txn, without header. Raises EtcdError."""
+        return read_txn(
+            self._queries, request, self.revision, self.compact_revision
+        ).SerializeToString()
+
+    def check_txn(self, request: TxnRequest) -> None:
+        """Raise the EtcdError for which etcd would refuse a txn that writes, if there is one."""
+        check_in_order(
+            self._queries,
+            lambda lease_id: self.lease(lease_id) is not None,
+            request,
+            self.revision,
+            self.compact_revision,
+        )
+
+    def session_open(self, session_id: int) -> bool:
+        """Tell whether a session is open."""
+        statement = "SELECT 1 FROM sessions WHERE id = ? AND NOT closed"
+        return bool(self._execute(statement, (signed(session_id),)).fetchall())
+
+    def session_results(self, session_id: int, ids: Iterable[int]) -> dict[int, Result]:
+        """Return the results kept of these requests.
+
+        What is missing was not applied, or is below the mark, or is too big to be kept: the applier
+        gives it again to whoever proposes the request again.
+        """
+        wanted = set(ids)
+        if not wanted:
+            return {}
+        found: dict[int, Result] = {}
+        for request_id, kept in load_results(
+            self._queries, session_id, min(wanted), max(wanted)
+        ).items():
+            if request_id not in wanted:
+                continue
+            if isinstance(kept, int):
+                found[request_id] = kept
+            elif isinstance(kept[1], bytes):
+                found[request_id] = kept[0], kept[1]
+        return found
+
+    def v2(self) -> TreeReads | EmptyTree:
+        """Return the tree of the v2 API."""
+        if self._v2 is None:
+            from trouped.storage.db.v2_tree import tree_reads
+
+            self._v2 = tree_reads(self._queries)
+        return self._v2
+
+    def members(self) -> list[Member]:
+        """Return the members of the cluster, by id."""
+        return load_members(self._queries)
+
+    def release(self) -> int:
+        """Return what all members can do, see kv.version.RELEASE."""
+        return meta(self._queries, RELEASE, 0)
+
+    def past(self) -> Past:
+        """Return what is remembered of changes to the members."""
+        return load_past(self._queries)
+
+    def cluster_version(self) -> str | None:
+        """Return the decided cluster version; None while undecided."""
+        return load_cluster_version(self._queries)
+
+    def downgrade(self) -> str:
+        """Return the version that the cluster is to go down to, "" for none."""
+        return load_downgrade(self._queries)
+
+    def alarms(self) -> list[tuple[int, int]]:
+        """Return (member id, alarm type) of every raised alarm."""
+        return load_alarms(self._queries)
+
+    def lease(self, lease_id: int) -> Lease | None:
+        """Return a lease, or None."""
+        return load_lease(self._queries, lease_id)
+
+    def lease_keys(self, lease_id: int) -> list[bytes]:
+        """Return the keys attached to a lease, in their order."""
+        return load_lease_keys(self._queries, lease_id)
+
+    def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
+        """Return the first key attached to a lease from `key` on, or None."""
+        return load_lease_key(self._queries, lease_id, key)
+
+    def leases(self) -> list[Lease]:
+        """Return all leases in the order they were granted."""
+        return load_leases(self._queries)
+
+    def lease_ids(self) -> list[int]:
+        """Return the ids of all leases in the order they were granted."""
+        return load_lease_ids(self._queries)
+
+    def leased_keys(self) -> list[bytes]:
+        """Return all keys that are attached to leases."""
+        return load_leased_keys(self._queries)
+
+    def auth_rows(self, prefix: str) -> dict[str, bytes]:
+        """Return the rows of users, roles or tokens whose names begin with a prefix."""
+        return load_auth_rows(self._queries, prefix)
+
+    def token_rows(self, after: str, limit: int) -> list[tuple[str, bytes]]:
+        """Return up to `limit` rows of tokens whose names follow `after`, in order."""
+        statement = "SELECT name, value FROM meta WHERE name > ? AND name < ? ORDER BY name LIMIT ?"
+        bounds = max(after, TOKEN_ROW), TOKEN_ROW + chr(0x10FFFF)
+        return list(self._queries.execute(statement, (*bounds, limit)))
+
+    @property
+    def conf_state(self) -> ConfState:
+        """Raft's configuration at the applied index."""
+        return load_conf_state(self._queries)
+
+
+class Reader:
+    """Connections of one process to the database in use. Not thread-safe."""
+
+    def __init__(self, directory: Path, rests: Callable[[], bool] = never) -> None:
+        """`rests()` tells whether scans are to let go of the database for a moment."""
+        self._directory = directory
+        self._open()
+        self.rests = rests
+        self._pool = ScanPool(self._directory / self._generation, rests)
+
+    def _open(self) -> None:
+        self._generation, self._point = open_current(self._directory)
+        self._queries = Queries(self._point)
+        self._page_bytes = self._point.pragma("page_size")
+
+    @property
+    def generation(self) -> str:
+        """Name of the database file that is open."""
+        return self._generation
+
+    def reopen(self) -> bool:
+        """Go over to the file that CURRENT names; True if it is another.
+
+        Scans under way go on there, at the same revision.
+        """
+        if generation(self._directory) == self._generation:
+            return False
+        self._point.close()
+        self._open()
+        self._pool.move(self._directory / self._generation)
+        return True
+
+    def keep_scan_connection(self) -> None:
+        """Have a connection for scans from now on, whatever descriptors there will be later."""
+        self._pool.open_one()
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._pool.close()
+        self._point.close()
+
+    @contextmanager
+    def view(self) -> Iterator[View]:
+        """Open one read transaction on the point connection; views don't nest."""
+        point = self._point
+        assert point.txn_state() == apsw.SQLITE_TXN_NONE, "a read transaction was left open"
+        point.execute("BEGIN")
+        try:
+            yield View(self._queries)
+        finally:
+            point.execute("COMMIT")
+
+    def scan(
+        self,
+        request: RangeRequest,
+        floor: int = 0,
+        auth: int | None = None,
+        *,
+        stream: bool = False,
+    ) -> Scan:
+        """Start a big range over a state that has applied the index `floor` at least.
+
+        `auth` is what it was allowed by (View.auth).
+        """
+        scan = Scan(self._pool, request, floor, stream=stream)
+        scan.auth = auth
+        return scan
+
+    def scan_txn(self, request: TxnRequest, floor: int = 0, auth: int | None = None) -> TxnScan:
+        """Start a big read-only txn, as `scan` does."""
+        scan = TxnScan(self._pool, request, floor)
+        scan.auth = auth
+        return scan
+
+    def scan_tree(self, floor: int, write: Write) -> TreeScan:
+        """Start a long answer about the tree of the v2 API."""
+        from trouped.storage.read.v2_scan import TreeScan
+
+        return TreeScan(self._pool, floor, write)
+
+    def hash_kv(
+        self, revision: int = 0, floor: int = 0, release: int = 1
+    ) -> HashScan | HistoryHash:
+        """Start hashing the keys up to a revision, 0 for the newest, as all members can."""
+        if release:
+            return self.hash_history(revision, floor)
+        return HashScan(self._pool, revision, floor)
+
+    def hash_history(self, revision: int = 0, floor: int = 0) -> HistoryHash:
+        """Start hashing the history up to a revision, 0 for the newest, as etcd does."""
+        from trouped.storage.read.history_hash import HistoryHash
+
+        return HistoryHash(self._pool, revision, floor)
+
+    def hash_state(self, floor: int = 0) -> StateHash:
+        """Start hashing everything that members must agree about."""
+        from trouped.storage.read.state_hash import StateHash
+
+        return StateHash(self._pool, 0, floor)
+
+    def sizes(self) -> tuple[int, int]:
+        """Return bytes of the database and how many of them are in use.
+
+        Asked for regularly, so scans that nobody steps are put to rest here.
+        """
+        self._pool.rest()
+        ((pages, free),) = self._queries.execute(_SIZES).fetchall()
+        return pages * self._page_bytes, (pages - free) * self._page_bytes

@@ -1,0 +1,32 @@
+"""A read-only connection that goes over to the new file when a snapshot was installed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from trouped.storage.db.database import generation, open_current
+from trouped.storage.db.queries import Queries
+
+
+class FollowingReader:
+    """One connection of one process. Not thread-safe."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._open()
+
+    def _open(self) -> None:
+        self._generation, self._connection = open_current(self._directory)
+        self._queries = Queries(self._connection)
+
+    def reopen(self) -> bool:
+        """Go over to the file that CURRENT names; True if it is another."""
+        if generation(self._directory) == self._generation:
+            return False
+        self.close()
+        self._open()
+        return True
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._connection.close()

@@ -1,0 +1,64 @@
+"""Maintenance.Hash: one number for the whole state, so that members can be compared.
+
+It covers what the log decides and clients can tell: the keys as they are now, how far they are
+compacted, leases, members, alarms, the cluster's version, users and roles, and what the v2 API has
+changed last. Not how far a member has pruned, and not the sessions of gateways.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+from zlib import crc32
+
+from trouped.storage.db.schema import V2_EXISTS
+from trouped.storage.read.scan import HashScan
+
+_ROWS: Final = 1000
+_EVENTS_BYTES: Final = 4 << 20
+"""Of more only the lengths count: everybody else waits while they are read."""
+_LEASES: Final = (
+    "SELECT id, ttl, remaining_ttl, granted_index FROM leases WHERE id > ? ORDER BY id LIMIT ?"
+)
+_SMALL: Final = (
+    "SELECT id, name, peer_urls, client_urls, is_learner FROM members ORDER BY id",
+    "SELECT member_id, alarm FROM alarms ORDER BY member_id, alarm",
+    "SELECT value FROM meta WHERE name = 'cluster_version'",
+    "SELECT value FROM meta WHERE name = 'downgrade' AND value != ''",
+    "SELECT name, value FROM meta WHERE name >= 'auth' AND name < 'auth0' ORDER BY name",
+)
+
+
+class StateHash(HashScan):
+    """What is small comes first, while the transaction is the one the read began in."""
+
+    def work(self) -> Iterator[None]:
+        """See SlicedRead."""
+        rest = crc32(b"%d %d" % (self.at, self.compact_revision))
+        for statement in _SMALL:
+            rest = crc32(repr(self._queries.execute(statement).fetchall()).encode(), rest)
+        if self._queries.execute(V2_EXISTS).fetchall():
+            rest = self._of_tree(rest)
+        last = -(1 << 63)
+        while rows := self._queries.execute(_LEASES, (last, _ROWS)).fetchall():
+            rest = crc32(repr(rows).encode(), rest)
+            last = rows[-1][0]
+            yield
+        yield from super().work()
+        self.hash = crc32(b"%d" % rest, self.hash)
+
+    def _of_tree(self, rest: int) -> int:
+        """Go on with the newest changes of the v2 API's tree, all in one step.
+
+        It may be large, and has no older state to go on with.
+        """
+        from trouped.storage.db.v2_tree import TreeReads  # most members have no use for it
+
+        reads = TreeReads(self._queries)
+        index = reads.index()
+        found = [(*event, reads.event_bytes(event[0])) for event in reads.events(0, index)]
+        rest = crc32(repr((index, reads.counts(), found)).encode(), rest)
+        if sum(event[3] for event in found) <= _EVENTS_BYTES:
+            for event in found:
+                rest = crc32(reads.event(event[0]), rest)
+        return rest

@@ -1,0 +1,90 @@
+"""Whether a new member's flags fit the cluster that it is to join, with etcd's checks and texts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from trouped.kv.identity import member_id
+from trouped.kv.version import VERSION
+from trouped.supervisor.config.config import Config
+from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.url_compare import difference
+from trouped.transport.peers.frame import pack_version
+from trouped.transport.peers.membership.query import Heard
+from trouped.transport.peers.peer import PeerMember
+
+NOBODY: Final = (
+    "cannot fetch cluster info from peer urls: "
+    "could not retrieve cluster information from the given URLs"
+)
+_OLDEST: Final = pack_version("3.0.0")
+_NEWEST: Final = pack_version(VERSION) | 0xFF
+
+
+def identify(config: Config, heard: Heard, resolve: Callable[[str], str]) -> PeerMember:
+    """Return who of the members this one is. Raises ConfigError if its flags don't fit them.
+
+    `resolve` turns a host name into its address, "" if it has none.
+    """
+    members = sorted(heard.introduction.members, key=lambda member: member.id)
+    try:
+        own = _match(config, members, resolve)
+    except ValueError as error:
+        shown = describe(heard.cluster_id, members)
+        raise ConfigError.at_start(f"error validating peerURLs {shown}: {error}") from None
+    version = heard.introduction.cluster_version  # 0 in the first moments of a cluster
+    if version and not _OLDEST <= version <= _NEWEST:
+        raise ConfigError.at_start("incompatible with current running cluster")
+    if sum(member.is_learner for member in members) > config.max_learners:
+        raise ConfigError.at_start("membership: too many learner members in cluster")
+    return own
+
+
+def _match(
+    config: Config, members: Iterable[PeerMember], resolve: Callable[[str], str]
+) -> PeerMember:
+    """Find each member in --initial-cluster by its URLs. Raises ValueError.
+
+    Names are looked up only for who is not found as it is written: a member that is down may have
+    no address just now.
+    """
+    token, members = config.initial_cluster_token, list(members)
+    named = sorted(config.initial_cluster.items(), key=lambda item: member_id(item[1], token))
+    if len(members) != len(named):
+        raise ValueError("member count is unequal")
+    found: dict[str, PeerMember] = {}
+    for member in members:
+        reason = ""
+        for look_up in (_no_address, resolve):
+            for name, urls in named:
+                reason = difference(member.urls, urls, look_up)
+                if not reason:
+                    found[name] = member
+                    break
+            if not reason:
+                break
+        else:
+            raise ValueError(
+                f"PeerURLs: no match found for existing member ({member.id:x}, "
+                f"[{' '.join(member.urls)}]), last resolver error ({reason})"
+            )
+    if config.name not in found:
+        raise ValueError("two existing members have the same PeerURLs")
+    return found[config.name]
+
+
+def _no_address(host: str) -> str:
+    del host
+    return ""
+
+
+def describe(cluster_id: int, members: Iterable[PeerMember]) -> str:
+    """Return a cluster as etcd prints it."""
+    shown = " ".join(
+        f"&{{ID:{member.id:x} RaftAttributes:{{PeerURLs:[{' '.join(member.urls)}] "
+        f"IsLearner:{str(member.is_learner).lower()}}} "
+        f"Attributes:{{Name:{member.name} ClientURLs:[{' '.join(member.client_urls)}]}}}}"
+        for member in members
+    )
+    return f"{{ClusterID:{cluster_id:x} Members:[{shown}] RemovedMemberIDs:[]}}"

@@ -1,0 +1,75 @@
+"""The members that found a cluster, by DNS (`--discovery-srv`): all that its SRV records name.
+
+A member finds itself among them by its advertised peer URL. The others have no names there; they
+tell them when they are up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from trouped.base.records import replaced
+from trouped.net.urls import parse_initial_cluster
+from trouped.supervisor.bootstrap.srv_records import (
+    Lookup,
+    LookupFailedError,
+    SrvRecord,
+    lookup_srv,
+    service_name,
+)
+from trouped.supervisor.config.config import Config
+from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.url_compare import difference
+
+
+def found_in_dns(
+    config: Config,
+    log: Callable[..., None],
+    resolve: Callable[[str], str],
+    lookup: Lookup = lookup_srv,
+) -> Config:
+    """Return the configuration with the initial cluster that DNS tells. Raises ConfigError."""
+    found: list[str] = []
+    errors: list[str] = []
+    for scheme in ("https", "http"):
+        service = service_name("etcd-server", config.discovery_srv_name, secure=scheme == "https")
+        told: dict[str, object] = {"service-name": service, "discovery-srv": config.discovery_srv}
+        try:
+            records = lookup(service, config.discovery_srv)
+        except LookupFailedError as error:
+            errors.append(f"error querying DNS SRV records for _{service} {error}")
+            told["error"] = errors[-1]
+        else:
+            found += _members(config, scheme, records, resolve, len(found))
+        log("info", f"get cluster for {service} SRV", **told, **{"found-cluster": list(found)})
+    if not found:
+        raise _failed("\n".join(errors))
+    text = ",".join(found)
+    cluster = parse_initial_cluster(text)
+    if config.name not in cluster:
+        raise _failed(f'cannot find local etcd member "{config.name}" in SRV records')
+    return replaced(config, initial_cluster=cluster, initial_cluster_text=text)
+
+
+def _failed(text: str) -> ConfigError:
+    return ConfigError.at_start(f"error setting up initial cluster: {text}")
+
+
+def _members(
+    config: Config,
+    scheme: str,
+    records: Sequence[SrvRecord],
+    resolve: Callable[[str], str],
+    number: int,
+) -> list[str]:
+    """Return name=url of each record; who is not this member is called by a number."""
+    own = [str(url) for url in config.initial_advertise_peer_urls]
+    found = []
+    for record in records:
+        url = f"{scheme}://{record.host}:{record.port}"
+        name = config.name
+        if url not in own and all(difference([each], [url], resolve) for each in own):
+            name = str(number)
+            number += 1
+        found.append(f"{name}={url}")
+    return found

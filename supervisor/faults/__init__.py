@@ -1,0 +1,1 @@
+"""Fault injection that needs the supervisor: signals, disk faults and gofail."""

@@ -1,0 +1,1 @@
+"""The member's log output, its rotation, and crash reports."""

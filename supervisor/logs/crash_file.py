@@ -1,0 +1,94 @@
+"""The file of a crash report: what the board and the recorders say of a child that has ended."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from pathlib import Path
+from typing import Any
+
+from trouped.observe.crash import SUFFIX, crash_directory, names
+from trouped.observe.member_view import MemberView, ObserveError
+from trouped.observe.recorder import recorder
+from trouped.supervisor.logs.crash_report import REPORTS_MAX, Ended, in_words
+from trouped.supervisor.logs.tracebacks import take_trace
+from trouped.transport.shm.table import Board, Cell
+
+
+def write(run_dir: Path, data_dir: Path, name: str, ended: Ended, board: Board, now: float) -> None:
+    """Write a report, if that can be done, and delete the surplus."""
+    try:
+        found = collected(MemberView(run_dir, board), ended, now)
+    except ObserveError:
+        return  # the run directory is being removed
+    found["traceback"] = take_trace(run_dir, ended.spec.name, ended.incarnation)
+    try:
+        _keep(crash_directory(data_dir), name, found)
+    except OSError:
+        return  # a full or broken disk has worse consequences than a report that is missing
+
+
+def _keep(folder: Path, name: str, found: dict[str, Any]) -> None:
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    partial = folder / f".{name}.new"
+    descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    with os.fdopen(descriptor, "w") as file:
+        json.dump(found, file)
+    partial.rename(folder / (name + SUFFIX))
+    for old in surplus(names(folder)):
+        (folder / (old + SUFFIX)).unlink()
+
+
+def surplus(reports: list[str]) -> list[str]:
+    """Return which of the reports, given oldest first, to delete.
+
+    The actor with the most reports loses its oldest, so a crash loop does not displace the only
+    report of another actor.
+    """
+    by_actor: dict[str, list[str]] = {}
+    for report in reports:
+        actor = report.partition("-")[2].rpartition("-")[0]  # TIME-ACTOR-INCARNATION
+        by_actor.setdefault(actor, []).append(report)
+    return [max(by_actor.values(), key=len).pop(0) for _ in reports[REPORTS_MAX:]]
+
+
+def collected(view: MemberView, ended: Ended, now: float) -> dict[str, Any]:
+    """Return the report of a child whose block on the board has not been reset yet."""
+    name, board = ended.spec.name, view.board
+    sample = view.sample(name)
+    return {
+        "member": view.info["name"],
+        "actor": name,
+        "incarnation": ended.incarnation,
+        "pid": ended.pid,
+        "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now)),
+        "ts": round(now, 3),
+        "reason": ended.reason,
+        "decision": in_words(ended.decision),
+        "stuck_seconds": round(ended.stuck_seconds, 3),
+        "restarts_used": ended.restarts_used,
+        "restarts_allowed": ended.spec.restarts,
+        "doing": sample.doing,
+        "doing_seconds": round(sample.doing_seconds, 3),
+        "uptime_seconds": round(_uptime(board.get(name, Cell.STARTED_NS)), 3),
+        "mailbox": {
+            sender: depth for sender in board.names if (depth := view.edge(sender, name).depth)
+        },
+        "waiting": [
+            {
+                "sender": one.sender,
+                "type": one.type,
+                "sequence": one.sequence,
+                "items": one.items,
+                "bytes": one.bytes,
+                "age_seconds": round(one.age_seconds, 4),
+            }
+            for one in view.waiting(name)
+        ],
+        "recorder": recorder(view, name),
+    }
+
+
+def _uptime(started_ns: int) -> float:
+    return (time.clock_gettime_ns(time.CLOCK_BOOTTIME) - started_ns) / 1e9

@@ -1,1 +1,0 @@
-"""What stands before a cluster: `trouped gateway` and `trouped grpc-proxy`."""

@@ -1,0 +1,1 @@
+"""Starts child processes, by forking them from a preloaded zygote."""

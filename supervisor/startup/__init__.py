@@ -1,0 +1,1 @@
+"""The steps from a configuration to a running supervisor."""

@@ -1,0 +1,58 @@
+"""Defragments a database that no actor has open: at startup, or for `troupectl defrag`."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Any
+
+from trouped.net.go_syntax import SECOND, format_duration
+from trouped.storage.db.database import DatabaseError, exists
+from trouped.storage.maintenance.vacuum import FAILURES, sizes, vacuum_all
+from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.startup.byte_sizes import in_units
+
+
+def defragment_at_start(database: Path, threshold_megabytes: int, sink: LogSink) -> None:
+    """Defragment a database if that frees so much. Raises StartError."""
+    if not exists(database):
+        return
+    size, in_use = sizes(database)
+    threshold = threshold_megabytes << 20
+    if size - in_use < threshold:
+        fields = {
+            **_told("current-db-size", size),
+            **_told("current-db-size-in-use", in_use),
+            "bootstrap-defrag-threshold-bytes": threshold,
+            "bootstrap-defrag-threshold": in_units(threshold),
+        }
+        sink.log("info", "Skipping defragmentation", **fields)
+        return
+    try:
+        defragment(database, sink)
+    except (DatabaseError, *FAILURES) as error:
+        raise StartError.as_etcd(f"failed to defragment: {error}") from error
+
+
+def defragment(database: Path, sink: LogSink) -> None:
+    """Defragment a database that nobody has open. Raises what vacuum_all does."""
+    began = time.monotonic()
+    path = str(database)
+    size, in_use = sizes(database)
+    before = _told("current-db-size", size) | _told("current-db-size-in-use", in_use)
+    sink.log("info", "defragmenting", path=path, **before)
+    vacuum_all(database)
+    size_now, in_use_now = sizes(database)
+    after = {
+        "current-db-size-bytes-diff": size_now - size,
+        **_told("current-db-size", size_now),
+        "current-db-size-in-use-bytes-diff": in_use_now - in_use,
+        **_told("current-db-size-in-use", in_use_now),
+        "took": format_duration(round((time.monotonic() - began) * SECOND)),
+    }
+    sink.log("info", "finished defragmenting directory", path=path, **after)
+
+
+def _told(name: str, size: int) -> dict[str, Any]:
+    return {f"{name}-bytes": size, name: in_units(size)}

@@ -1,0 +1,295 @@
+"""From a configuration and what was taken from the machine to a running root."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from trouped import __version__
+from trouped.actors.shared.layout import (
+    PEER_NAME_WORDS,
+    PEER_SLOTS,
+    DirectMetric,
+    GatewayMetric,
+    PeerMetric,
+    RaftMetric,
+    TransportMetric,
+)
+from trouped.actors.shared.raft_state import RaftState
+from trouped.base.page_address import page_url
+from trouped.base.redaction import HIDDEN, redact_arguments
+from trouped.kv.version import VERSION
+from trouped.net.go_syntax import SECOND, format_duration
+from trouped.net.urls import Url
+from trouped.storage.fs.files import FAULT_VARIABLE
+from trouped.supervisor.config.config import ROOTS_OWN, Config
+from trouped.supervisor.config.usage import operating_system
+from trouped.supervisor.faults.injection import DISK_FILE
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.root import RootActor, Surroundings
+from trouped.supervisor.spawn.child import become_subreaper
+from trouped.supervisor.spec import ChildSpec
+from trouped.supervisor.startup.listen import BoundSocket
+from trouped.supervisor.tree import MESSAGE_NAMES, children
+from trouped.transport.local.run_directory import BOARD_FILE, INFO_FILE, KEY_FILE
+from trouped.transport.shm.int_constants import Words
+from trouped.transport.shm.table import Board, Cell
+
+
+def serve(
+    config: Config,
+    sink: LogSink,
+    lock_fd: int,
+    bound: Mapping[str, list[BoundSocket]],
+    run_dir: Path,
+    *,
+    initialized: bool,
+) -> int:
+    """Be root until the member has stopped; return the exit code."""
+    specs = children(config.gateways, config.standby_gateways)
+    board = Board(run_dir / BOARD_FILE, create=["root", *(spec.name for spec in specs)])
+    become_subreaper()
+    log_read_fd, log_write_fd = os.pipe()
+    os.set_blocking(log_write_fd, False)
+    data_dir = Path(config.data_dir).absolute()
+    page = _describe(config, specs, bound, run_dir)
+    sink.log("info", "starting an etcd server", **summary(config, initialized), run_dir=run_dir)
+    _log_page(config, sink, page)
+    around = Surroundings(
+        run_dir=run_dir,
+        data_dir=data_dir,
+        member_name=config.name,
+        config=told_config(config, bound),
+        sockets={
+            purpose: [entry.socket.fileno() for entry in entries]
+            for purpose, entries in bound.items()
+        },
+        lock_fd=lock_fd,
+        log_read_fd=log_read_fd,
+        log_write_fd=log_write_fd,
+        stuck_detection=config.stuck_detection,
+        notify_socket=os.environ.get("NOTIFY_SOCKET", ""),
+        stopped_exit_code=config.stopped_exit_code,
+    )
+    if config.enable_faults:
+        os.environ.setdefault(FAULT_VARIABLE, str(run_dir / DISK_FILE))
+        make_key(run_dir)
+    root = RootActor(specs, around, board, sink)
+    if GOFAIL & os.environ.keys():
+        from trouped.supervisor.faults.gofail import Gofail
+
+        Gofail(run_dir, os.environ, sink, enabled=config.enable_faults)
+    root.serve()
+    if root.failure is not None:
+        raise root.failure
+    return root.exit_code
+
+
+def _describe(
+    config: Config,
+    specs: Iterable[ChildSpec],
+    bound: Mapping[str, list[BoundSocket]],
+    run_dir: Path,
+) -> str:
+    """Write the member's info file; return the address of its page."""
+    urls = {
+        purpose: [url for entry in entries for url in served_urls(entry)]
+        for purpose, entries in bound.items()
+    }
+    page = page_url(
+        urls,
+        tls_first=config.requires_client_certificates,
+        metrics_first=config.unsafe_debug_on_metrics_urls,
+    )
+    write_info(
+        run_dir,
+        specs,
+        name=config.name,
+        data_dir=Path(config.data_dir).absolute(),
+        urls=urls,
+        certificate=own_certificate(config),
+        page=page,
+    )
+    return page
+
+
+def _log_page(config: Config, sink: LogSink, page: str) -> None:
+    if page:
+        sink.log("info", "serving the status page", url=page)
+    if config.unsafe_debug_on_metrics_urls:
+        text = "--unsafe-debug-on-metrics-urls serves /debug/* without asking for a user"
+        sink.log("warn", text, **{"listen-metrics-urls": _texts(config.listen_metrics_urls)})
+
+
+def told_config(config: Config, bound: Mapping[str, list[BoundSocket]]) -> dict[str, Any]:
+    """Return what children are told: the settings, and what is spoken on which socket."""
+    speaks = {purpose: [entry.speaks for entry in entries] for purpose, entries in bound.items()}
+    told = {name: value for name, value in config.to_dict().items() if name not in ROOTS_OWN}
+    return told | {
+        "speaks": speaks,
+        "speaks_peer_tls": config.speaks_peer_tls,
+        "requires_client_certificates": config.requires_client_certificates,
+    }
+
+
+def own_certificate(config: Config) -> tuple[str, str] | None:
+    """Return the files by which a health check shows who it is to a member that wants that."""
+    if not config.requires_client_certificates:
+        return None
+    files = (config.cert_file, config.key_file)
+    if config.client_cert_file:
+        files = (config.client_cert_file, config.client_key_file)
+    return os.path.abspath(files[0]), os.path.abspath(files[1])
+
+
+def make_key(run_dir: Path) -> None:
+    """Write what proves to the HTTP side that somebody owns the run directory (observe.fault_client)."""
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+    descriptor = os.open(run_dir / KEY_FILE, flags, 0o600)
+    try:
+        os.write(descriptor, os.urandom(24).hex().encode())
+    finally:
+        os.close(descriptor)
+
+
+def served_urls(entry: BoundSocket) -> list[str]:
+    """Return the URLs of a socket, with the port it really has."""
+    if entry.urls[0].is_unix:
+        path = Path(entry.address).absolute()
+        return [f"{url.scheme}://{path}" for url in entry.urls]
+    return [f"{url.scheme}://{entry.address}" for url in entry.urls]
+
+
+GOFAIL: Final = {"GOFAIL_HTTP", "GOFAIL_FAILPOINTS"}
+"""With one of these in the environment somebody wants failpoints."""
+RAFT_WORDS: Final = {
+    "member": RaftState.member_id,
+    "leader": RaftState.leader,
+    "alone": RaftState.sole_voter,
+    "sync_since_ns": RaftState.sync_since_ns,
+}
+"""What `troupectl explain` wants to know of the raft node."""
+
+
+def write_info(
+    run_dir: Path,
+    specs: Iterable[ChildSpec],
+    *,
+    name: str,
+    data_dir: Path,
+    urls: Mapping[str, list[str]],
+    certificate: tuple[str, str] | None = None,
+    page: str = "",
+) -> None:
+    """Write what troupectl wants to know even when root does not answer.
+
+    `certificate` names the files of one and its key, for clients of this member. `page` is the
+    address of its web page.
+    """
+    specs = list(specs)
+    info = {
+        "name": name,
+        "data_dir": str(data_dir),
+        "version": __version__,
+        "pid": os.getpid(),
+        "cmdline": redact_arguments(sys.orig_argv),
+        "page_url": page,
+        "client_urls": urls["client"],
+        "http_urls": urls.get("http", urls["client"]),
+        "metrics_urls": urls.get("metrics", []),
+        "certificate": certificate,
+        "tags": MESSAGE_NAMES,
+        "raft": {name: slot.cell for name, slot in RAFT_WORDS.items()},
+        "direct": _peer_words("raft-node", RaftMetric.DIRECT, DirectMetric),
+        "peers": _peer_words("transport", TransportMetric.PEERS, PeerMetric),
+        "peer_names": {
+            "first": Cell.METRICS + TransportMetric.PEER_NAMES,
+            "words": PEER_NAME_WORDS,
+        },
+        "expired": {
+            spec.name: Cell.METRICS + GatewayMetric.EXPIRED
+            for spec in specs
+            if spec.name.startswith("gateway-")
+        },
+        "children": [
+            {
+                "name": spec.name,
+                "restart": spec.restart,
+                "allowed": spec.restarts,
+                "period": spec.period,
+                "reason": spec.reason,
+            }
+            for spec in specs
+        ],
+    }
+    (run_dir / INFO_FILE).write_text(json.dumps(info))
+
+
+def _peer_words(actor: str, first: int, table: type[Words]) -> dict[str, Any]:
+    words = [word.name.lower() for word in table]
+    return {"actor": actor, "first": Cell.METRICS + first, "slots": PEER_SLOTS, "words": words}
+
+
+def summary(config: Config, initialized: bool) -> dict[str, Any]:
+    """Return the fields of `starting an etcd server`, under etcd's names."""
+    heartbeat_ms, election_ms = config.heartbeat_interval_ms, config.election_timeout_ms
+    system, machine = operating_system()
+    return {
+        "etcd-version": VERSION,
+        "trouped-version": __version__,
+        "python-version": sys.version.split()[0],
+        "go-os": system,
+        "go-arch": machine,
+        "max-cpu-set": config.cores,
+        "max-cpu-available": len(os.sched_getaffinity(0)),
+        "gateways": config.gateways,
+        "standby-gateways": config.standby_gateways,
+        "member-initialized": initialized,
+        "name": config.name,
+        "data-dir": config.data_dir,
+        "wal-dir": config.wal_dir,
+        "member-dir": str(config.member_dir),
+        "force-new-cluster": config.force_new_cluster,
+        "heartbeat-interval": _milliseconds(heartbeat_ms),
+        "election-timeout": _milliseconds(election_ms),
+        "initial-election-tick-advance": config.initial_election_tick_advance,
+        "snapshot-count": config.snapshot_count,
+        "max-wals": config.max_wals,
+        "snapshot-catchup-entries": config.snapshot_catchup_entries,
+        "initial-advertise-peer-urls": _texts(config.initial_advertise_peer_urls),
+        "listen-peer-urls": _texts(config.listen_peer_urls),
+        "advertise-client-urls": _texts(config.advertise_client_urls),
+        "listen-client-urls": _texts(config.listen_client_urls),
+        "listen-metrics-urls": _texts(config.listen_metrics_urls),
+        "cors": list(config.cors),
+        "host-whitelist": list(config.host_whitelist),
+        "initial-cluster": "" if initialized else config.initial_cluster_text,
+        "initial-cluster-state": config.initial_cluster_state,
+        # Discovery makes its token the cluster's.
+        "initial-cluster-token": HIDDEN if config.discovery_token else config.initial_cluster_token,
+        "quota-backend-bytes": config.quota_backend_bytes,
+        "max-request-bytes": config.max_request_bytes,
+        "max-concurrent-streams": config.max_concurrent_streams,
+        "pre-vote": config.pre_vote,
+        "initial-corrupt-check": config.feature_gates["InitialCorruptCheck"],
+        "corrupt-check-time-interval": _seconds(config.corrupt_check_time_seconds),
+        "compact-check-time-interval": _seconds(config.compact_hash_check_time_seconds),
+        "auto-compaction-mode": config.auto_compaction_mode,
+        "auto-compaction-retention": config.auto_compaction_retention,
+    }
+
+
+def _milliseconds(count: int) -> str:
+    return format_duration(count * SECOND // 1000)
+
+
+def _seconds(length: float) -> str:
+    return format_duration(round(length * SECOND))
+
+
+def _texts(urls: Iterable[Url]) -> list[str]:
+    return [str(url) for url in urls]

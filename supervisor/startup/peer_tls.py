@@ -1,0 +1,85 @@
+"""TLS between members at the start of one: its files, and whether it ever speaks plaintext."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, mark
+from trouped.actors.peering.tls import settings_of
+from trouped.base.records import replaced
+from trouped.net.go_syntax import quote
+from trouped.net.tls.certificates import (
+    CertificateError,
+    make_context,
+    make_dialling_context,
+    revoked_serials,
+)
+from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.startup.client_tls import own_certificate, warn_about_certificates
+
+if TYPE_CHECKING:
+    from trouped.supervisor.config.config import Config
+    from trouped.supervisor.logs.sink import LogSink
+
+
+def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) -> Config:
+    """Return the configuration with files that can be used. Raises ConfigError.
+
+    Only for a member that speaks TLS with others; an `initialized` one has data.
+    """
+    if config.peer_auto_tls:
+        if config.peer_cert_file or config.peer_key_file:
+            sink.log("warn", "ignoring peer auto TLS since certs given")
+            config = replaced(config, peer_auto_tls=False)
+        else:
+            cert, key = own_certificate(config, sink, "peer", config.listen_peer_urls)
+            made = {"peer_cert_file": cert, "peer_key_file": key}
+            shown = {"peer_client_cert_file": cert, "peer_client_key_file": key}
+            config = replaced(config, **made, **shown)
+    described = (
+        f"cert = {config.peer_cert_file}, key = {config.peer_key_file}, "
+        f"client-cert={config.peer_client_cert_file}, client-key={config.peer_client_key_file}, "
+        f"trusted-ca = {config.peer_trusted_ca_file}, "
+        f"client-cert-auth = {str(config.peer_client_cert_auth).lower()}, "
+        f"crl-file = {config.peer_crl_file}"
+    )
+    suites = {"cipher-suites": list(config.cipher_suites)}
+    sink.log("info", "starting with peer TLS", **{"tls-info": described}, **suites)
+    try:
+        _check(config)
+    except CertificateError as error:
+        raise ConfigError.at_start(str(error)) from None
+    warn_about_certificates(settings_of(config.to_dict())[0], sink)
+    _remember(config, sink, initialized=initialized)
+    return config
+
+
+def _check(config: Config) -> None:
+    cert, key = config.peer_client_cert_file, config.peer_client_key_file
+    if bool(cert) != bool(key):
+        text = "ClientKeyFile and ClientCertFile must both be present or both absent"
+        raise CertificateError(f"{text}: key: {key}, cert: {cert}]")
+    names, hosts = config.peer_cert_allowed_cn, config.peer_cert_allowed_hostname
+    if names and hosts:
+        shown = (" ".join(map(quote, each)) for each in (names, hosts))
+        text = "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{}], hostnames=[{}])"
+        raise CertificateError(text.format(*shown))
+    for_guests, for_dialling = settings_of(config.to_dict())
+    if config.peer_cert_file or config.peer_key_file:
+        make_context(for_guests)
+    make_dialling_context(for_dialling)
+    if config.peer_crl_file:
+        revoked_serials(config.peer_crl_file)
+
+
+def _remember(config: Config, sink: LogSink, *, initialized: bool) -> None:
+    """Mark a new member that listens by TLS; --unsafe-peer-plaintext removes the markers."""
+    data_dir = Path(config.data_dir)
+    listens = any(url.scheme == "https" for url in config.listen_peer_urls)
+    if config.unsafe_peer_plaintext:
+        for marker in (TLS_ONLY, NO_FALLBACK):
+            (data_dir / marker).unlink(missing_ok=True)
+        sink.log("warn", "--unsafe-peer-plaintext lets anybody speak as a member, without TLS")
+    elif listens and not initialized:
+        mark(data_dir)

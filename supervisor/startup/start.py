@@ -1,0 +1,206 @@
+"""A member's start: from its arguments to a running root, or to what is wrong with them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
+from trouped.net.go_syntax import SECOND, format_duration
+from trouped.supervisor.config.command_line import Settings
+from trouped.supervisor.config.config import Config, configured
+from trouped.supervisor.config.errors import ConfigError, StartError
+from trouped.supervisor.config.extras import check_extras
+from trouped.supervisor.config.resolver import patient
+from trouped.supervisor.config.validation import check_bootstrap
+from trouped.supervisor.logs.sink import LogSink, fatal
+from trouped.supervisor.spawn.child import raise_descriptor_limit
+from trouped.supervisor.startup.data_directory import (
+    check_data_dir,
+    check_log_is_here,
+    data_dir_warnings,
+    is_initialized,
+    lock_data_dir,
+    lock_wal_dir,
+    mend_database,
+    when_free,
+)
+from trouped.supervisor.startup.listen import BoundSocket, bind_urls
+from trouped.supervisor.startup.member import serve
+from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
+
+TAKES_LONG_SECONDS = 10.0
+
+
+def run(settings: Settings) -> int:
+    """Run a member with what its arguments say until it is stopped; return the exit code."""
+    try:
+        config = configured(settings, os.environ)
+    except ConfigError as error:
+        return refused(error)
+    try:
+        sink = LogSink(
+            level=config.log_level,
+            log_format=config.log_format,
+            outputs=config.log_outputs,
+            rotation=config.log_rotation_config_json if config.enable_log_rotation else "",
+        )
+    except StartError as error:
+        return refused(ConfigError(str(error)))
+    try:
+        return start(config, sink)
+    except ConfigError as error:
+        _log_refusal(sink, error)
+        return error.exit_code
+    except StartError as error:
+        _log_refusal(sink, ConfigError(str(error), level="fatal", msg=error.msg))
+        return 1
+
+
+def refused(error: ConfigError) -> int:
+    """Say what is wrong with the configuration; return the exit code."""
+    if error.level:
+        _log_refusal(LogSink(level="info", log_format="json", outputs=("stderr",)), error)
+    else:
+        fatal(str(error))
+    return error.exit_code
+
+
+def _log_refusal(sink: LogSink, error: ConfigError) -> None:
+    from trouped.supervisor.config.hints import advice
+
+    sink.log(error.level, error.msg, **error.fields, **advice(str(error)))
+
+
+def start(config: Config, sink: LogSink) -> int:
+    """Take what the member needs from the machine, then be root. Raises StartError, ConfigError."""
+    for level, lines in (("info", config.notes), ("warn", config.warnings)):
+        for msg, found in lines:
+            sink.log(level, msg, **found)
+    config = _checked(config, sink)
+    raise_descriptor_limit()
+    # Ports first: who is started twice by mistake must not wait for himself.
+    bound = {
+        purpose: bind_urls(urls, reuse_port=config.socket_reuse_port)
+        for purpose, urls in (
+            ("client", config.listen_client_urls),
+            ("http", config.listen_client_http_urls),
+            ("metrics", config.listen_metrics_urls),
+            ("peer", config.listen_peer_urls),
+        )
+        if urls
+    }
+    lock_fd = _lock(config, sink)
+    if mend_database(config.member_dir / "db"):
+        sink.log("warn", "a sync had failed: the log of the database has been written again")
+    initialized = is_initialized(config.wal_directory)  # by whoever had the lock
+    config = _with_certificates(config, sink, initialized=initialized)
+    for msg, found in data_dir_warnings(config.data_dir):
+        sink.log("warn", msg, **found)
+    if initialized:
+        _prepare_data(config, sink, bound.get("peer", ()))
+    else:
+        config = _find_cluster(config, sink, bound.get("peer", ()))
+        _rule_out_fallback(config)
+    run_dir = run_directory(config, os.environ)
+    try:
+        return serve(config, sink, lock_fd, bound, run_dir, initialized=initialized)
+    finally:
+        remove_run_directory(run_dir)
+
+
+def _checked(config: Config, sink: LogSink) -> Config:
+    """Refuse what can't work before anything is taken; return what DNS has added."""
+    check_data_dir(config.data_dir)
+    if not is_initialized(config.wal_directory):
+        check_log_is_here(config.wal_directory, config.member_dir / "wal")
+        if config.discovery_srv:
+            from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
+
+            config = found_in_dns(config, sink.log, patient(sink.log))
+        check_bootstrap(config, patient(sink.log))
+    elif config.discovery_endpoints:
+        msg = "discovery token is ignored since cluster already initialized; valid logs are found"
+        sink.log("warn", msg, wal_dir=str(config.wal_directory))
+    check_extras(config)
+    if config.peer_curve_secret_file:
+        from trouped.supervisor.config.peer_keys import check_peer_keys
+
+        check_peer_keys(config)
+    return config
+
+
+def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> Config:
+    """Have a member without data learn who the others are; most starts don't need it."""
+    if config.discovery_endpoints:
+        from trouped.supervisor.bootstrap.discovery import join
+
+        config = join(config, sink)
+    if len(config.initial_cluster) > 1 or not config.is_new_cluster:
+        from trouped.supervisor.bootstrap.join import bootstrap
+
+        bootstrap(config, peer, sink)
+    return config
+
+
+def _rule_out_fallback(config: Config) -> None:
+    """Record that release 0.1 did not create this member, in case it gets peer TLS later."""
+    if config.unsafe_peer_plaintext:
+        return
+    try:
+        mark(Path(config.data_dir), NO_FALLBACK)
+    except OSError as error:
+        raise StartError(f"cannot write {NO_FALLBACK} in {config.data_dir}: {error}") from None
+
+
+def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> None:
+    """Do with a member's data what is to be done before anybody uses it."""
+    database = config.member_dir / "db"
+    if config.force_new_cluster:
+        from trouped.actors.raft_node.force_new_cluster import NotAMemberError, go_on_alone
+
+        try:
+            removed = go_on_alone(config.wal_directory, database)
+        except NotAMemberError as error:
+            raise StartError(f"--force-new-cluster: {error}") from None
+        names = [f"{member:x}" for member in removed]
+        sink.log("warn", "forcing a new cluster of this member alone", removed=names)
+    if config.bootstrap_defrag_threshold_megabytes:
+        from trouped.supervisor.startup.defrag import defragment_at_start
+
+        defragment_at_start(database, config.bootstrap_defrag_threshold_megabytes, sink)
+    if config.feature_gates["InitialCorruptCheck"]:
+        from trouped.supervisor.bootstrap.corruption_check import check_with_peers
+
+        check_with_peers(config, peer, sink)
+
+
+def _with_certificates(config: Config, sink: LogSink, *, initialized: bool) -> Config:
+    """Return the configuration with files of TLS that can be used, if it asks for TLS."""
+    if config.speaks_tls:
+        from trouped.supervisor.startup.client_tls import with_certificates
+
+        config = with_certificates(config, sink)
+    if config.speaks_peer_tls:
+        from trouped.supervisor.startup.peer_tls import with_peer_certificates
+
+        config = with_peer_certificates(config, sink, initialized=initialized)
+    return config
+
+
+def _lock(config: Config, sink: LogSink) -> int:
+    """Lock the data directory, and the log's; say so if another process has to go first."""
+    told = [0.0, TAKES_LONG_SECONDS]
+
+    def waits(seconds: float) -> None:
+        if told and seconds >= told[0]:
+            del told[0]
+            msg = "db file is flocked by another process, or taking too long"
+            path = str(config.member_dir / "db")
+            sink.log("info", msg, path=path, took=format_duration(round(seconds) * SECOND))
+
+    lock_fd = when_free(lambda: lock_data_dir(config.data_dir), waits)
+    if config.wal_dir:
+        when_free(lambda: lock_wal_dir(config.wal_dir), waits)
+    return lock_fd

@@ -1,0 +1,1 @@
+"""ZeroMQ mailboxes between the processes of one member."""

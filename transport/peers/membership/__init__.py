@@ -1,0 +1,1 @@
+"""Exchanges member lists with processes that are not yet peers."""

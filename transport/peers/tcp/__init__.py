@@ -1,0 +1,1 @@
+"""Framed TCP connections that carry Raft messages directly between raft nodes."""

@@ -1,0 +1,1 @@
+"""ZeroMQ links between transports, with CURVE or inside a TLS tunnel."""

@@ -1,0 +1,1 @@
+"""A member's shared-memory file: its slots, latency histograms and message recorders."""
