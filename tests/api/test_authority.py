@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import pytest
 from hpack import Decoder, Encoder
 
-from tests.api.test_http2 import last_goaway
+from tests.api.http2_support import last_goaway
 from tests.api.wire import ECHO, Wire, frame, http2_frame
 from trouped.net.grpc.connection import Limits
 from trouped.net.http.header_sanitizer import (

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from tests.api.test_verification import handshake, needs_callbacks
+from tests.api.verification_support import handshake, needs_callbacks
 from tests.certificate_chains import CA, CERT_SIGN, ENCIPHERMENT, Certificate, Chain, chains, leaf
 from trouped.net.tls import verification
 from trouped.net.tls.certificate_warnings import warnings_for

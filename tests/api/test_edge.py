@@ -8,32 +8,14 @@ import resource
 import socket
 import struct
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.api.wire import Service, http2_frame
-from trouped.net.grpc.connection import Limits
-from trouped.net.http.http1 import HttpRoutes, Response
+from tests.api.edge_support import PATIENCE, serve, until
+from tests.api.wire import http2_frame
 from trouped.net.http.http2 import PREFACE
-from trouped.net.server import ClientProtocol, ClientServer
-
-PATIENCE = 10.0
-
-
-def serve(
-    loop: asyncio.AbstractEventLoop,
-    speak: Callable[[ClientServer], ClientProtocol] = ClientProtocol,
-    **limits: float,
-) -> tuple[ClientServer, int]:
-    """Start a server on a port of its own."""
-    routes = HttpRoutes()
-    routes.add("/health", lambda _: Response(200, b"ok"))
-    server = ClientServer(loop, Service().methods, routes, Limits(**limits))  # type: ignore[arg-type]
-    listener = socket.create_server(("127.0.0.1", 0), backlog=4096)
-    server.listen(listener, speak)
-    return server, listener.getsockname()[1]
+from trouped.net.server import ClientServer
 
 
 async def until_closed(server: ClientServer) -> None:
@@ -165,9 +147,3 @@ def test_a_client_left_to_others_is_taken_once_it_is_ours(loop: asyncio.Abstract
     loop.run_until_complete(server.shutdown(0.0))
 
     assert asked[:3] == [0, 0, 0]
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(PATIENCE):
-        while not condition():
-            await asyncio.sleep(0.005)

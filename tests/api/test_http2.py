@@ -7,23 +7,12 @@ import resource
 
 import pytest
 
+from tests.api.http2_support import last_goaway
 from tests.api.wire import ECHO, LATER, STREAM, Clock, Wire, http2_frame
 from trouped.net.grpc.connection import GrpcConnection, Limits
 from trouped.net.http.http2 import DRAIN_NOTICE_TIMEOUT, PREFACE, Bucket, Http2Connection
 
 ENHANCE_YOUR_CALM = 11
-
-
-def last_goaway(data: bytes) -> tuple[int, bytes]:
-    """Return code and text of the GOAWAY frame that ends these frames."""
-    found = None
-    while data:
-        size = int.from_bytes(data[:3], "big")
-        if data[3] == 7:
-            found = (int.from_bytes(data[13:17], "big"), data[17 : 9 + size])
-        data = data[9 + size :]
-    assert found is not None
-    return found
 
 
 def flood(wire: Wire, data: bytes, times: int) -> int:

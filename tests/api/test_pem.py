@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.test_verification import handshake, refusal
+from tests.api.verification_support import handshake, refusal
 from tests.certificates import Authority
 from trouped.net.tls import pem
 from trouped.net.tls.certificates import (

@@ -14,7 +14,7 @@ import grpc
 import pytest
 from ngh2 import ErrorCode
 
-from tests.api.test_http2 import last_goaway
+from tests.api.http2_support import last_goaway
 from tests.api.wire import ECHO, LATER, LIST, STREAM, Service, http2_frame
 from trouped.net.grpc.connection import Call, Limits, Method
 from trouped.net.http.http1 import HttpRoutes, Response

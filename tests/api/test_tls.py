@@ -13,7 +13,7 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from tests.api.test_edge import PATIENCE, serve, until
+from tests.api.edge_support import PATIENCE, serve, until
 from tests.api.wire import ECHO
 from tests.certificates import Authority, Pair
 from trouped.net.http.http2 import PREFACE

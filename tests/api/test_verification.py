@@ -5,13 +5,12 @@ from __future__ import annotations
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from tests.api.verification_support import handshake, needs_callbacks, presenting, refusal
 from tests.certificate_chains import CA, HOST_NAMES, Certificate, Chain, chains, leaf
 from tests.certificates import Authority, alternative_names
 from trouped.net.tls import verification
@@ -22,12 +21,8 @@ from trouped.net.tls.certificates import (
     make_client_context,
     make_context,
 )
-from trouped.net.tls.handshake_errors import reason_of
 from trouped.net.tls.host_names import matches
 
-needs_callbacks = pytest.mark.skipif(
-    verification.go_policy() is None, reason="this Python's OpenSSL cannot be called"
-)
 VERSIONS = ("TLS1.2", "TLS1.3")
 
 
@@ -42,40 +37,6 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
     """The certificate and key of a server that verifies clients."""
     pair = Authority(tmp_path_factory.mktemp("own")).issue("server")
     return str(pair.cert), str(pair.key)
-
-
-def handshake(
-    server: ssl.SSLContext, client: ssl.SSLContext, host: str = "localhost", session: Any = None
-) -> tuple[ssl.SSLObject, ssl.SSLObject]:
-    """Connect in memory and return the client's and the server's end. Raises the first error."""
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    sides = (
-        client.wrap_bio(to_client, to_server, server_hostname=host, session=session),
-        server.wrap_bio(to_server, to_client, server_side=True),
-    )
-    for side in sides * 2:
-        with suppress(ssl.SSLWantReadError):
-            side.do_handshake()
-    for side in sides:
-        side.do_handshake()
-    return sides
-
-
-def refusal(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "localhost") -> str:
-    try:
-        handshake(server, client, host)
-    except ssl.SSLCertVerificationError as error:
-        return reason_of(error)
-    return ""
-
-
-def presenting(protocol: int, cert: str, key: str) -> ssl.SSLContext:
-    """Return a peer that sends any certificate and verifies nothing."""
-    context = ssl.SSLContext(protocol)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.set_ciphers("ECDHE+AESGCM:@SECLEVEL=0")
-    context.load_cert_chain(cert, key)
-    return context
 
 
 def refusals(

@@ -15,7 +15,7 @@ from wsproto.events import (
     TextMessage,
 )
 
-from tests.api.test_json_gateway import Site
+from tests.api.json_gateway_support import Site
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.connection import Limits
 

@@ -11,7 +11,7 @@ import pytest
 from benchmarks import calls, leases, report
 from benchmarks.leases import Size
 from benchmarks.members import Server
-from tests.benchmarks.test_report import FACTS
+from tests.benchmarks.report_support import FACTS
 from tests.retry import retry_if_starved
 from tests.timing import timing_checks
 from trouped.etcdpb import rpc_pb2

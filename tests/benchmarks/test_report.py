@@ -7,18 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import report, results
-
-FACTS = {
-    "cpu": "A Processor",
-    "cores": 2,
-    "memory_bytes": 8 << 30,
-    "kernel": "Linux 6.1",
-    "python": "3.11.9",
-    "date": "2026-01-02 03:04 UTC",
-    "commit": "abc1234",
-    "load_average": 0.1,
-    "versions": {"trouped": "etcd Version: 3.5.21", "etcd": "etcd Version: 3.5.1"},
-}
+from tests.benchmarks.report_support import FACTS
 
 
 def run(speed: float, puts_per_sync: float | None = None) -> dict[str, Any]:

@@ -12,7 +12,7 @@ import pytest
 from tests.clients.sdists import AETCD, ETCD3, ETCD3GW, PYTHON_ETCD, Sdist, UnavailableError
 from tests.clients.suites import Ended, counted, prepare, run, run_with
 from tests.e2e.etcdctl import Etcdctl
-from tests.e2e.test_tls import SecureMember
+from tests.e2e.tls_support import SecureMember
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import distro_binary, trouped_binary
 

@@ -13,9 +13,9 @@ from random import Random
 
 import pytest
 
+from tests.cluster_faults.direct_links_support import are_joined, wait_joined
 from tests.cluster_faults.history import History
 from tests.cluster_faults.load import PATIENT_SECONDS, Load, Probe
-from tests.cluster_faults.test_direct_links import are_joined, wait_joined
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
 from tests.retry import retry_if_starved
 from tests.stopwatch import Stopwatch

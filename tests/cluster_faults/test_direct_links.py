@@ -13,13 +13,12 @@ import pytest
 from benchmarks.generator import Options, running
 from benchmarks.latency import percentile, read_samples
 from tests.certificates import Authority
+from tests.cluster_faults.direct_links_support import are_joined, table, view, wait_joined
 from tests.cluster_faults.history import History
-from tests.cluster_faults.test_kill import CHECK_EVERY, judge, under_load
+from tests.cluster_faults.kill_support import CHECK_EVERY, judge, under_load
 from tests.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.stopwatch import Stopwatch
-from trouped.observe.member_view import MemberView
-from trouped.observe.peek import ask_actor
-from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.faults import Faults
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -29,26 +28,6 @@ PUTS_PER_SECOND = 200
 CALM_PUTS_SECONDS = 20.0
 LOST_EVERY_SECONDS = 1.0
 FROZEN_SECONDS = 1.5  # longer than an election timeout
-
-
-def view(member: ClusterMember) -> MemberView:
-    return MemberView(Path((member.data_dir / "member" / "run").read_text().strip()))
-
-
-def table(member: ClusterMember) -> list[dict]:
-    """Return what a member's transport tells of the others."""
-    return (ask_actor(view(member), "transport", "peers", 5.0) or {}).get("peers", [])
-
-
-def are_joined(cluster: Cluster) -> bool:
-    """Tell whether all raft nodes have all connections with each other."""
-    whole = {"outbound": 2, "inbound": 2}
-    rows = [table(member) for member in cluster.members]
-    return all(len(peers) == 2 and all(peer["direct"] == whole for peer in peers) for peers in rows)
-
-
-def wait_joined(cluster: Cluster) -> None:
-    cluster.wait_for(lambda: are_joined(cluster), "raft nodes speak with each other", 120)
 
 
 @pytest.fixture(scope="module", params=["plaintext", "tls"])

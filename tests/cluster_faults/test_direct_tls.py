@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import pytest
 
 from tests.certificates import Authority, Pair
-from tests.cluster_faults.test_direct_links import wait_joined
+from tests.cluster_faults.direct_links_support import wait_joined
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.transport.peers.frame import encode_frame
 from trouped.transport.peers.lanes import Lane

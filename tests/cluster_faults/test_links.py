@@ -14,6 +14,7 @@ import pytest
 
 from tests.cluster_faults.healing import ROUNDS_SLOW, SPLIT_TERMS, Rounds, healed_after
 from tests.cluster_faults.history import History
+from tests.cluster_faults.links_support import keyed
 from tests.cluster_faults.load import Load, Probe
 from tests.cluster_faults.second_opinion import judge
 from tests.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
@@ -25,7 +26,6 @@ from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import MemberError
 from trouped.transport.local.control import ControlClient
-from trouped.transport.peers.zeromq.keygen import generate_keys
 
 pytestmark = pytest.mark.e2e
 
@@ -275,34 +275,6 @@ def test_faults_are_refused_where_they_are_not_enabled(cluster: Cluster, tmp_pat
             ask(plain.members[0], "cut")
 
         assert plain.client(plain.members[0]).put(b"still", b"here")
-
-
-def keyed(folder: Path, names: list[str]) -> Cluster:
-    """Return a cluster whose members have keys; those of `names` are allowed."""
-    cluster = Cluster(folder, flags=FAST)
-    if not cluster.is_trouped:
-        pytest.skip("etcd protects its peers by TLS")
-    allowed = folder / "allowed"
-    allowed.mkdir()
-    for member in cluster.members:
-        secret, public = generate_keys(folder / "keys" / member.name, member.name)
-        (allowed / public.name).write_bytes(public.read_bytes())
-        member.flags += [
-            f"--peer-curve-secret-file={secret}",
-            f"--peer-curve-allow-dir={allowed}",
-        ]
-    for member in cluster.members:
-        if member.name not in names:
-            stranger = folder / "strangers"
-            secret, public = generate_keys(stranger, member.name)
-            member.flags[-2:] = [
-                f"--peer-curve-secret-file={secret}",
-                f"--peer-curve-allow-dir={stranger}",
-            ]
-            for other in cluster.others(member):
-                known = allowed / f"{other.name}.pub"
-                (stranger / known.name).write_bytes(known.read_bytes())
-    return cluster
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ import pytest
 
 from tests.certificates import Authority
 from tests.cluster_faults.history import History
-from tests.cluster_faults.test_kill import judge, kill_actors, kill_leader
+from tests.cluster_faults.kill_support import judge, kill_actors, kill_leader
 from tests.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
 from tests.retry import detect_starvation, retry_if_starved
 from tests.stopwatch import Stopwatch

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster_faults.test_direct_links import wait_joined
+from tests.cluster_faults.direct_links_support import wait_joined
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster
 

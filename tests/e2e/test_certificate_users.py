@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from tests.certificates import Pair
-from tests.e2e.test_tls import HEALTHY, PATIENCE, TROUPECTL, SecureMember, connect, health
+from tests.e2e.tls_support import HEALTHY, PATIENCE, TROUPECTL, SecureMember, connect, health
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 

@@ -22,7 +22,7 @@ import grpc
 import pytest
 
 from tests.certificates import Authority
-from tests.e2e.test_backup import TROUPECTL, tool
+from tests.e2e.backup_support import TROUPECTL, tool
 from trouped.cli.etcdctl.__main__ import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import Event, KeyValue

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_backup import TROUPECTL, restored
+from tests.e2e.backup_support import TROUPECTL, restored
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.cluster import Cluster

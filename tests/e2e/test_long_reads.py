@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.long_reads_support import begun_anew
 from tests.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -18,12 +19,6 @@ pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.usefixtures("patien
 KEYS = 20_000
 READERS = 6
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
-
-
-def begun_anew(log: Path) -> int:
-    """Return how often a log has: SQLite counts it in the fourth word of its head."""
-    with log.open("rb") as file:
-        return int.from_bytes(file.read(16)[12:], "big")
 
 
 def test_the_log_begins_anew_while_there_is_always_somebody_who_reads(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.actors.pages.test_exposition import ABSENT
+from tests.actors.pages.exposition_support import ABSENT
 from tests.e2e.scrapes import Family, families, recorded, scrape, since, work
 from tests.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_tls import HEALTHY, SecureMember, connect, health
+from tests.e2e.tls_support import HEALTHY, SecureMember, connect, health
 
 pytestmark = pytest.mark.e2e
 

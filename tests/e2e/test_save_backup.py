@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 from tests.certificates import Authority
-from tests.e2e.test_backup import TROUPECTL, restored, tool
+from tests.e2e.backup_support import TROUPECTL, restored, tool
 from trouped.etcdpb.rpc_pb2 import SnapshotResponse
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, free_port

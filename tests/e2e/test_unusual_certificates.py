@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from tests.api.test_verification import needs_callbacks, presenting
+from tests.api.verification_support import needs_callbacks, presenting
 from tests.certificate_chains import ANY, CA, CERT_SIGN, ENCIPHERMENT, Certificate, Chain
 from tests.certificates import alternative_names
 from trouped.etcdpb import rpc_pb2 as pb

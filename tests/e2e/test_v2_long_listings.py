@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.long_reads_support import begun_anew
 from tests.e2e.patched import patched_trouped
-from tests.e2e.test_long_reads import begun_anew
 from tests.e2e.v2_client import V2Client
 from tests.supervisor.toys import eventually
 from trouped.pytest_trouped.client import Client

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.isolate.test_isolated import OPEN, PUT, SESSION, entries
+from tests.isolate.isolated_support import OPEN, PUT, SESSION, entries
 from trouped.actors.runtime.tap import Taps
 from trouped.supervisor.startup.data_directory import lock_data_dir
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.observe.desk import Paper
-from tests.observe.test_explain import Story, put
+from tests.observe.explain_support import Story, put
 from tests.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.messages import Applied, Propose

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.packaging.environment import NO_PART, ROOT, Environment, environ, run
-from tests.plugin.test_examples import EXAMPLES
+from tests.plugin.examples_support import EXAMPLES
 from trouped import __version__
 from trouped.pytest_trouped.member import free_port
 

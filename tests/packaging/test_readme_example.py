@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_backup import tool
+from tests.e2e.backup_support import tool
 from tests.packaging.environment import NO_PART, ROOT, run
 from trouped.pytest_trouped.cluster import Cluster
 

@@ -14,15 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.plugin.examples_support import EXAMPLES, GUIDES
+
 pytestmark = pytest.mark.e2e
-GUIDES = {
-    "today": Path(__file__).parents[2] / "docs" / "breaking.md",
-    "first": Path(__file__).with_name("first_guide.md"),
-}
-EXAMPLES = {
-    name: re.findall(r"^```python\n(.*?)^```", guide.read_text(), re.M | re.S)
-    for name, guide in GUIDES.items()
-}
 SCRIPT = re.compile(r"^```jsonl isolate=(\S+)\n(.*?)^```", re.M | re.S)
 BIN = Path(sys.executable).parent
 

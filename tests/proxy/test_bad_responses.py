@@ -12,17 +12,13 @@ import grpc
 import pytest
 from google.protobuf.message import DecodeError
 
+from tests.proxy.bad_responses_support import field
 from tests.proxy.process import Proxy
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.containment import LOG_MESSAGE
 from trouped.proxy.grpc.namespace import Namespace
-from trouped.raft.varint import varint
 
 GARBAGE = b"\x0a\xff"
-
-
-def field(number: int, value: bytes) -> bytes:
-    return varint(number << 3 | 2) + varint(len(value)) + value
 
 
 def nested_response(depth: int, key: bytes) -> bytes:

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 import uvloop
 
+from tests.proxy.ends_support import SETTINGS, be_silent, connected, speak, with_members
 from trouped.etcdpb.rpc_pb2 import LeaseKeepAliveRequest
 from trouped.kv.errors import Code
 from trouped.net.grpc import client as grpc_client
@@ -236,50 +237,6 @@ def test_nothing_is_kept_for_a_client_that_never_reads():
         assert sent[0] < 1 << 26
 
     through(Early, flood, scene)
-
-
-SETTINGS = b"\0\0\0\4\0\0\0\0\0"
-"""How a server of HTTP/2 begins."""
-
-
-def with_members(*behaviours, dial_seconds=30):
-    """Return a decorator that runs a scene with an upstream of members that behave so."""
-
-    def decorate(scene):
-        async def whole():
-            servers = [await asyncio.start_server(each, "127.0.0.1", 0) for each in behaviours]
-            addresses = ["{}:{}".format(*each.sockets[0].getsockname()) for each in servers]
-            upstream = Upstream(
-                [Endpoint(each, secure=False) for each in addresses],
-                lambda *args, **fields: None,
-                dial_seconds=dial_seconds,
-            )
-            upstream.endpoints = [Endpoint(each, secure=False) for each in addresses]
-            await asyncio.wait_for(scene(upstream), 60)
-            for server in servers:
-                server.close()
-
-        return lambda: uvloop.run(whole())
-
-    return decorate
-
-
-async def connected(upstream):
-    """Return what somebody gets who asks for a connection."""
-    found = asyncio.get_running_loop().create_future()
-    upstream.connected(found.set_result)
-    return await found
-
-
-async def speak(reader, writer):
-    writer.write(SETTINGS)
-    await reader.read()
-    writer.close()
-
-
-async def be_silent(reader, writer):
-    await reader.read()
-    writer.close()
 
 
 async def hang_up(reader, writer):

@@ -11,9 +11,9 @@ import pytest
 import uvloop
 
 from tests.certificates import Authority
+from tests.proxy.ends_support import be_silent, connected, speak, with_members
+from tests.proxy.grpc_proxy_support import watchers
 from tests.proxy.process import Proxy
-from tests.proxy.test_ends import be_silent, connected, speak, with_members
-from tests.proxy.test_grpc_proxy import watchers
 from tests.supervisor.toys import eventually
 from tests.watch.streams import Watches
 from trouped.etcdpb import rpc_pb2 as pb

@@ -17,8 +17,9 @@ from tests.certificates import Authority
 from tests.e2e import frames
 from tests.e2e.etcdctl import Etcdctl
 from tests.lease.leases import KeepAlives
+from tests.proxy.bad_responses_support import field
+from tests.proxy.grpc_proxy_support import figure, watchers
 from tests.proxy.process import ETCDCTL, Proxy
-from tests.proxy.test_bad_responses import field
 from tests.supervisor.toys import eventually
 from tests.watch.streams import Stream, Watches, plain
 from trouped.etcdpb import rpc_pb2 as pb
@@ -55,17 +56,6 @@ def client(proxy: Proxy) -> Iterator[Client]:
 def watches(proxy: Proxy) -> Iterator[Watches]:
     with Watches(proxy.endpoint) as connected:
         yield connected
-
-
-def figure(url: str, name: str) -> float:
-    """Return a metric of a page; its labels belong to the name."""
-    with urllib.request.urlopen(url, timeout=30) as page:
-        lines = page.read().decode().splitlines()
-    return next(float(line.rpartition(" ")[2]) for line in lines if line.startswith(f"{name} "))
-
-
-def watchers(member: Member) -> float:
-    return figure(f"{member.url}/metrics", "etcd_debugging_mvcc_watcher_total")
 
 
 @needs_etcdctl

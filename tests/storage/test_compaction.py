@@ -6,22 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.storage.compaction_support import prune_all
 from tests.storage.database_driver import Filled, filled
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.errors import COMPACTED, EtcdError
 from trouped.storage.maintenance.compaction import prune_slice
 from trouped.storage.read.scan import HashScan
-
-
-def prune_all(driver: Filled, rows: int) -> int:
-    removed = 0
-    for _ in range(10_000):
-        progress = prune_slice(driver.store, rows)
-        assert progress.rows <= rows
-        removed += progress.keys
-        if progress.finished:
-            return removed
-    raise AssertionError("pruning does not end")
 
 
 def hashed(driver: Filled, revision: int = 0) -> HashScan:

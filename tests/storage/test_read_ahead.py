@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.test_applier import Bench, opening, put
+from tests.actors.applier_support import Bench, opening, put
 from trouped.raft.state import Entry
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.read_ahead import (

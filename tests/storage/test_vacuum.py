@@ -9,8 +9,8 @@ from pathlib import Path
 import apsw
 import pytest
 
+from tests.storage.compaction_support import prune_all
 from tests.storage.database_driver import Filled, filled
-from tests.storage.test_compaction import prune_all
 from trouped.storage.db.database import PAGE_BYTES
 from trouped.storage.fs.files import FAULT_VARIABLE
 from trouped.storage.maintenance import vacuum

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.bolt.test_file import rows, written
+from tests.storage.bolt.file_support import rows, written
 from trouped.cli.tools.snapshot import in_units, run, shown
 from trouped.storage.bolt.records import KEY, META
 from trouped.storage.bolt.status import Status

@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import stat
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import pytest
 
 from tests.certificate_chains import chains
 from tests.certificates import Authority
+from tests.supervisor.client_tls_support import Sink
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.logs.sink import LogSink
@@ -18,20 +19,6 @@ from trouped.supervisor.startup.client_tls import with_certificates
 from trouped.supervisor.startup.member import own_certificate
 
 URL = "https://127.0.0.1:1"
-
-
-class Sink:
-    """Keeps what is logged."""
-
-    def __init__(self) -> None:
-        self.lines: list[tuple[str, str, dict[str, Any]]] = []
-
-    def log(self, level: str, msg: str, **fields: Any) -> None:
-        self.lines.append((level, msg, fields))
-
-    @property
-    def messages(self) -> list[str]:
-        return [msg for _, msg, _ in self.lines]
 
 
 def read(folder: Path, *flags: str, url: str = f"--listen-client-urls={URL}") -> Config:

@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from tests.certificates import Authority
-from tests.supervisor.test_client_tls import Sink
+from tests.supervisor.client_tls_support import Sink
 from trouped.actors.peering.plaintext_fallback import is_marked
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError

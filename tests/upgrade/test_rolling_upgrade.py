@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Authority
+from tests.cluster_faults.direct_links_support import wait_joined
 from tests.cluster_faults.history import History
+from tests.cluster_faults.links_support import keyed
 from tests.cluster_faults.load import Load
-from tests.cluster_faults.test_direct_links import wait_joined
-from tests.cluster_faults.test_links import keyed
+from tests.upgrade.rolling_upgrade_support import of_release, peer_tls_flags
 from tests.watch.following import Followings
 from tests.watch.history import PREFIX, read
 from trouped.etcdpb import rpc_pb2 as pb
@@ -25,13 +25,6 @@ REFUSES_PLAINTEXT = "plaintext is refused from now on"
 KEYS = [PREFIX + b"%02d" % number for number in range(20)]
 PAUSE_SECONDS = 0.02
 WRITES = 50
-
-
-def peer_tls_flags(folder: Path) -> list[str]:
-    authority = Authority(folder / "ca")
-    pair = authority.issue("member")
-    flags = [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
-    return [*flags, f"--peer-trusted-ca-file={authority.path}", "--peer-client-cert-auth"]
 
 
 @contextmanager
@@ -55,12 +48,6 @@ def observed(cluster: Cluster) -> Iterator[Load]:
     assert all(each.resumed for each in watchers.followers)
     assert len(cluster.hashes()) == 1
     assert not any("actor crashed" in member.log for member in cluster.members), cluster.log_ends()
-
-
-def of_release(cluster: Cluster, binary: str) -> Cluster:
-    for member in cluster.members:
-        member.binary = binary
-    return cluster
 
 
 def add_role(cluster: Cluster) -> str:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.supervisor.toys import eventually
-from tests.upgrade.test_rolling_upgrade import of_release
-from tests.upgrade.test_upgrade_with_auth import assert_refused, call, enable_auth, log_in
+from tests.upgrade.rolling_upgrade_support import of_release
+from tests.upgrade.upgrade_with_auth_support import assert_refused, call, enable_auth, log_in
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember

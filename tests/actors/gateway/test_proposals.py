@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import itertools
-from typing import Any
 
 import pytest
 
+from tests.actors.gateway.proposals_support import SESSION, Asker, Wire
 from trouped.actors.gateway.kv.proposals import (
     BATCH_REQUESTS_MAX,
     CREDIT_REQUESTS,
@@ -16,8 +16,7 @@ from trouped.actors.gateway.kv.proposals import (
     Proposals,
     SessionClosedError,
 )
-from trouped.actors.messages import Propose
-from trouped.kv.batch import Batch, Op, decode_batch
+from trouped.kv.batch import Op
 from trouped.kv.errors import (
     COMPACTED,
     SESSION_CLOSED,
@@ -26,37 +25,6 @@ from trouped.kv.errors import (
     TIMEOUT_DUE_TO_LEADER_FAIL,
     Status,
 )
-
-SESSION = 77
-
-
-class Asker:
-    """Waits for one result."""
-
-    def __init__(self) -> None:
-        self.closed = False
-        self.outcomes: list[Any] = []
-
-    def answered(self, revision: int, body: bytes) -> None:
-        self.outcomes.append((revision, body))
-
-    def fail(self, status: Status) -> None:
-        self.closed = True
-        self.outcomes.append(status)
-
-
-class Wire:
-    """Takes what is proposed."""
-
-    def __init__(self) -> None:
-        self.sent: list[Propose] = []
-
-    def __call__(self, message: Propose) -> bool:
-        self.sent.append(message)
-        return True
-
-    def batches(self) -> list[Batch]:
-        return [decode_batch(message.batch) for message in self.sent]
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.kv.auth.test_management import HASH, Managed
+from tests.kv.auth.management_support import HASH, Managed
 from tests.kv.driver import SqliteDriver, driver_over
 from tests.supervisor.toys import eventually
 from trouped.actors.gateway.admin import token_upkeep

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.actors.boards import make_board
-from tests.actors.gateway.test_proposals import SESSION, Asker, Wire
+from tests.actors.gateway.proposals_support import SESSION, Asker, Wire
 from tests.storage.database_driver import filled
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.retry import WORK_SECONDS, applier_is_at_work, retry_late

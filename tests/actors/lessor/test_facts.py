@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.core import Metric
 
-from tests.actors.test_applier import Bench
+from tests.actors.applier_support import Bench
 from trouped.actors.messages import LeaseFacts
 from trouped.actors.metrics.lease import lease_families
 from trouped.actors.shared.applier_state import ApplierState

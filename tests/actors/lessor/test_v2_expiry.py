@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from tests.actors.lessor.test_actor import Bench, bench
+from tests.actors.lessor.actor_support import Bench, bench
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.batch import Op

@@ -10,6 +10,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.actors.boards import make_board, set_peer
+from tests.actors.pages.exposition_support import ABSENT
 from tests.e2e.scrapes import families, recorded
 from trouped.actors.metrics.apply import ApplyTimes
 from trouped.actors.metrics.client_versions import PAIRS_MAX as PAIRS
@@ -44,21 +45,6 @@ from trouped.net.grpc.interceptors import Interceptor
 from trouped.transport.shm.table import Board, Cell
 
 PUT, RANGE = b"/etcdserverpb.KV/Put", b"/etcdserverpb.KV/Range"
-_NO_LOOP = "no stream has a loop of its own: all watchers of a turn are served in one pass"
-ABSENT = {
-    "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds": _NO_LOOP,
-    "etcd_debugging_server_watch_send_loop_progress_duration_seconds": _NO_LOOP,
-    "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds": _NO_LOOP,
-    "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds": _NO_LOOP,
-    "etcd_debugging_store_reads_total": "there when the v2 API was used",
-    "etcd_debugging_store_writes_total": "there when the v2 API was used",
-    "etcd_server_go_version": "python_info tells what it runs on",
-}
-"""What dashboards may ask for and do not find, and why.
-
-go_* neither: figures of a runtime that is not here would be read as its own. What is behind them is
-in process_* for the member and in trouped_actor_* for each process.
-"""
 
 
 def router() -> dict[bytes, Method]:

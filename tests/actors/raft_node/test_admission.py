@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.actors.boards import make_board
-from tests.actors.raft_node.test_cluster import Bench, Node
+from tests.actors.raft_node.cluster_support import Bench, Node
 from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.joining import invite, is_invited
 from trouped.actors.shared.raft_state import RaftState

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.raft_node.test_cluster import Bench
+from tests.actors.raft_node.cluster_support import Bench
 from tests.stopwatch import Stopwatch
 from trouped.actors.messages import PeerMessages, PeerReceived, Propose
 from trouped.actors.raft_node import recovery

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.actors.raft_node.test_cluster import Bench
+from tests.actors.raft_node.cluster_support import Bench
 from trouped.actors.messages import PeerMessages, Propose
 from trouped.actors.peering.codec import decode_peer
 from trouped.actors.raft_node.batching.proposals import (

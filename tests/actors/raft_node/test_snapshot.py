@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.raft_node.test_cluster import Bench
+from tests.actors.raft_node.cluster_support import Bench
 from trouped.actors.messages import AppliedTo, SnapshotReceived
 from trouped.actors.peering.codec import encode_peer
 from trouped.actors.shared.raft_state import RaftState

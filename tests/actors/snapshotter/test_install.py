@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.test_applier import SESSION, Bench, opening, put
+from tests.actors.applier_support import SESSION, Bench, opening, put
 from tests.storage.snapshot_bench import TERM, Database, announced, made
 from trouped.actors.applier import actor as applier_module
 from trouped.actors.messages import Applied, AppliedTo, Apply, InstallSnapshot, Prune, Pruned

@@ -15,7 +15,7 @@ import grpc
 
 from tests.differential.auth.calls import Player, Step
 from tests.differential.auth.workload import AuthWorkload, is_backwards
-from tests.e2e.test_tls import SecureMember
+from tests.e2e.tls_support import SecureMember
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import PERMISSION_DENIED
 from trouped.kv.txn import CHECKS, compares_ranges

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.kv.auth.test_management import HASH, Managed
+from tests.kv.auth.management_support import HASH, Managed
 from tests.kv.driver import KINDS, OPS, driver_over
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.batch import encode_batch

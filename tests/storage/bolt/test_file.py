@@ -9,36 +9,23 @@ from pathlib import Path
 
 import pytest
 
+from tests.storage.bolt.file_support import Buckets, rows, written
 from trouped.pytest_trouped.member import distro_binary
 from trouped.storage.bolt.pages import BRANCH_PAGE, HEADER, BoltError
 from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.records import encode_change
 from trouped.storage.bolt.status import status_of
-from trouped.storage.bolt.writer import PAGE_BYTES, write
+from trouped.storage.bolt.writer import PAGE_BYTES
 
 pytestmark = pytest.mark.thorough
 
-Buckets = list[tuple[bytes, list[tuple[bytes, bytes]]]]
 ETCDUTL = distro_binary("etcdutl")
-
-
-def written(path: Path, buckets: Buckets) -> Path:
-    with path.open("w+b") as file:
-        write(file, buckets)
-    return path
 
 
 def read(path: Path) -> Buckets:
     with BoltFile(path) as file:
         file.check_sha()
         return [(name, list(file.entries(name))) for name in file.buckets]
-
-
-def rows(count: int, value_bytes: int = 10) -> list[tuple[bytes, bytes]]:
-    return [
-        encode_change((revision << 24, b"k%d" % revision, revision, 1, 0, b"v" * value_bytes))
-        for revision in range(2, count + 2)
-    ]
 
 
 def pages(path: Path) -> Iterator[tuple[int, int, int]]:

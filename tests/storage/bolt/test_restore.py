@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.storage.bolt.test_file import rows, written
+from tests.storage.bolt.file_support import rows, written
 from trouped.kv.auth.state import USERS_AND_ROLES, AuthState
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.hashkv import KeysHash, hash_keys

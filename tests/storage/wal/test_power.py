@@ -12,6 +12,7 @@ import pytest
 
 from tests.seeds import some
 from tests.storage.power import Disk
+from tests.storage.wal.power_support import FailingFiles
 from trouped.raft.state import ConfState, Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
@@ -39,17 +40,6 @@ class HastyFiles(OsFiles):
 
     def sync_directory(self, path: Path) -> None:
         pass
-
-
-class FailingFiles(RecordingFiles):
-    """A disk whose syncs fail from a moment on."""
-
-    failing = False
-
-    def fdatasync(self, descriptor: int) -> None:
-        if self.failing:
-            raise OSError(5, "Input/output error")
-        super().fdatasync(descriptor)
 
 
 def seen(hard_state: HardState, snapshot: SnapshotMetadata, entries: list[Entry]) -> Seen:

@@ -24,7 +24,7 @@ from tests.storage.wal.bench import (
     record_offsets,
     reopen,
 )
-from tests.storage.wal.test_power import FailingFiles
+from tests.storage.wal.power_support import FailingFiles
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.supervisor.config.test_config import refusal
+from tests.supervisor.config.config_support import refusal
 from trouped.supervisor.config import hints as module
 from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.hints import about_flag, advice

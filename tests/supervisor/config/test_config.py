@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import trouped.supervisor
+from tests.supervisor.config.config_support import refusal
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.defaults import WITHOUT_EFFECT
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
@@ -21,12 +22,6 @@ from trouped.supervisor.startup.member import told_config
 
 def read(*argv: str, **environ: str) -> Config:
     return parse(argv, environ)
-
-
-def refusal(*argv: str, **environ: str) -> ConfigError:
-    with pytest.raises(ConfigError) as caught:
-        parse(argv, environ)
-    return caught.value
 
 
 def first_line(error: ConfigError) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.supervisor.config.test_settings_as_etcd import cases
+from tests.supervisor.config.settings_as_etcd_support import cases
 from trouped.kv.version import VERSION
 from trouped.supervisor.config.config import parse
 from trouped.supervisor.config.errors import ConfigError

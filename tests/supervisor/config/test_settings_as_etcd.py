@@ -6,7 +6,6 @@ follows from a setting later (`complete`) is left out on both sides.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields
@@ -15,13 +14,13 @@ from typing import Any, Final
 
 import pytest
 
+from tests.supervisor.config.settings_as_etcd_support import DATA, cases
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.file_keys import FILE
 from trouped.supervisor.config.flags import FLAGS, Kind
 from trouped.supervisor.config.go_json import Struct
 
-DATA: Final = Path(__file__).parents[2] / "testdata" / "settings"
 NOT_SETTINGS: Final = {"config_file", "explicit", "warnings", "notes"}
 NOT_IN_THE_ANSWERS: Final = {
     "raft_read_timeout_seconds",
@@ -49,12 +48,6 @@ KINDS: Final = {
 @pytest.fixture(autouse=True)
 def _nothing_follows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trouped.supervisor.config.config.complete", lambda config: config)
-
-
-def cases(name: str) -> Iterator[dict[str, Any]]:
-    """Yield the cases of a file: what was given, and etcd's answer."""
-    for line in (DATA / name).read_text().splitlines():
-        yield json.loads(line)
 
 
 def plain(config: Config) -> dict[str, Any]:

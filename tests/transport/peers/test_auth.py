@@ -8,29 +8,15 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-import zmq.auth
 
-from tests.transport.peers.test_rejects import frame, stranger
+from tests.transport.peers.auth_support import make_keys
+from tests.transport.peers.rejects_support import frame, stranger
 from tests.transport.peers.world import World
 from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError
 
 pytestmark = pytest.mark.thorough
-
-
-def make_keys(folder: Path, *names: str, outsiders: tuple[str, ...] = ()) -> dict[int, Keys]:
-    """Make certificates; the public keys of `names` are allowed, those of `outsiders` are not."""
-    allowed = folder / "allowed"
-    allowed.mkdir()
-    for name in (*names, *outsiders):
-        public, _ = zmq.auth.create_certificates(folder, name)
-        if name in names:
-            Path(public).rename(allowed / f"{name}.pub")
-    return {
-        number: Keys(folder / f"{name}.key_secret", allowed)
-        for number, name in enumerate((*names, *outsiders), start=1)
-    }
 
 
 def test_members_with_each_others_keys_speak_to_each_other(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 
 from tests.certificates import Authority
 from tests.descriptors import few_descriptors
-from tests.transport.peers.test_tls import flags_of
+from tests.transport.peers.tls_support import flags_of
 from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.config.config import parse
 from trouped.transport.local.log import Logger

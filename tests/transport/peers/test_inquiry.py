@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.transport.peers.test_auth import make_keys
+from tests.transport.peers.auth_support import make_keys
 from tests.transport.peers.world import CLUSTER, World, free_ports, url
 from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address

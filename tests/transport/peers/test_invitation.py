@@ -8,7 +8,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from tests.transport.peers.test_auth import make_keys
+from tests.transport.peers.auth_support import make_keys
 from tests.transport.peers.world import World
 from trouped.transport.peers.frame import Reason, Standing
 from trouped.transport.peers.lanes import Lane

@@ -6,14 +6,13 @@ import os
 import random
 import socket
 import struct
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import zmq
 
+from tests.transport.peers.rejects_support import frame, stranger
 from tests.transport.peers.world import CLUSTER, World
 from trouped.transport.peers.frame import HEADER, MAGIC, Reason, encode_frame
 from trouped.transport.peers.lanes import Lane
@@ -21,31 +20,9 @@ from trouped.transport.peers.peer import GAP_MAX, SESSIONS_MAX, Incoming
 
 pytestmark = pytest.mark.thorough
 
-SESSION = 99
-
-
-@contextmanager
-def stranger(world: World, member_id: int = 1) -> Iterator[zmq.Socket[bytes]]:
-    """Speak ZeroMQ to a member's port as anybody may."""
-    context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-    dialler = context.socket(zmq.PUSH)
-    dialler.setsockopt(zmq.LINGER, 0)
-    dialler.connect(world.members[member_id - 1].urls[0].replace("http", "tcp"))
-    try:
-        yield dialler
-    finally:
-        dialler.close()
-        context.term()
-
 
 def port_of(world: World, member_id: int = 1) -> int:
     return int(world.members[member_id - 1].urls[0].rpartition(":")[2])
-
-
-def frame(
-    cluster: int = CLUSTER, from_: int = 2, to: int = 1, lane: int = 0, counter: int = 1
-) -> bytes:
-    return encode_frame(lane, (cluster, from_, to, SESSION), counter, [b"evil"])
 
 
 def with_version(version: int) -> bytes:

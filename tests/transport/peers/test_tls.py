@@ -14,9 +14,10 @@ from typing import Any
 import pytest
 import zmq
 
-from tests.certificates import Authority, Pair
+from tests.certificates import Authority
 from tests.descriptors import few_descriptors
 from tests.stopwatch import Stopwatch
+from tests.transport.peers.tls_support import flags_of
 from tests.transport.peers.world import Proxy, World
 from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.config.config import parse
@@ -71,11 +72,6 @@ class SecureWorld(World):
 
         self.run(found)
         return found()[0]
-
-
-def flags_of(pair: Pair, authority: Authority, *more: str) -> list[str]:
-    files = [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
-    return [*files, f"--peer-trusted-ca-file={authority.path}", *more]
 
 
 @pytest.fixture(scope="module")

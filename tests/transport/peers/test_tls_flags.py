@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from tests.transport.peers.test_tls import flags_of
+from tests.transport.peers.tls_support import flags_of
 from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
 from trouped.supervisor.bootstrap.srv_records import SrvRecord

@@ -1,0 +1,42 @@
+"""Shared by the tests of proposals and other test modules."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from trouped.actors.messages import Propose
+from trouped.kv.batch import Batch, decode_batch
+from trouped.kv.errors import (
+    Status,
+)
+
+SESSION = 77
+
+
+class Asker:
+    """Waits for one result."""
+
+    def __init__(self) -> None:
+        self.closed = False
+        self.outcomes: list[Any] = []
+
+    def answered(self, revision: int, body: bytes) -> None:
+        self.outcomes.append((revision, body))
+
+    def fail(self, status: Status) -> None:
+        self.closed = True
+        self.outcomes.append(status)
+
+
+class Wire:
+    """Takes what is proposed."""
+
+    def __init__(self) -> None:
+        self.sent: list[Propose] = []
+
+    def __call__(self, message: Propose) -> bool:
+        self.sent.append(message)
+        return True
+
+    def batches(self) -> list[Batch]:
+        return [decode_batch(message.batch) for message in self.sent]

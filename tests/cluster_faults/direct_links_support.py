@@ -1,0 +1,29 @@
+"""Shared by the tests of direct links and other test modules."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from trouped.observe.member_view import MemberView
+from trouped.observe.peek import ask_actor
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+
+
+def view(member: ClusterMember) -> MemberView:
+    return MemberView(Path((member.data_dir / "member" / "run").read_text().strip()))
+
+
+def table(member: ClusterMember) -> list[dict]:
+    """Return what a member's transport tells of the others."""
+    return (ask_actor(view(member), "transport", "peers", 5.0) or {}).get("peers", [])
+
+
+def are_joined(cluster: Cluster) -> bool:
+    """Tell whether all raft nodes have all connections with each other."""
+    whole = {"outbound": 2, "inbound": 2}
+    rows = [table(member) for member in cluster.members]
+    return all(len(peers) == 2 and all(peer["direct"] == whole for peer in peers) for peers in rows)
+
+
+def wait_joined(cluster: Cluster) -> None:
+    cluster.wait_for(lambda: are_joined(cluster), "raft nodes speak with each other", 120)

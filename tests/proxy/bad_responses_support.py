@@ -1,0 +1,9 @@
+"""Shared by the tests of bad responses and other test modules."""
+
+from __future__ import annotations
+
+from trouped.raft.varint import varint
+
+
+def field(number: int, value: bytes) -> bytes:
+    return varint(number << 3 | 2) + varint(len(value)) + value

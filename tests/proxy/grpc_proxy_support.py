@@ -1,0 +1,18 @@
+"""Shared by the tests of grpc proxy and other test modules."""
+
+from __future__ import annotations
+
+import urllib.request
+
+from trouped.pytest_trouped.member import Member
+
+
+def figure(url: str, name: str) -> float:
+    """Return a metric of a page; its labels belong to the name."""
+    with urllib.request.urlopen(url, timeout=30) as page:
+        lines = page.read().decode().splitlines()
+    return next(float(line.rpartition(" ")[2]) for line in lines if line.startswith(f"{name} "))
+
+
+def watchers(member: Member) -> float:
+    return figure(f"{member.url}/metrics", "etcd_debugging_mvcc_watcher_total")

@@ -1,0 +1,23 @@
+"""Shared by the tests of file and other test modules."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from trouped.storage.bolt.records import encode_change
+from trouped.storage.bolt.writer import write
+
+Buckets = list[tuple[bytes, list[tuple[bytes, bytes]]]]
+
+
+def written(path: Path, buckets: Buckets) -> Path:
+    with path.open("w+b") as file:
+        write(file, buckets)
+    return path
+
+
+def rows(count: int, value_bytes: int = 10) -> list[tuple[bytes, bytes]]:
+    return [
+        encode_change((revision << 24, b"k%d" % revision, revision, 1, 0, b"v" * value_bytes))
+        for revision in range(2, count + 2)
+    ]

@@ -1,0 +1,14 @@
+"""Shared by the tests of config and other test modules."""
+
+from __future__ import annotations
+
+import pytest
+
+from trouped.supervisor.config.config import parse
+from trouped.supervisor.config.errors import ConfigError
+
+
+def refusal(*argv: str, **environ: str) -> ConfigError:
+    with pytest.raises(ConfigError) as caught:
+        parse(argv, environ)
+    return caught.value
