@@ -11,7 +11,7 @@ wheelhouse:     ## wheels of everything the image needs, for a build without a n
 	rm -f wheelhouse/trouped-*.whl
 
 image-test:     ## builds the image and breaks three members in containers; skips without an engine
-	PYTHON_IMAGE=$(PYTHON_IMAGE) $(PYTHON) -m pytest -m slow -rs tests/image
+	PYTHON_IMAGE=$(PYTHON_IMAGE) $(PYTHON) -m pytest -m slow -rs tests/integration/image
 
 up:             ## three members in containers
 	docker compose up --detach --build --wait

@@ -22,19 +22,19 @@ settings.load_profile("trouped")
 
 WORKERS_MAX: Final = 8
 LONGEST: Final = (
-    "tests/cluster_faults/test_kill.py",
-    "tests/e2e/test_members.py",
-    "tests/observe/test_standby.py",
-    "tests/cluster_faults/test_serving.py",
-    "tests/supervisor/test_root.py",
-    "tests/cluster_faults/test_pauses.py",
-    "tests/e2e/test_bad_disk.py",
-    "tests/observe/test_explain_cluster.py",
-    "tests/cluster_faults/test_links.py",
-    "tests/cluster_faults/test_partitions.py",
-    "tests/durability/test_kill.py",
-    "tests/e2e/test_cluster.py",
-    "tests/e2e/test_etcdctl.py",
+    "tests/integration/cluster_faults/test_kill.py",
+    "tests/integration/member/test_members.py",
+    "tests/integration/observe/test_standby.py",
+    "tests/integration/cluster_faults/test_serving.py",
+    "tests/integration/supervisor/test_root.py",
+    "tests/integration/cluster_faults/test_pauses.py",
+    "tests/integration/member/test_bad_disk.py",
+    "tests/integration/observe/test_explain_cluster.py",
+    "tests/integration/cluster_faults/test_links.py",
+    "tests/integration/cluster_faults/test_partitions.py",
+    "tests/integration/durability/test_kill.py",
+    "tests/integration/member/test_cluster.py",
+    "tests/integration/member/test_etcdctl.py",
     "tests/sim/test_simulation.py",
 )
 STARTS: Final = frozenset({"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn"})
@@ -58,8 +58,8 @@ os.fsync = os.fdatasync = _sync_nothing  # members, in processes of their own, s
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    pluginmanager.import_plugin("tests.retry_report")
-    pluginmanager.import_plugin("tests.contained_exceptions")
+    pluginmanager.import_plugin("tests.support.retry_report")
+    pluginmanager.import_plugin("tests.support.contained_exceptions")
     parser.addoption("--rewrite", action="store_true", help="regenerate golden outputs")
 
 

@@ -9,7 +9,7 @@ order. So the value of one slot never says anything about another slot or about 
 slot names the `Ordering` that makes it safe to use.
 
 A state class, such as `RaftState`, is a read-only view of one actor's slots. Only that actor
-creates the matching `Writer` subclass. tests/actors/test_shared_state.py enforces these rules.
+creates the matching `Writer` subclass. tests/unit/actors/shared/test_rules.py enforces these rules.
 """
 
 from __future__ import annotations

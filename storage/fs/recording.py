@@ -12,7 +12,7 @@ Event: length u32, CRC-32 u32, then a msgpack array that begins with the Kind:
     MAKE_DIRECTORY path           REMOVE_DIRECTORY path        RENAME old new      UNLINK path
     FOLDER_BEGIN path number      FOLDER_END path number       ACK label value
 
-Handles are unique over all processes. The images are built in tests/storage/power.
+Handles are unique over all processes. The images are built in tests/support/storage/power.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from typing import Final
 
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
-from tests.kv.driver import SqliteDriver
+from tests.support.kv.driver import SqliteDriver
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.etcdpb import auth_pb2, kv_pb2, lease_pb2
 from trouped.etcdpb import rpc_pb2 as pb

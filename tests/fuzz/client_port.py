@@ -15,11 +15,11 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from tests.api.wire import Clock
 from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
 from tests.fuzz.state_machine import services
 from tests.fuzz.v2_forms import v2_router
+from tests.support.api.wire import Clock
 from trouped.actors.gateway.json_routes import VERBS, JsonDoor
 from trouped.api.json.gateway import PATHS, _Target
 from trouped.kv.errors import KEY_NOT_FOUND

@@ -12,10 +12,10 @@ from typing import Final
 
 import hpack
 
-from tests.api.wire import frame, http2_frame
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
 from tests.fuzz.client_port import TARGETS, ClientPort, connect
+from tests.support.api.wire import frame, http2_frame
 from trouped.net.grpc.connection import Limits
 from trouped.net.http.http2 import PREFACE
 

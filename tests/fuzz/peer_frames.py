@@ -20,7 +20,7 @@ import msgpack
 import zmq
 
 from tests.fuzz.choices import Choices
-from tests.storage.snapshot_bench import CONF, TERM, Database
+from tests.support.storage.snapshot_bench import CONF, TERM, Database
 from trouped.actors.compactor import hash_messages
 from trouped.actors.lessor import peer_messages as lessors
 from trouped.actors.peering import codec

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import msgpack
 
-from tests.api.backend import Backend
-from tests.kv.driver import MemoryDriver, SqliteDriver, finish
+from tests.support.api.backend import Backend
+from tests.support.kv.driver import MemoryDriver, SqliteDriver, finish
 from trouped.api.v3.kv import refused
 from trouped.base.records import replaced
 from trouped.kv.batch import Caller, Op, encode_batch

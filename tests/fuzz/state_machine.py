@@ -11,10 +11,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
-from tests.api.backend import Caller
 from tests.fuzz import protobufs
 from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
+from tests.support.api.backend import Caller
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.api.auth.authenticator import Guard
 from trouped.api.auth.tokens import SimpleTokens

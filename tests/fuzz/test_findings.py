@@ -13,7 +13,7 @@ import pytest
 
 from tests.fuzz import peer_frames
 from tests.fuzz.backup import FOUNDING
-from tests.kv.driver import SqliteDriver
+from tests.support.kv.driver import SqliteDriver
 from trouped.actors.metrics.lease import LeaseCounts
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.kv_pb2 import KeyValue

@@ -1,6 +1,6 @@
 """Files in memory with a page cache: what is synced survives a power loss, the rest may or may not.
 
-The rules are those of tests/storage/power/disk.py: a write that was not synced is there or not, or
+The rules are those of tests/support/storage/power/disk.py: a write that was not synced is there or not, or
 in part by sectors; of the names that were not synced some first ones are there, or any of them. A
 failed fdatasync leaves what was written in the cache and drops it from what will ever reach the
 disk. A killed process loses nothing: the cache is the machine's.
@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from tests.storage.power.disk import SECTOR_BYTES, File, Folder, NameChange, Names
+from tests.support.storage.power.disk import SECTOR_BYTES, File, Folder, NameChange, Names
 
 
 class CachedFile(File):

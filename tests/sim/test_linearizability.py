@@ -8,7 +8,6 @@ from typing import Literal
 
 import pytest
 
-from tests.seeds import some
 from tests.sim.linearizability import Method, check
 from tests.sim.model import (
     KV,
@@ -28,6 +27,7 @@ from tests.sim.model import (
     apply,
 )
 from tests.sim.verdict import Operation
+from tests.support.seeds import some
 
 pytestmark = pytest.mark.thorough
 

@@ -8,9 +8,9 @@ from typing import Final
 
 import pytest
 
-from tests.seeds import some
 from tests.sim.cluster import Cluster, run_seed
 from tests.sim.mutants import MUTANTS, Change, planted
+from tests.support.seeds import some
 
 pytestmark = pytest.mark.thorough
 

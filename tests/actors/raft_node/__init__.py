@@ -1,1 +1,0 @@
-"""Tests of trouped.actors.raft_node."""

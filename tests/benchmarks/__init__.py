@@ -1,1 +1,0 @@
-"""Tests of the benchmarks: figures nobody can trust are worse than none."""

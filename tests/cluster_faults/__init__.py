@@ -1,1 +1,0 @@
-"""Clusters of real processes under load and under faults."""

@@ -1,0 +1,137 @@
+"""Plays steps on two servers, and finds the shortest history that makes them differ."""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import grpc
+
+from tests.compat.differential.auth.calls import Player, Step
+from tests.compat.differential.auth.workload import AuthWorkload, is_backwards
+from tests.support.member.tls import SecureMember
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import PERMISSION_DENIED
+from trouped.kv.txn import CHECKS, compares_ranges
+from trouped.pytest_trouped.member import Member
+
+# Cheap hashes and writes, and tokens that outlive a run; a year is more than any of them lasts.
+FLAGS: Final = ("--bcrypt-cost=4", "--auth-token-ttl=31536000", "--unsafe-no-fsync")
+SHORTEN_SECONDS: Final = 120.0
+_FAULTS: Final = frozenset(status.text for status in CHECKS)
+
+
+def alike(step: Step, ours: str, theirs: str) -> bool:
+    """Whether two answers to a step say the same.
+
+    Of several faults of one transaction that compares whole ranges each server may name another.
+    Whether a user may read what ends before it begins depends in etcd on the shape of a tree.
+    """
+    if isinstance(step.request, pb.TxnRequest) and compares_ranges(step.request):
+        return ours == theirs or {_text(ours), _text(theirs)} <= _FAULTS
+    if is_backwards(step.request):
+        return ours == theirs or PERMISSION_DENIED.text in ours + theirs
+    return ours == theirs
+
+
+def _text(told: str) -> str:
+    return told.partition(": ")[2]
+
+
+@dataclass(frozen=True)
+class Difference:
+    """The steps up to the one that two servers answered differently, and both answers."""
+
+    steps: tuple[Step, ...]
+    ours: str
+    theirs: str
+
+    def __str__(self) -> str:
+        history = "\n".join(map(str, self.steps))
+        return f"{history}\n--- ours\n{self.ours}\n--- etcd's\n{self.theirs}"
+
+
+class Pair:
+    """Two kinds of server that are asked the same at the same time."""
+
+    def __init__(self, ours: str | None, theirs: str, *, by_certificate: bool = False) -> None:
+        """`by_certificate`: they speak TLS, and a certificate's name is a user's."""
+        self._binaries = ours, theirs
+        self._by_certificate = by_certificate
+
+    @contextmanager
+    def _started(self, folder: Path, binary: str | None) -> Iterator[Player]:
+        if not self._by_certificate:
+            with Member(folder, binary, FLAGS) as member, Player(member.endpoint) as player:
+                yield player
+            return
+        secure = SecureMember(folder, binary)
+        secure.flags = list(FLAGS)
+
+        def certified(name: str) -> grpc.ChannelCredentials:
+            pair = secure.authority.issue(f"user {name}", common_name=name)
+            files = secure.authority.path, pair.key, pair.cert
+            return grpc.ssl_channel_credentials(*[file.read_bytes() for file in files])
+
+        with secure, Player(f"localhost:{secure.tls_port}", certified) as player:
+            yield player
+
+    def compare(
+        self, steps: Iterable[Step], told: Callable[[Step, str], None] | None = None
+    ) -> Difference | None:
+        """Play steps on two new members up to the first difference."""
+        done: list[Step] = []
+        with (
+            tempfile.TemporaryDirectory() as folder,
+            ThreadPoolExecutor(2) as threads,
+            self._started(Path(folder) / "a", self._binaries[0]) as ours,
+            self._started(Path(folder) / "b", self._binaries[1]) as theirs,
+        ):
+            for step in steps:
+                done.append(step)
+                pending = threads.submit(ours.play, step)
+                expected = theirs.play(step)
+                answer = pending.result()
+                if not alike(step, answer, expected):
+                    return Difference(tuple(done), answer, expected)
+                if told is not None:
+                    told(step, expected)
+        return None
+
+    def shortest(self, difference: Difference, seconds: float = SHORTEN_SECONDS) -> Difference:
+        """Leave steps out for as long as some step is still answered differently."""
+        deadline = time.monotonic() + seconds
+        chunk = len(difference.steps) // 2
+        while chunk and time.monotonic() < deadline:
+            at, shorter = 0, False
+            while at < len(difference.steps) - 1 and time.monotonic() < deadline:
+                *before, last = difference.steps
+                found = self.compare([*before[:at], *before[at + chunk :], last])
+                if found is not None:
+                    difference, shorter = found, True
+                else:
+                    at += chunk
+            chunk = chunk if shorter and chunk == 1 else chunk // 2
+        return difference
+
+
+def drawn(workload: AuthWorkload, requests: int) -> Iterable[Step]:
+    """Draw steps one by one, so that each can depend on what was told to those before."""
+    return (workload.next() for _ in range(requests))
+
+
+def differ(pair: Pair, workload: AuthWorkload, requests: int) -> Difference | None:
+    """Compare what is drawn; a difference comes with its shortest history."""
+    found = pair.compare(drawn(workload, requests), workload.observe)
+    return found and pair.shortest(found)
+
+
+def steps_of(lines: Sequence[str]) -> list[Step]:
+    """Read steps as they are printed."""
+    return [Step.parse(line) for line in lines]

@@ -1,0 +1,98 @@
+"""Users are let in and refused as by etcd 3.7.1, in its own words."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.compat.differential.auth.calls import Player, Step
+from tests.compat.differential.auth.comparison import FLAGS, Difference, Pair, alike, differ
+from tests.compat.differential.auth.recording import REQUESTS, record, recorded
+from tests.compat.differential.auth.workload import AuthWorkload
+from trouped.pytest_trouped.member import Member
+
+ETCD: Final = os.environ.get("ETCD_3_7", "")
+REQUESTS_SLOW: Final = 10_000
+HISTORY: Final = 20  # steps shown before one that is answered otherwise
+
+needs_etcd = pytest.mark.skipif(not ETCD, reason="ETCD_3_7 names no etcd 3.7")
+
+
+def first_difference(player: Player) -> str:
+    """Play what was recorded up to the first other answer; empty if there is none."""
+    done: list[str] = []
+    for step, told in recorded():
+        done.append(str(step))
+        if not alike(step, answer := player.play(step), told):
+            before = "\n".join(done[-HISTORY:])
+            return f"request {len(done)}\n{before}\n--- told\n{answer}\n--- by etcd\n{told}"
+    assert len(done) == REQUESTS
+    return ""
+
+
+@pytest.mark.long
+@pytest.mark.e2e
+def test_users_are_answered_as_etcd_was_recorded_to(tmp_path: Path) -> None:
+    with Member(tmp_path, flags=FLAGS) as member, Player(member.endpoint) as player:
+        difference = first_difference(player)
+
+    assert not difference, difference
+
+
+@needs_etcd
+@pytest.mark.e2e
+def test_the_recorded_answers_are_those_of_etcd(tmp_path: Path, rewrite: bool) -> None:
+    if rewrite:
+        with Member(tmp_path / "a", ETCD, FLAGS) as etcd, Player(etcd.endpoint) as player:
+            record(player)
+    with Member(tmp_path / "b", ETCD, FLAGS) as etcd, Player(etcd.endpoint) as player:
+        difference = first_difference(player)
+
+    assert not difference, difference
+
+
+@needs_etcd
+@pytest.mark.e2e
+@pytest.mark.slow
+@pytest.mark.parametrize("by_certificate", [False, True], ids=["tokens", "certificates"])
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_users_are_answered_as_by_etcd_beside_us(seed: int, by_certificate: bool) -> None:
+    workload = AuthWorkload(seed, by_certificate=by_certificate)
+    difference = differ(Pair(None, ETCD, by_certificate=by_certificate), workload, REQUESTS_SLOW)
+
+    assert difference is None, f"seed {seed}\n{difference}"
+
+
+def test_a_step_reads_back_as_it_was_printed() -> None:
+    workload = AuthWorkload(5)
+    steps = [workload.next() for _ in range(300)]
+
+    assert [Step.parse(str(step)) for step in steps] == steps
+
+
+class Sensitive(Pair):
+    """Two servers that differ on the last step once some steps came before it."""
+
+    def __init__(self, needed: Sequence[Step]) -> None:
+        self._needed = needed
+
+    def compare(
+        self, steps: Sequence[Step], told: Callable[[Step, str], None] | None = None
+    ) -> Difference | None:
+        differs = all(step in steps for step in self._needed)
+        return Difference(tuple(steps), "yes", "no") if differs else None
+
+
+def test_the_history_of_a_difference_is_cut_to_what_it_needs() -> None:
+    workload = AuthWorkload(6)
+    steps = [workload.next() for _ in range(200)]
+    needed = [steps[17], steps[18], steps[150], steps[-1]]
+    pair = Sensitive(needed)
+
+    shortest = pair.shortest(Difference(tuple(steps), "yes", "no"))
+
+    assert list(shortest.steps) == needed

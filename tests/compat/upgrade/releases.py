@@ -1,0 +1,54 @@
+"""The released versions: their commits, their programs and data directories that they wrote."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+from typing import Final, NoReturn
+
+import pytest
+
+from tests.support.packaging.environment import ROOT, Environment
+
+COMMITS: Final = {"0.1": "cc446c7", "0.2": "5e6e17c"}
+PROBED_MODULES: Final = {"0.1": "supervisor.root", "0.2": "trouped.supervisor.root"}
+
+
+def unavailable(reason: str) -> NoReturn:
+    """Skip the test on a developer's machine, but fail it in CI, which must run it."""
+    if os.environ.get("CI"):
+        pytest.fail(f"{reason}; CI must not skip upgrade tests", pytrace=False)
+    pytest.skip(reason)
+
+
+def samples(version: str) -> Path:
+    """Return the folder with a release's archived data directories and the answers they gave."""
+    released = Path(os.environ.get("TROUPED_RELEASED", ROOT.parent / "shared" / "released"))
+    folder = released / COMMITS[version]
+    if not folder.is_dir():
+        unavailable(f"no data of release {version} in {folder}: set TROUPED_RELEASED")
+    return folder
+
+
+def install(version: str, folder: Path) -> str:
+    """Install a release from this repository's history into `folder`; return its program."""
+    commit = COMMITS[version]
+    command = ["git", "show", f"{commit}:supervisor/root.py"]
+    source = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    if source.returncode:
+        unavailable(f"commit {commit} (release {version}) is missing: fetch the full history")
+    environment = Environment(folder)
+    environment.install(f"git+file://{ROOT}@{commit}")
+
+    imported = _locate(environment, PROBED_MODULES[version])
+    assert imported.is_relative_to(folder), f"release {version} would run the code of {imported}"
+    assert imported.read_bytes() == source.stdout
+    return str(environment.bin("trouped"))
+
+
+def _locate(environment: Environment, module: str) -> Path:
+    """Return the file that an environment imports, with the variables that a member inherits."""
+    program = f"import {module} as module; print(module.__file__)"
+    command = [str(environment.bin("python")), "-P", "-c", program]
+    return Path(subprocess.check_output(command, text=True).strip())

@@ -1,0 +1,154 @@
+"""Members of a released version and of this one form a cluster while they are replaced."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.compat.upgrade.rolling_upgrade_setup import of_release, peer_tls_flags
+from tests.support.cluster_faults.direct_links import wait_joined
+from tests.support.cluster_faults.history import History
+from tests.support.cluster_faults.links import keyed
+from tests.support.cluster_faults.load import Load
+from tests.support.watch.following import Followings
+from tests.support.watch.history import PREFIX, read
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.member import trouped_binary
+
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
+REFUSES_PLAINTEXT = "plaintext is refused from now on"
+KEYS = [PREFIX + b"%02d" % number for number in range(20)]
+PAUSE_SECONDS = 0.02
+WRITES = 50
+
+
+@contextmanager
+def observed(cluster: Cluster) -> Iterator[Load]:
+    """Have clients write, read and watch at all members; then check all that they were told."""
+    history = History()
+    first = cluster.client(cluster.leader()).put(KEYS[0], b"begin")
+    history.begin(cluster.client(cluster.leader()))
+    with closing(Followings(cluster.endpoints, seed=1, streams=6)) as watchers:
+        watchers.wait_created()
+        with Load(history, cluster.endpoints, pause=PAUSE_SECONDS, keys=KEYS) as load:
+            yield load
+            load.wait_for(WRITES)
+        cluster.wait_applied()
+        client = cluster.client(cluster.leader())
+        last = history.check(client)
+        watchers.finish(read(client, first, last), compacted=0)
+    events = sum(len(events) for each in watchers.followers for _, events in each.told)
+    print(f"\n{history.checked} operations linearizable, {events} events")  # noqa: T201
+    assert events > last - first > WRITES
+    assert all(each.resumed for each in watchers.followers)
+    assert len(cluster.hashes()) == 1
+    assert not any("actor crashed" in member.log for member in cluster.members), cluster.log_ends()
+
+
+def add_role(cluster: Cluster) -> str:
+    """Ask the first member for something that members of the first release can't carry out."""
+    request = pb.AuthRoleAddRequest(name="r").SerializeToString()
+    path = "/etcdserverpb.Auth/RoleAdd"
+    return str(cluster.client(cluster.members[0]).raw(path, request))
+
+
+def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
+    """Stop each member and start it as another version; the others go on taking writes."""
+    for member in members:
+        load.wait_for(WRITES)
+        member.terminate(30)
+        load.wait_for(WRITES)
+        member.binary = binary
+        member.spawn()
+        member.wait_ready()
+
+
+@pytest.mark.parametrize(
+    ("version", "links"),
+    [
+        ("0.1", "plaintext"),
+        ("0.1", "keys"),
+        ("0.2", "plaintext"),
+        ("0.2", "tls"),
+        pytest.param("0.2", "keys", marks=pytest.mark.slow),
+    ],
+)
+def test_an_upgrade_under_load_loses_nothing_and_neither_does_the_way_back(
+    released: Callable[[str], str], tmp_path: Path, version: str, links: str
+) -> None:
+    old = released(version)
+    if links == "keys":
+        made = keyed(tmp_path, ["m1", "m2", "m3"])
+    else:
+        made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path) if links == "tls" else [])
+    with of_release(made, old) as cluster, observed(cluster) as load:
+        replace(cluster.members, trouped_binary(), load)
+        if links != "keys":
+            wait_joined(cluster)
+        if links == "tls":
+            assert all(is_refused(member.peer_port) for member in cluster.members)
+
+        replace(cluster.members[1:2], old, load)
+        if version == "0.1":
+            assert "upgrade them" in add_role(cluster)
+        replace(cluster.members[::2], old, load)
+
+
+def test_members_with_flags_of_peer_tls_come_to_speak_it_and_can_go_back(
+    released: Callable[[str], str], tmp_path: Path
+) -> None:
+    first_release = released("0.1")
+    made = Cluster(tmp_path, flags=peer_tls_flags(tmp_path))
+    with of_release(made, first_release) as cluster, observed(cluster) as load:
+        replace(cluster.members, trouped_binary(), load)
+        for member in cluster.members:
+            cluster.wait_for(lambda one=member: REFUSES_PLAINTEXT in one.log, member.name, 60)
+            assert is_refused(member.peer_port)
+        wait_joined(cluster)
+
+        for member in cluster.members:
+            member.flags.append("--unsafe-peer-plaintext")
+        replace(cluster.members, trouped_binary(), load)
+        for member in cluster.members:
+            member.flags.remove("--unsafe-peer-plaintext")
+        replace(cluster.members, first_release, load)
+
+
+def is_refused(port: int) -> bool:
+    """Greet a peer port as members of the first release do; tell whether it hangs up."""
+    with socket.create_connection(("127.0.0.1", port), timeout=30) as plain:
+        plain.sendall(b"\xff" + bytes(8) + b"\x7f")
+        try:
+            return plain.recv(1) == b""
+        except ConnectionResetError:
+            return True
+
+
+def test_members_of_the_first_release_are_not_accused_of_corruption(
+    released: Callable[[str], str], tmp_path: Path
+) -> None:
+    first_release = released("0.1")
+    flags = ["--corrupt-check-time=500ms", "--compact-hash-check-time=500ms"]
+    flags += ["--feature-gates=CompactHashCheck=true,InitialCorruptCheck=true"]
+    with (
+        of_release(Cluster(tmp_path, flags=flags), first_release) as cluster,
+        Load(History(), cluster.endpoints, pause=PAUSE_SECONDS) as load,
+    ):
+        replace(cluster.members[:2], trouped_binary(), load)
+        while (leader := cluster.leader()).binary == first_release:
+            leader.restart()
+        client = cluster.client(leader)
+        client.call(pb.CompactionRequest(revision=client.put(b"k", b"v")), pb.CompactionResponse)
+        for text in (
+            'finished peer corruption check","number-of-peers-checked":1',
+            "was not able to check all peers",
+        ):
+            cluster.wait_for(lambda text=text: text in leader.log, text, 60)
+
+        assert client.call(pb.AlarmRequest(), pb.AlarmResponse).alarms == []
+        assert "actor crashed" not in cluster.members[2].log

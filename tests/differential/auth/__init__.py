@@ -1,1 +1,0 @@
-"""Users, roles and tokens: trouped beside etcd 3.7, live and as recorded."""

@@ -1,1 +1,0 @@
-"""Tests of the pages: what they name exists, and their commands work."""

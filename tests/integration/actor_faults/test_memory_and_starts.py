@@ -1,0 +1,141 @@
+"""Two faults that need no cooperation: an actor that hogs memory, and one that cannot start."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.actor_faults.declared import STORM, exit_code_declared
+from tests.support.retry import detect_starvation, retry_if_starved
+from tests.support.supervisor.toys import eventually
+from tests.support.timing import TimingError, wait_in_time
+from trouped.actors.runtime.faults import HOG_BYTES_MAX, ActorFaults, hold_memory
+from trouped.observe.fault_client import inject
+from trouped.observe.member_view import ObserveError
+from trouped.pytest_trouped.client import CallError, Client
+from trouped.pytest_trouped.member import Member, MemberError
+from trouped.supervisor.faults.injection import RootFaults
+
+PAGE = os.sysconf("SC_PAGESIZE")
+MEBIBYTE = 1 << 20
+
+
+def resident(pid: int | str = "self") -> int:
+    """Return the bytes of memory that a process has touched."""
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE
+
+
+def test_a_hog_touches_its_memory_and_gives_it_back() -> None:
+    let_go, before = threading.Event(), resident()
+    hog = threading.Thread(target=hold_memory, args=(64 * MEBIBYTE, time.monotonic() + 60, let_go))
+    hog.start()
+
+    eventually(lambda: resident() - before > 60 * MEBIBYTE, "it is touched")
+    let_go.set()
+    hog.join()
+
+    assert resident() - before < 30 * MEBIBYTE
+
+
+def test_a_hog_ends_when_its_time_is_over() -> None:
+    began = time.monotonic()
+
+    hold_memory(MEBIBYTE, began + 0.1, threading.Event())
+
+    assert time.monotonic() >= began + 0.1
+
+
+class Victim:
+    """An actor on paper."""
+
+    troubled = False
+    links: Any = None
+
+    def inject(self, message: Any) -> None:
+        raise AssertionError(f"{message!r} is not for the actor's own thread")
+
+    def note_progress(self) -> None:
+        raise AssertionError("nobody waits")
+
+
+def test_heal_ends_a_hog() -> None:
+    before = set(threading.enumerate())
+    victim = Victim()
+    victim.links = type("Links", (), {"faults": None})()
+    faults = ActorFaults(victim, enabled=True)
+
+    assert faults.order({"verb": "hog", "bytes": MEBIBYTE, "for": 60}) == {
+        "for": 60.0,
+        "bytes": MEBIBYTE,
+    }
+    (hog,) = set(threading.enumerate()) - before
+    faults.order({"verb": "heal"})
+
+    eventually(lambda: not hog.is_alive(), "it has gone")
+
+
+@pytest.mark.parametrize("size", [0, -1, HOG_BYTES_MAX + 1])
+def test_a_hog_of_no_size_or_of_any_is_refused(size: int) -> None:
+    faults = ActorFaults(Victim(), enabled=True)
+
+    assert "a hog takes between" in faults.order({"verb": "hog", "bytes": size})["error"]
+
+
+def test_an_order_to_crash_at_every_start_ends_by_itself_and_by_heal(tmp_path: Path) -> None:
+    faults = RootFaults(tmp_path, {"applier": 0, "lessor": 0}.__getitem__, enabled=True)
+    order = {"verb": "crash", "at_start": True}
+
+    assert faults.order(order | {"actor": "applier", "for": 0.1}) == {"for": 0.1}
+    assert faults.crashes_at_start("applier")
+    assert not faults.crashes_at_start("lessor")
+    eventually(lambda: not faults.crashes_at_start("applier"), "it is over")
+    faults.order(order | {"actor": "lessor"})
+    faults.order({"verb": "heal"})
+
+    assert not faults.crashes_at_start("lessor")
+    assert "no actor" in faults.order(order | {"actor": "nobody"})["error"]
+
+
+@contextmanager
+def healed_before_root_gives_up(member: Member) -> Iterator[None]:
+    """Raise TimingError if root reached its restart limit before the block healed the fault."""
+    try:
+        yield
+    except (CallError, MemberError, ObserveError) as error:
+        assert member.process is not None
+        if member.process.wait(60) == exit_code_declared("applier", STORM):
+            raise TimingError("root gave up on the applier before it was healed") from error
+        raise
+
+
+@pytest.mark.long
+@pytest.mark.e2e
+@retry_if_starved
+def test_memory_is_taken_in_the_actor_that_was_named_and_a_start_may_fail_for_a_while(
+    tmp_path: Path,
+) -> None:
+    with Member(tmp_path, flags=["--enable-faults"]) as member, detect_starvation([member]):
+        applier = member.actors()["applier"]
+        before = resident(applier)
+        member.faults.hog("applier", 64 * MEBIBYTE, seconds=5.0)
+        wait_in_time(lambda: resident(applier) - before > 60 * MEBIBYTE, "it is taken", 5.0)
+        eventually(lambda: resident(applier) - before < 30 * MEBIBYTE, "it is given back")
+        with pytest.raises(ObserveError, match="no actor 'zygote'"):
+            inject(member.view, "hog", "zygote")
+
+        incarnation = member.faults.incarnation("applier")
+        with healed_before_root_gives_up(member):
+            member.faults.crash_at_start("applier")
+            eventually(lambda: member.faults.incarnation("applier") > incarnation + 2, "it tries")
+            member.faults.heal()
+            with Client(member.endpoint) as client:
+                eventually(lambda: client.put(b"colour", b"blue") > 1, "it runs again")
+
+        assert "InjectedFaultError: told to crash at every start" in member.log

@@ -1,0 +1,210 @@
+"""A follower that was away for longer than the log is kept comes back by snapshot."""
+
+from __future__ import annotations
+
+import math
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from google.protobuf.message import Message
+
+from benchmarks.generator import Options, running
+from benchmarks.latency import percentile, read_samples
+from tests.compat.differential.auth.calls import Player, Step
+from tests.support.cluster_faults.snapshots import VALUE_BYTES, fill, installed
+from tests.support.cluster_faults.timing import FAST
+from tests.support.retry import detect_starvation, retry_if_starved
+from tests.support.timing import timing_checks
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.etcdpb.auth_pb2 import Permission
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.member import distro_binary
+
+pytestmark = pytest.mark.e2e
+
+RATE = 2_000  # puts a second, on a schedule
+RATE_CALM = 300  # where nobody measures
+PLACES = 500
+KEYS_MAX = 20_000  # of the schedule: the generator builds every request beforehand
+SLOWER_MAX = 3.0  # the leader's p99 during the transfer
+
+
+@dataclass(frozen=True)
+class CatchUp:
+    """What it took; seconds. `ready` is from the start of the process to its first answer."""
+
+    ready: float
+    caught_up: float
+    p99_before: float
+    p99_during: float
+
+    def __str__(self) -> str:
+        return (
+            f"ready after {self.ready:.2f} s, caught up after {self.caught_up:.2f} s; p99 of the "
+            f"leader {self.p99_before * 1e3:.1f} ms before, {self.p99_during * 1e3:.1f} ms during"
+        )
+
+
+def p99(samples: list[tuple[float, float]], begin: float, end: float, rate: int) -> float:
+    """Return NaN, which is within no bound, where the schedule was not kept."""
+    chosen = sorted(latency for due, latency in samples if begin <= due < end)
+    kept = bool(chosen) and len(chosen) > rate * (end - begin) / 2
+    return percentile(chosen, 99) if kept else math.nan
+
+
+def catch_up(
+    cluster: Cluster, folder: Path, puts: int, before: float, during: float, rate: int = RATE
+) -> CatchUp:
+    """Put while a follower is down, then measure how it catches up with puts on a schedule.
+
+    `before` are the seconds of the schedule without it, `during` those with it.
+    """
+    leader = cluster.leader()
+    follower = cluster.others(leader)[0]
+    follower.kill()
+    fill(leader, puts)
+    goal = cluster.status(leader).raftIndex
+    samples = folder / "samples"
+    options = Options(
+        op="put",
+        in_flight=PLACES,
+        rate=rate,
+        seconds=before + during,
+        keys=min(puts, KEYS_MAX),
+        value_bytes=VALUE_BYTES,
+        samples=samples,
+    )
+    with running(leader.endpoint, options) as run:
+        time.sleep(max(run.started + before - time.monotonic(), 0.0))
+        spawned = time.monotonic()
+        follower.spawn()
+
+        def applied() -> bool:
+            status = cluster.status(follower, 0.2)
+            return status is not None and status.raftAppliedIndex >= goal
+
+        cluster.wait_for(lambda: cluster.status(follower, 0.2) is not None, "it answers")
+        ready = time.monotonic()
+        cluster.wait_for(applied, f"index {goal}", 120.0)
+        done = time.monotonic()
+    assert run.result is not None
+    assert not run.result.errors
+    found = read_samples(samples)
+    return CatchUp(
+        ready - spawned,
+        done - spawned,
+        p99(found, run.started, spawned, rate),
+        p99(found, spawned, min(max(done, spawned + 0.5), run.started + before + during), rate),
+    )
+
+
+def rights_come_with_the_snapshot(cluster: Cluster, follower: ClusterMember) -> None:
+    """What users may do changes while a follower is away, and it learns that by snapshot alone."""
+    ours, theirs = pb.RangeRequest(key=b"ours"), pb.RangeRequest(key=b"theirs")
+    with Player(cluster.leader().endpoint) as there, Player(follower.endpoint) as here:
+
+        def does(who: str, *requests: Message) -> None:
+            for request in requests:
+                told = there.play(Step.of(who, request))
+                assert told.startswith("header"), f"{request}: {told}"
+
+        for name in "root", "anna", "bert":
+            does("-", pb.AuthUserAddRequest(name=name, password="secret"))
+        for name in "ours", "theirs":
+            perm = Permission(key=name.encode())
+            does("-", pb.AuthRoleAddRequest(name=name))
+            does("-", pb.AuthRoleGrantPermissionRequest(name=name, perm=perm))
+        does(
+            "-",
+            pb.AuthUserGrantRoleRequest(user="root", role="root"),
+            pb.AuthUserGrantRoleRequest(user="anna", role="theirs"),
+            pb.AuthEnableRequest(),
+        )
+        for name in "root", "anna", "bert":
+            does(f"#{name}", pb.AuthenticateRequest(name=name, password="secret"))
+        snapshots = installed(follower)
+        follower.kill()
+        does(
+            "#root",
+            pb.AuthUserRevokeRoleRequest(name="anna", role="theirs"),
+            pb.AuthUserGrantRoleRequest(user="anna", role="ours"),
+            pb.AuthUserDeleteRequest(name="bert"),
+            *[pb.PutRequest(key=b"ours", value=b"%d" % number) for number in range(520)],
+        )
+
+        follower.spawn()
+        cluster.wait_for(lambda: installed(follower) > snapshots, "it has another snapshot")
+        here.tokens.update(there.tokens)
+
+        assert 'value: "519"' in here.play(Step.of("#anna", ours))
+        assert "permission denied" in here.play(Step.of("#anna", theirs))
+        assert "invalid auth token" in here.play(Step.of("#bert", ours))
+
+
+@pytest.mark.long
+@retry_if_starved
+def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(tmp_path: Path) -> None:
+    flags = [*FAST, "--snapshot-count=100"]
+    probe = Cluster(tmp_path, flags=flags)
+    if probe.is_trouped:
+        flags.append("--snapshot-catchup-entries=10")  # a batch of requests is one entry
+    with Cluster(tmp_path, flags=flags) as cluster, detect_starvation(cluster.members):
+        term = cluster.term()
+        follower = cluster.others(cluster.leader())[0]
+
+        took = catch_up(cluster, tmp_path, puts=2_000, before=0.5, during=2.0, rate=RATE_CALM)
+
+        print(took)  # noqa: T201
+        cluster.wait_applied()
+        assert len(cluster.hashes()) == 1
+        terms, snapshots = cluster.term() - term, installed(follower)
+        assert snapshots >= 1
+        cluster.client(follower).put(b"through it", b"1")
+        rights_come_with_the_snapshot(cluster, follower)
+        with timing_checks():
+            assert (terms, snapshots) == (0, 1)
+
+
+@pytest.mark.slow
+def test_one_killed_while_it_catches_up_starts_again_and_gets_there(tmp_path: Path) -> None:
+    flags = [*FAST, "--snapshot-count=500"]
+    probe = Cluster(tmp_path, flags=flags)
+    if probe.is_trouped:
+        flags.append("--snapshot-catchup-entries=10")
+    with Cluster(tmp_path, flags=flags) as cluster:
+        leader = cluster.leader()
+        follower = cluster.others(leader)[0]
+        follower.kill()
+        fill(leader, 5_000)
+
+        for number in range(4):
+            follower.spawn()
+            time.sleep(0.25 + 0.15 * number)  # somewhere in the transfer or the install
+            follower.kill()
+        follower.spawn()
+        cluster.wait_ready()
+
+        cluster.wait_applied()
+        assert len(cluster.hashes()) == 1
+
+
+@pytest.mark.slow
+def test_after_200000_puts_a_follower_catches_up_and_the_leader_stays_quick(
+    tmp_path: Path,
+) -> None:
+    took = {}
+    for kind in ("trouped", "etcd"):
+        if kind == "etcd" and distro_binary("etcd") is None:
+            continue
+        folder = tmp_path / kind
+        flags = ["--snapshot-count=10000", "--quota-backend-bytes=8589934592"]
+        with Cluster(folder, kind=kind, flags=flags) as cluster:
+            took[kind] = catch_up(cluster, folder, puts=200_000, before=10.0, during=30.0)
+            print(f"{kind}: {took[kind]}")  # noqa: T201
+            assert sum(installed(member) for member in cluster.members) == 1
+            cluster.wait_applied()
+            assert len(cluster.hashes()) == 1
+
+    assert took["trouped"].p99_during <= SLOWER_MAX * took["trouped"].p99_before

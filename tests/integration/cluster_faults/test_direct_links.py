@@ -1,0 +1,143 @@
+"""Raft nodes speak with each other themselves: a transport that is lost costs no election."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from benchmarks.generator import Options, running
+from benchmarks.latency import percentile, read_samples
+from tests.support.certificates import Authority
+from tests.support.cluster_faults.direct_links import are_joined, table, view, wait_joined
+from tests.support.cluster_faults.history import History
+from tests.support.cluster_faults.kill import CHECK_EVERY, judge, under_load
+from tests.support.cluster_faults.timing import CALM_SECONDS, DEFAULT_ELECTION_SECONDS
+from tests.support.stopwatch import Stopwatch
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.pytest_trouped.faults import Faults
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+ROUNDS = 20
+PUTS_PER_SECOND = 200
+CALM_PUTS_SECONDS = 20.0
+LOST_EVERY_SECONDS = 1.0
+FROZEN_SECONDS = 1.5  # longer than an election timeout
+
+
+@pytest.fixture(scope="module", params=["plaintext", "tls"])
+def cluster(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
+    flags = ["--enable-faults"]
+    folder = tmp_path_factory.mktemp(request.param)
+    if request.param == "tls":
+        authority = Authority(tmp_path_factory.mktemp("ca"))
+        pair = authority.issue("member")
+        flags += [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
+        flags += [f"--peer-trusted-ca-file={authority.path}", "--peer-client-cert-auth"]
+    with Cluster(folder, flags=flags) as cluster:
+        if not cluster.is_trouped:
+            pytest.skip("etcd has no transport")
+        yield cluster
+
+
+@pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
+def test_lost_transports_cost_no_election(cluster: Cluster, *, is_frozen: bool) -> None:
+    history = History(judge)
+    history.begin(cluster.client(cluster.leader()))
+    wait_joined(cluster)
+    term, gaps = cluster.term(), []
+    watch = Stopwatch.over(*cluster.members)
+
+    for round_ in range(0, ROUNDS, CHECK_EVERY):
+        with under_load(cluster, history, round_, CALM_SECONDS) as (_, probe):
+            for _ in range(min(CHECK_EVERY, ROUNDS - round_)):
+                wait_joined(cluster)
+                victims = [member.actor("transport") for member in cluster.members]
+                for victim in victims:
+                    os.kill(victim, signal.SIGSTOP if is_frozen else signal.SIGKILL)
+                gaps.append(probe.wait_after(time.monotonic()))
+                time.sleep(FROZEN_SECONDS)
+                for victim in victims if is_frozen else ():
+                    os.kill(victim, signal.SIGCONT)
+
+    assert cluster.term() == term
+    assert max(gaps) < DEFAULT_ELECTION_SECONDS + watch.waited
+
+
+@pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
+def test_100_lost_transports_slow_no_put_down(
+    cluster: Cluster, tmp_path: Path, *, is_frozen: bool
+) -> None:
+    wait_joined(cluster)
+    leader, term, samples = cluster.leader(), cluster.term(), tmp_path / "samples"
+    options = Options(op="put", in_flight=10, rate=PUTS_PER_SECOND, seconds=900, samples=samples)
+
+    with running(leader.endpoint, options) as load:
+        time.sleep(CALM_PUTS_SECONDS)
+        begun = time.monotonic()
+        for number in range(100):  # of each in turn: root gives one up that dies too often
+            victim = cluster.members[number % 3].actor("transport")
+            os.kill(victim, signal.SIGSTOP if is_frozen else signal.SIGKILL)
+            time.sleep(LOST_EVERY_SECONDS / 2)
+            if is_frozen:
+                os.kill(victim, signal.SIGCONT)
+            time.sleep(LOST_EVERY_SECONDS / 2)
+        load.end()
+
+    assert cluster.term() == term
+    assert load.result is not None
+    assert not load.result.errors
+    took = read_samples(samples)
+    calm = percentile(sorted(seconds for due, seconds in took if due < begun), 99)
+    lossy = percentile(sorted(seconds for due, seconds in took if due >= begun), 99)
+    print(f"\np99 of puts: {1e3 * calm:.1f} ms, with losses {1e3 * lossy:.1f} ms")  # noqa: T201
+    assert lossy <= calm + 0.02
+
+
+def test_a_raft_node_that_is_back_is_dialled_again(cluster: Cluster) -> None:
+    wait_joined(cluster)
+    follower = cluster.others(cluster.leader())[0]
+
+    os.kill(follower.actor("raft-node"), signal.SIGKILL)
+
+    cluster.wait_for(lambda: not are_joined(cluster), "the connections have ended", 10)
+    wait_joined(cluster)
+
+
+def test_broken_links_are_broken_for_raft_nodes_too(cluster: Cluster) -> None:
+    """What is cut is cut; and all goes by the transport until it is mended."""
+    wait_joined(cluster)
+    leader = cluster.leader()
+    term = cluster.term()
+
+    Faults(view(leader)).cut(seconds=60)
+    others = cluster.others(leader)
+    cluster.wait_for(lambda: cluster.status(others[0]).raftTerm > term, "another leader", 30)
+    assert all(peer["direct"] == {"outbound": 0, "inbound": 0} for peer in table(leader))
+
+    Faults(view(leader)).heal()
+    wait_joined(cluster)
+
+
+def test_figures_of_peers_have_what_raft_nodes_send(cluster: Cluster) -> None:
+    wait_joined(cluster)
+    leader = cluster.leader()
+    before = {peer["id"]: peer["sent_bytes"] for peer in table(leader)}
+
+    for number in range(20):
+        cluster.client(leader).put(b"long", bytes([number]) * 100_000)
+
+    def counted() -> bool:
+        sent = [peer["sent_bytes"] - before[peer["id"]] for peer in table(leader)]
+        return min(sent) > 2_000_000
+
+    cluster.wait_for(counted, "two megabytes are counted for each", 10)
+    sent = {edge.receiver: edge.sent_bytes for edge in view(leader).edges() if edge.sent_items}
+    assert min(sent[peer] for peer in before) > 2_000_000

@@ -1,0 +1,190 @@
+"""Members that were removed, and snapshots that somebody forges on their way: nobody is harmed."""
+
+from __future__ import annotations
+
+import json
+import time
+import urllib.request
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.cluster_faults.forging import ChunkForger, Forger
+from tests.support.cluster_faults.history import History
+from tests.support.cluster_faults.load import PATIENT_SECONDS, Load
+from tests.support.cluster_faults.snapshots import fill, installed
+from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST
+from tests.support.retry import detect_starvation, retry_if_starved
+from tests.support.timing import check_no_errors, checked_afterwards, timing_checks, wait_in_time
+from trouped.actors.peering.codec import encode_peer
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.cluster import Member, MemberChange, encode_member_change
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.raft.conf_change_codec import ConfChange, ConfChangeType, encode
+from trouped.raft.messages import MsgProp
+from trouped.raft.state import Entry
+from trouped.transport.peers.lanes import Lane
+
+pytestmark = pytest.mark.e2e
+
+REJECTED_FRAMES = "rejected connection on peer endpoint"
+REJECTED_CHUNKS = "rejected from a peer's snapshotter"
+COMPACTED = "compacted Raft logs"
+PUTS = 5_000
+FORGED = 12
+CATCH_UP_SECONDS_MAX = 120.0  # a busy machine may wait for every retry
+
+
+def lines(member: ClusterMember, message: str) -> list[dict[str, Any]]:
+    """Return a member's log lines that say something."""
+    return [json.loads(line) for line in member.log.splitlines() if f'"msg":"{message}"' in line]
+
+
+def rejected(member: ClusterMember, reason: str) -> int:
+    """Return how many frames a member has rejected for a reason, by its log."""
+    told = lines(member, REJECTED_FRAMES)
+    return int(told[-1]["total"][reason]) if told else 0
+
+
+def metric(member: ClusterMember, name: str) -> float:
+    """Return one of the member's metrics."""
+    with urllib.request.urlopen(f"{member.url}/metrics", timeout=5) as answer:
+        text = answer.read().decode()
+    (value,) = [line.split()[1] for line in text.splitlines() if line.startswith(name + " ")]
+    return float(value)
+
+
+def listed(cluster: Cluster, member: ClusterMember) -> set[str]:
+    """Return the names of the members that one knows of."""
+    answer = cluster.client(member).call(pb.MemberListRequest(), pb.MemberListResponse)
+    return {listed.name for listed in answer.members}
+
+
+def remove(cluster: Cluster, member: ClusterMember) -> None:
+    """Have the others remove a frozen member, as if a follower had forwarded the proposal."""
+    leader = cluster.leader()
+    (follower,) = [m for m in cluster.others(member) if m is not leader]
+    gone = cluster.status(member).header.member_id
+    header, sender = cluster.status(leader).header, cluster.status(follower).header.member_id
+    kind, data = encode(
+        ConfChange(
+            ConfChangeType.REMOVE_NODE,
+            gone,
+            encode_member_change(MemberChange("remove", Member(gone))),
+        )
+    )
+    order = MsgProp(header.member_id, sender, 0, (Entry(0, 0, data, kind),))
+    member.freeze()
+    with closing(Forger(leader, (header.cluster_id, sender, header.member_id))) as forger:
+        forger.say(Lane.APPEND, encode_peer(order))
+        wait_in_time(  # an election drops the proposal
+            lambda: all(member.name not in listed(cluster, m) for m in (leader, follower)),
+            f"{member.name} is removed",
+            20.0,
+        )
+
+
+@pytest.mark.long
+@retry_if_starved
+def test_a_removed_member_is_not_listened_to_when_it_comes_back(tmp_path: Path) -> None:
+    with Cluster(tmp_path, flags=FAST) as cluster, detect_starvation(cluster.members):
+        if not cluster.is_trouped:
+            pytest.skip("says it in the frames of trouped's peers")
+        leader, term = cluster.leader(), cluster.term()
+        removed, follower = cluster.others(leader)
+        history = History()
+        history.begin(cluster.client(leader))
+        kept = [leader, follower]
+
+        endpoints = [member.endpoint for member in kept]
+        with (
+            checked_afterwards(lambda: history.check(cluster.client(leader))),
+            Load(history, endpoints, 4, pause=CALM_SECONDS / 2, seconds=PATIENT_SECONDS) as load,
+        ):
+            remove(cluster, removed)
+            removed.thaw()  # it has heard nothing of it
+            begun = time.monotonic()
+            cluster.wait_for(
+                lambda: any(rejected(member, "sender") for member in kept),
+                "what it says is rejected, and it is told why",
+            )
+            time.sleep(4 * ELECTION_SECONDS)
+            removed.kill()
+            again = removed.spawn()  # its data still name three members
+            assert again.wait(60) == 0, "it is told again, perhaps before it can say anything"
+            time.sleep(4 * ELECTION_SECONDS)
+            load.wait_for(20)
+            elapsed = time.monotonic() - begun
+
+        written = [len(lines(member, REJECTED_FRAMES)) for member in kept]
+        counts = [rejected(member, "sender") for member in kept]
+        print(f"frames {counts}, log lines {written} in {elapsed:.1f} s")  # noqa: T201
+        assert max(written) <= elapsed + 2
+        assert listed(cluster, leader) == {member.name for member in kept}
+        check_no_errors(load.errors)
+        with timing_checks():
+            assert cluster.leader_now(kept) is leader
+            assert {cluster.status(member).raftTerm for member in kept} == {term}
+
+
+@pytest.mark.alone  # a busy link is dialled anew, and more frames are stale
+@pytest.mark.long
+@retry_if_starved
+def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
+    flags = [*FAST, "--snapshot-count=500", "--snapshot-catchup-entries=10"]
+    cluster = Cluster(tmp_path, flags=flags)
+    if not cluster.is_trouped:
+        pytest.skip("forges the chunks of trouped's snapshotters")
+    cluster._assign_ports()
+    victim = cluster.members[2]
+    with closing(ChunkForger(victim.peer_port, FORGED)) as forger:
+        victim.flags = [*victim.flags, f"--listen-peer-urls={victim.peer_url}"]
+        victim.peer_port = forger.port
+        with cluster, detect_starvation(cluster.members):
+            victim.kill()
+            leader = cluster.leader()
+            term = cluster.term()
+            fill(leader, PUTS)
+            cluster.wait_for(lambda: bool(lines(leader, COMPACTED)), "the log is cut")
+            goal = cluster.status(leader).raftIndex
+            history = History()
+            history.begin(cluster.client(leader))
+            kept = cluster.others(victim)
+
+            endpoints = [member.endpoint for member in kept]
+            with Load(
+                history, endpoints, 3, pause=CALM_SECONDS / 2, seconds=PATIENT_SECONDS
+            ) as load:
+                begun = time.monotonic()
+                victim.spawn()
+
+                def caught_up() -> bool:
+                    status = cluster.status(victim, 0.2)
+                    return status is not None and status.raftAppliedIndex >= goal
+
+                cluster.wait_for(caught_up, f"index {goal}", CATCH_UP_SECONDS_MAX)
+                elapsed = time.monotonic() - begun
+                load.wait_for(20)
+
+            history.check(cluster.client(leader))
+
+            cluster.wait_for(lambda: bool(lines(victim, REJECTED_CHUNKS)), "chunks are rejected")
+            cluster.wait_for(lambda: bool(lines(victim, REJECTED_FRAMES)), "frames are rejected")
+            chunks = metric(victim, "trouped_snapshot_rejected_total")
+            written = [len(lines(victim, name)) for name in (REJECTED_FRAMES, REJECTED_CHUNKS)]
+            print(  # noqa: T201
+                f"{forger.forged}: {chunks:.0f} chunks rejected, log lines {written}, "
+                f"caught up after {elapsed:.1f} s"
+            )
+            cluster.wait_applied()
+            assert len(cluster.hashes()) == 1
+            assert forger.forged.replayed_chunks == FORGED
+            check_no_errors(load.errors)
+            with timing_checks():
+                assert installed(victim) == 1
+                assert (cluster.leader(), cluster.term()) == (leader, term)
+                assert chunks >= FORGED  # some get lost on a busy link, as they may
+                assert rejected(victim, "stale") == rejected(victim, "malformed") == FORGED
+                assert max(written) <= elapsed + 2

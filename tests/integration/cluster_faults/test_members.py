@@ -1,0 +1,113 @@
+"""All members of a cluster are replaced under load, the leader each time: nobody who stays errs.
+
+A new member joins, then the leader is removed. In the long form an actor somewhere is killed while
+that goes on. Clients are at the members that stay; the history over all rounds is linearizable.
+"""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.support.cluster_faults.history import History
+from tests.support.cluster_faults.load import PATIENT_SECONDS, Load, Probe
+from tests.support.cluster_faults.second_opinion import judge
+from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, milliseconds
+from tests.support.retry import run_with_retries
+from tests.support.stopwatch import Stopwatch
+from tests.support.timing import check_no_errors, timing_checks
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+
+pytestmark = pytest.mark.e2e
+
+CLIENTS = 4
+ROUNDS = 60
+ACTORS = ("raft-node", "applier", "transport", "snapshotter", "lessor")
+FLAGS = [*FAST, "--strict-reconfig-check=false", "--snapshot-count=300"]
+FLAGS += ["--snapshot-catchup-entries=20"]  # who joins late gets a snapshot
+
+
+def is_listed(cluster: Cluster, name: str, through: ClusterMember) -> bool:
+    """Whether a member has told its name."""
+    found: Any = cluster.client(through).answer(pb.MemberListRequest(linearizable=True)).message
+    return found is not None and name in {member.name for member in found.members}
+
+
+def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> None:
+    """Replace the leader `rounds` times; print how long writes paused."""
+    chance, history = Random(seed), History(judge)
+    joins: list[float] = []
+    leaves: list[float] = []
+    numbers = count()
+    with Cluster(folder, flags=FLAGS) as cluster:
+        history.begin(cluster.client(cluster.leader()))
+
+        def replace_one() -> None:
+            number, watch = next(numbers), Stopwatch.over(*cluster.members)
+            leader = cluster.leader()
+            stay = cluster.others(leader)
+            endpoints = [member.endpoint for member in stay]
+            with (
+                Load(
+                    history,
+                    endpoints,
+                    CLIENTS,
+                    seed=seed + number,
+                    pause=CALM_SECONDS / 2,
+                    seconds=PATIENT_SECONDS,
+                ) as load,
+                Probe(history, endpoints, CALM_SECONDS, PATIENT_SECONDS) as probe,
+            ):
+                load.wait_for(CLIENTS)
+                begun = time.monotonic()
+                if len(cluster.members) == 3:  # else it was added before the last try failed
+                    cluster.add(f"m{number + 4}", chance.choice(cluster.members))
+                new = cluster.members[-1]
+                cluster.spawn([new])
+                if kills:
+                    cluster.kill_actor(chance.choice(stay), chance.choice(ACTORS))
+                cluster.wait_for(partial(is_listed, cluster, new.name, leader), "it joins")
+                joined = time.monotonic()
+                cluster.remove(leader, chance.choice(stay))
+                load.wait_for(10 * CLIENTS)
+                ended = time.monotonic()
+                joins.append(probe.longest_gap(begun, joined))
+                leaves.append(probe.longest_gap(joined, ended))
+            waited = watch.waited
+            assert leader.process is not None
+            assert leader.process.wait(60) == 0
+            history.check(cluster.client(cluster.leader()))
+            if not kills:
+                check_no_errors(load.errors + probe.errors)
+                with timing_checks():
+                    assert leaves[-1] < ELECTION_SECONDS + waited
+
+        for _ in range(rounds):
+            run_with_retries(replace_one, cluster.members)
+        cluster.wait_applied()
+        assert len(cluster.hashes()) == 1
+        assert len(cluster.members) == 3
+    print(  # noqa: T201
+        f"{rounds} leaders replaced, kills: {kills}; longest pause of puts while one joins "
+        f"{milliseconds(joins)}, while the leader leaves {milliseconds(leaves)}; "
+        f"{history.checked} operations linearizable"
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rounds", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_leaders_are_replaced_and_no_client_sees_it(tmp_path: Path, rounds: int) -> None:
+    replace_leaders(tmp_path, rounds, 1, kills=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kills", [False, True])
+def test_members_are_replaced_again_and_again(tmp_path: Path, *, kills: bool) -> None:
+    replace_leaders(tmp_path, ROUNDS, 2, kills=kills)

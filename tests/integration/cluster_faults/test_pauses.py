@@ -1,0 +1,342 @@
+"""Members and actors that stand still, and disks that are slow or fail."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from random import Random
+
+import pytest
+from _pytest.mark.structures import ParameterSet
+
+from tests.support.cluster_faults.healing import ROUNDS_SLOW, SPLIT_TERMS, Rounds, healed_after
+from tests.support.cluster_faults.history import History
+from tests.support.cluster_faults.load import Load, Probe
+from tests.support.cluster_faults.second_opinion import judge
+from tests.support.cluster_faults.timing import CALM_SECONDS, ELECTION_SECONDS, FAST, PROBE_SECONDS
+from tests.support.retry import detect_starvation, retry_if_starved
+from tests.support.stopwatch import Stopwatch
+from tests.support.timing import timing_checks
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+
+pytestmark = pytest.mark.e2e
+
+CLIENTS = 6
+CALL_SECONDS = 1.0
+FROZEN_SECONDS = 3 * ELECTION_SECONDS
+SLOW_SYNC_SECONDS = 0.5  # a slow disk's
+FROZEN_ACTORS = ("raft-node", "applier", "transport", "gateway-0", "snapshotter", "lessor")
+DATA_LOSS_STATUS = 74
+
+
+def rarely(*values: str, often: int) -> list[ParameterSet]:
+    """Return parameters of which only the first `often` belong to the default run."""
+    return [
+        pytest.param(value, marks=[pytest.mark.slow] if place >= often else [])
+        for place, value in enumerate(values)
+    ]
+
+
+@pytest.fixture(scope="module")
+def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """A cluster whose frozen actors are left alone, each disk obeying `orders`."""
+    folder = tmp_path_factory.mktemp("faulty")
+
+    def environ(number: int) -> dict[str, str]:
+        return {"TROUPED_FAULT_IO": str(folder / f"orders-{number}")}
+
+    flags = list(FAST)
+    probe = Cluster(folder, environ=environ)
+    if probe.is_trouped:
+        flags += ["--stuck-detection=false", "--gateways=1"]
+    with Cluster(folder, flags=flags, environ=environ) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def history(faulty: Cluster) -> History:
+    """One for all tests: what one left of unknown fate may take effect in the next."""
+    begun = History(judge)
+    begun.begin(faulty.client(faulty.leader()))
+    return begun
+
+
+@pytest.fixture
+def cluster(faulty: Cluster) -> Iterator[Cluster]:
+    faulty.spawn()
+    faulty.wait_ready()
+    faulty.leader()
+    yield faulty
+    for number in range(3):
+        order(faulty, faulty.members[number])
+
+
+def order(cluster: Cluster, member: ClusterMember, **orders: float) -> None:
+    """Tell a member's disk how to behave (see storage/fs/faults.py); nothing: healthy."""
+    path = cluster.folder / f"orders-{cluster.members.index(member)}"
+    written = path.with_suffix(".new")
+    written.write_text(json.dumps(orders))
+    written.replace(path)
+
+
+@contextmanager
+def ordered(cluster: Cluster, members: Sequence[ClusterMember], **orders: float) -> Iterator[None]:
+    """Tell disks how to behave for the length of the block."""
+    for member in members:
+        order(cluster, member, **orders)
+    try:
+        yield
+    finally:
+        for member in members:
+            order(cluster, member)
+
+
+@contextmanager
+def under_load(
+    cluster: Cluster, history: History, seed: int = 1, interval: float = CALM_SECONDS
+) -> Iterator[tuple[Load, Probe]]:
+    """Run clients at all members; check the history after the block."""
+    with ExitStack() as stack:
+        load = stack.enter_context(
+            Load(
+                history,
+                cluster.endpoints,
+                CLIENTS,
+                seed=seed,
+                pause=interval / 2,
+                seconds=CALL_SECONDS,
+            )
+        )
+        probe = stack.enter_context(Probe(history, cluster.endpoints, interval, CALL_SECONDS))
+        load.wait_for(CLIENTS)
+        yield load, probe
+        probe.wait_after(time.monotonic())
+    history.check(cluster.client(cluster.leader()))
+    cluster.wait_applied()
+    assert len(cluster.hashes()) == 1
+
+
+@retry_if_starved
+def test_a_frozen_leader_is_replaced_and_serves_nothing_stale_when_it_wakes(
+    cluster: Cluster, history: History, watch: Stopwatch
+) -> None:
+    leader, term = cluster.leader(), cluster.term()
+
+    with under_load(cluster, history) as (_, probe):
+        with cluster.frozen(leader):
+            without = probe.wait_after(time.monotonic())
+            time.sleep(ELECTION_SECONDS)
+        healed = healed_after(cluster, time.monotonic(), probe)
+
+    print(f"next write {without:.2f} s, whole {healed:.2f} s after waking")  # noqa: T201
+    with timing_checks():
+        assert cluster.leader() is not leader
+        assert cluster.term() <= term + 3
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+
+
+@pytest.mark.slow
+def test_a_frozen_follower_is_not_missed(
+    cluster: Cluster, history: History, watch: Stopwatch
+) -> None:
+    leader, term = cluster.leader(), cluster.term()
+    follower = cluster.others(leader)[0]
+
+    with under_load(cluster, history) as (_, probe):
+        begun = time.monotonic()
+        with cluster.frozen(follower):
+            time.sleep(FROZEN_SECONDS)
+        gap = probe.longest_gap(begun, time.monotonic())
+        healed = healed_after(cluster, time.monotonic(), probe)
+
+    print(f"longest gap {gap * 1e3:.0f} ms, whole {healed:.2f} s after waking")  # noqa: T201
+    assert (cluster.leader(), cluster.term()) == (leader, term)
+    assert gap < ELECTION_SECONDS + watch.waited
+    assert healed <= 4 * ELECTION_SECONDS + watch.waited
+
+
+@pytest.mark.parametrize("actor", rarely(*FROZEN_ACTORS, often=1))
+@retry_if_starved
+def test_a_frozen_actor_of_the_leader_breaks_no_promise(
+    cluster: Cluster, history: History, watch: Stopwatch, actor: str
+) -> None:
+    if not cluster.is_trouped:
+        pytest.skip("only trouped has actors")
+    leader, term = cluster.leader(), cluster.term()
+
+    with under_load(cluster, history) as (_, probe):
+        with cluster.frozen(leader, actor):
+            begun = time.monotonic()
+            time.sleep(FROZEN_SECONDS)
+            gap = probe.longest_gap(begun, time.monotonic())
+        healed = healed_after(cluster, time.monotonic(), probe)
+
+    passed = cluster.term() - term
+    print(  # noqa: T201
+        f"{actor}: longest gap {gap * 1e3:.0f} ms, {passed} terms, whole {healed:.2f} s after"
+    )
+    with timing_checks():
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+        if actor not in ("raft-node", "transport"):  # without these two nobody hears of the leader
+            assert passed == 0
+
+
+@pytest.mark.parametrize("victims", rarely("follower", "all", "leader", often=1))
+@retry_if_starved
+def test_syncs_of_half_a_second_lose_nothing_and_depose_nobody(
+    cluster: Cluster, history: History, watch: Stopwatch, victims: str
+) -> None:
+    if not cluster.is_trouped:
+        pytest.skip("etcd has no such hook")
+    leader, term = cluster.leader(), cluster.term()
+    chosen = {
+        "leader": [leader], "follower": cluster.others(leader)[:1], "all": cluster.members,
+    }[victims]  # fmt: skip
+
+    with under_load(cluster, history) as (load, probe):
+        with ordered(cluster, chosen, sync_seconds=SLOW_SYNC_SECONDS):
+            begun = time.monotonic()
+            load.wait_for(3)
+            time.sleep(FROZEN_SECONDS)
+            gap = probe.longest_gap(begun, time.monotonic())
+        healed = healed_after(cluster, time.monotonic(), probe)
+
+    print(  # noqa: T201
+        f"{victims}: longest gap {gap * 1e3:.0f} ms, {cluster.term() - term} terms, whole "
+        f"{healed:.2f} s after"
+    )
+    with timing_checks():
+        assert cluster.term() == term
+        assert gap < 3 * SLOW_SYNC_SECONDS + watch.waited
+        assert healed <= 4 * ELECTION_SECONDS + watch.waited
+        if victims == "follower":
+            assert gap < SLOW_SYNC_SECONDS + watch.waited  # the other two are a quorum
+
+
+@pytest.mark.long
+@retry_if_starved
+def test_syncs_of_half_a_second_from_the_start_depose_nobody(tmp_path: Path) -> None:
+    """The log's next segment is made in the first half minute: 64 syncs of half a second."""
+
+    def environ(number: int) -> dict[str, str]:
+        path = tmp_path / f"orders-{number}"
+        path.write_text(json.dumps({"sync_seconds": SLOW_SYNC_SECONDS}))
+        return {"TROUPED_FAULT_IO": str(path)}
+
+    with (
+        Cluster(tmp_path, flags=FAST, environ=environ) as cluster,
+        detect_starvation(cluster.members),
+    ):
+        if not cluster.is_trouped:
+            pytest.skip("etcd has no such hook")
+        leader, term = cluster.leader(), cluster.term()
+        client = cluster.client(leader)
+        begun = time.monotonic()
+        while time.monotonic() < begun + 2 * FROZEN_SECONDS:
+            client.put(b"slow", b"1")
+
+        with timing_checks():
+            assert cluster.leader() is leader
+            assert cluster.term() == term
+
+
+@retry_if_starved
+def test_a_leader_whose_disk_fails_ends_and_the_others_go_on(
+    cluster: Cluster, history: History, watch: Stopwatch
+) -> None:
+    if not cluster.is_trouped:
+        pytest.skip("etcd has no such hook")
+    leader = cluster.leader()
+
+    with under_load(cluster, history) as (_, probe):
+        with ordered(cluster, [leader], sync_errno=5):
+            assert leader.process is not None
+            status = leader.process.wait(60.0)
+            without = probe.wait_after(time.monotonic())
+        leader.restart()
+
+    print(f"exit status {status}, next write after {without:.2f} s")  # noqa: T201
+    assert status == DATA_LOSS_STATUS
+    with timing_checks():
+        assert without <= 4 * ELECTION_SECONDS + watch.waited
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("what", ["member", *FROZEN_ACTORS])
+def test_20_freezes_heal_within_election_timeouts(
+    cluster: Cluster, history: History, what: str
+) -> None:
+    if not cluster.is_trouped and what != "member":
+        pytest.skip("only trouped has actors")
+    chance, rounds = Random(8), Rounds()
+    deaf = what in ("member", "raft-node", "transport")  # nobody hears a leader without these
+    for number in range(ROUNDS_SLOW):
+        with under_load(cluster, history, seed=number, interval=PROBE_SECONDS) as (_, probe):
+            leader, term = cluster.leader(), cluster.term()
+            victim = chance.choice(cluster.others(leader)) if number % 2 else leader
+            with cluster.frozen(victim, None if what == "member" else what):
+                time.sleep(chance.uniform(0.0, 4 * ELECTION_SECONDS))
+            rounds.healed.append(healed_after(cluster, time.monotonic(), probe))
+            might = SPLIT_TERMS if victim is leader and deaf else 0
+            rounds.terms.append((cluster.term() - term, might))
+
+    rounds.check(what)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("victims", ["follower", "leader", "all"])
+def test_20_times_slow_syncs_heal_within_election_timeouts(
+    cluster: Cluster, history: History, victims: str
+) -> None:
+    if not cluster.is_trouped:
+        pytest.skip("etcd has no such hook")
+    chance, rounds = Random(9), Rounds()
+    for number in range(ROUNDS_SLOW):
+        with under_load(cluster, history, seed=number, interval=PROBE_SECONDS) as (_, probe):
+            leader, term = cluster.leader(), cluster.term()
+            chosen = {
+                "leader": [leader],
+                "follower": [chance.choice(cluster.others(leader))],
+                "all": cluster.members,
+            }[victims]
+            for member in chosen:
+                order(cluster, member, sync_seconds=SLOW_SYNC_SECONDS)
+            time.sleep(chance.uniform(1.0, 6 * SLOW_SYNC_SECONDS))
+            for member in chosen:
+                order(cluster, member)
+            rounds.healed.append(healed_after(cluster, time.monotonic(), probe))
+            # A follower's first slow sync holds it up (ready.py), here for an election timeout:
+            # a leader that hears of nobody for so long steps down.
+            rounds.terms.append((cluster.term() - term, SPLIT_TERMS if victims == "all" else 0))
+
+    rounds.check(f"slow syncs of {victims}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_20_failing_disks_are_survived_within_election_timeouts(
+    cluster: Cluster, history: History, role: str
+) -> None:
+    """The member ends; the others go on; with a new disk and started again it is one of them."""
+    if not cluster.is_trouped:
+        pytest.skip("etcd has no such hook")
+    chance, without, back = Random(10), Rounds(), Rounds()
+    for number in range(ROUNDS_SLOW):
+        with under_load(cluster, history, seed=number, interval=PROBE_SECONDS) as (_, probe):
+            leader, term = cluster.leader(), cluster.term()
+            victim = leader if role == "leader" else chance.choice(cluster.others(leader))
+            order(cluster, victim, sync_errno=5)
+            assert victim.process is not None
+            assert victim.process.wait(60) == DATA_LOSS_STATUS
+            without.healed.append(probe.wait_after(time.monotonic()))
+            order(cluster, victim)
+            victim.restart()
+            back.healed.append(healed_after(cluster, time.monotonic(), probe))
+            might = SPLIT_TERMS if victim is leader else 0
+            back.terms.append((cluster.term() - term, might))
+
+    without.check(f"next write without the {role}")
+    back.check(f"{role} started again")

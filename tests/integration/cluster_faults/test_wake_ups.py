@@ -1,0 +1,81 @@
+"""Who is woken for the requests of a lone client: counted by the kernel, for all of a process."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster_faults.direct_links import wait_joined
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.cluster import Cluster
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+REQUESTS = 3000
+IDLE_SECONDS = 3.0
+RARELY = 0.5
+"""Wake-ups for a request; who takes part in each has one at least."""
+_SLEPT = re.compile(r"^voluntary_ctxt_switches:\s+(\d+)", re.MULTILINE)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(tmp_path, flags=["--gateways=1"]) as cluster:
+        if not cluster.is_trouped:
+            pytest.skip("etcd has no actors")
+        wait_joined(cluster)
+        yield cluster
+
+
+def wake_ups(pid: int) -> int:
+    tasks = Path(f"/proc/{pid}/task").iterdir()
+    return sum(int(_SLEPT.findall((task / "status").read_text())[0]) for task in tasks)
+
+
+def woken(cluster: Cluster, request: Callable[[Client], object]) -> list[str]:
+    """Return the actors that wake for most requests to the leader, beyond their own timers."""
+    leader = cluster.leader()
+    for follower in cluster.others(leader):
+        cluster.client(follower).close()  # one with clients is kept up to date
+    actors = [
+        (f"{'leader' if member is leader else 'follower'} {name}", pid)
+        for member in cluster.members
+        for name, pid in member.actors().items()
+    ]
+
+    def during(work: Callable[[], object]) -> tuple[float, list[int]]:
+        began, before = time.monotonic(), [wake_ups(pid) for _, pid in actors]
+        work()
+        more = [wake_ups(pid) - had for (_, pid), had in zip(actors, before, strict=True)]
+        return time.monotonic() - began, more
+
+    rested, idle = during(lambda: time.sleep(IDLE_SECONDS))
+    client = cluster.client(leader)
+    worked, busy = during(lambda: [request(client) for _ in range(REQUESTS)])
+    each = sorted(
+        (name, (often - anyway * worked / rested) / REQUESTS)
+        for (name, _), often, anyway in zip(actors, busy, idle, strict=True)
+    )
+    print("\n" + ", ".join(f"{name} {share:.2f}" for name, share in each))  # noqa: T201
+    return [name for name, share in each if share > RARELY]
+
+
+def test_a_read_wakes_the_gateway_and_the_raft_nodes_of_a_quorum(cluster: Cluster) -> None:
+    assert woken(cluster, lambda client: client.get(b"key")) == [
+        "follower raft-node",
+        "leader gateway-0",
+        "leader raft-node",
+    ]
+
+
+def test_a_put_wakes_these_and_the_leaders_applier(cluster: Cluster) -> None:
+    assert woken(cluster, lambda client: client.put(b"key", b"value")) == [
+        "follower raft-node",
+        "leader applier",
+        "leader gateway-0",
+        "leader raft-node",
+    ]

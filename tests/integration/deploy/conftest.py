@@ -1,0 +1,68 @@
+"""Three members for all who only read their metrics, and a Prometheus that scrapes them."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.support.deploy.promql import Prometheus
+from tests.support.supervisor.toys import eventually
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.pytest_trouped.member import free_port
+
+FOLDER = Path(__file__).parents[3] / "deploy" / "prometheus"
+PATIENCE = 60.0
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Each member has served a write and a read."""
+    with Cluster(tmp_path_factory.mktemp("deploy")) as running:
+        for member in running.members:
+            running.client(member).put(b"key", b"value")
+            running.client(member).get(b"key")
+        yield running
+
+
+@pytest.fixture(scope="session")
+def prometheus(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
+    """With our configuration, but in a hurry; skips the test where there is none."""
+    binary = shutil.which("prometheus")
+    if binary is None:
+        pytest.skip("needs prometheus (apt install prometheus)")
+    folder = tmp_path_factory.mktemp("prometheus")
+    shutil.copy(FOLDER / "alerts.yaml", folder)
+    config = yaml.safe_load((FOLDER / "prometheus.yaml").read_text())
+    config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
+    config["scrape_configs"][0]["static_configs"] = [{"targets": cluster.endpoints}]
+    (folder / "prometheus.yaml").write_text(yaml.safe_dump(config))
+    port = free_port()
+    command = [
+        binary,
+        f"--config.file={folder}/prometheus.yaml",
+        f"--storage.tsdb.path={folder}/data",
+        f"--web.listen-address=127.0.0.1:{port}",
+    ]
+    with (folder / "log").open("wb") as log:
+        process = subprocess.Popen(command, stdout=log, stderr=log)
+    asked = Prometheus(port)
+
+    def has_scraped() -> bool:
+        assert process.poll() is None, (folder / "log").read_text()
+        try:
+            found = asked.query("count_over_time(up[1m]) > 5")
+        except OSError:
+            return False
+        return len(found) == len(cluster.members)
+
+    try:
+        eventually(has_scraped, "all members are scraped", PATIENCE)
+        yield asked
+    finally:
+        process.kill()
+        process.wait()

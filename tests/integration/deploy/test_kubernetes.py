@@ -1,0 +1,192 @@
+"""The manifests: valid for the API, and what they start is a cluster that can be backed up."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.integration.deploy.conftest import PATIENCE
+from tests.support.deploy.containers import Containers
+from tests.support.netns import Network, unavailable
+from tests.support.supervisor.toys import eventually
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.member import Member
+
+FOLDER = Path(__file__).parents[3] / "deploy" / "kubernetes"
+OBJECTS: list[dict[str, Any]] = [
+    document
+    for path in sorted(FOLDER.glob("*.yaml"))
+    for document in yaml.safe_load_all(path.read_text())
+]
+VERSIONS = ("1.28", "1.37")
+SIZE = 3
+TROUPECTL = str(Path(sys.executable).parent / "troupectl")
+
+
+def find(kind: str, name: str) -> dict[str, Any]:
+    """Return the spec of an object."""
+    (found,) = (o for o in OBJECTS if o["kind"] == kind and o["metadata"]["name"] == name)
+    spec: dict[str, Any] = found["spec"]
+    return spec
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_the_api_takes_them(version: str) -> None:
+    library = pytest.importorskip("kubernetes_validate", reason="needs kubernetes-validate")
+
+    for document in OBJECTS:
+        assert library.validate(document, version, strict=True) == version
+
+
+def test_selectors_ports_and_volumes_lead_somewhere() -> None:
+    stateful = find("StatefulSet", "trouped")
+    labels = stateful["template"]["metadata"]["labels"]
+    pods = {"trouped": stateful["template"]["spec"]}
+    pods["backup"] = find("CronJob", "trouped-backup")["jobTemplate"]["spec"]["template"]["spec"]
+    selectors = [find("Service", name)["selector"] for name in ("trouped", "trouped-client")]
+    selectors += [stateful["selector"]["matchLabels"]]
+    selectors += [find("PodDisruptionBudget", "trouped")["selector"]["matchLabels"]]
+    selectors += [find("NetworkPolicy", "trouped")["podSelector"]["matchLabels"]]
+
+    assert all(selector.items() <= labels.items() for selector in selectors)
+    assert find("Service", stateful["serviceName"])["clusterIP"] == "None"
+    claims = {claim["metadata"]["name"] for claim in stateful["volumeClaimTemplates"]}
+    for pod in pods.values():
+        (container,) = pod["containers"]
+        mounted = {mount["name"] for mount in container["volumeMounts"]}
+        assert mounted == {volume["name"] for volume in pod["volumes"]} | claims
+        claims = set()
+
+
+def expanded(text: str, variables: Mapping[str, str]) -> str:
+    """Replace $(NAME) as Kubernetes does: what it does not know stays."""
+    return re.sub(r"\$\((.*?)\)", lambda match: variables.get(match[1], match[0]), text)
+
+
+class Pods:
+    """The StatefulSet's, as processes, with the probes of a kubelet."""
+
+    def __init__(self, network: Network, containers: Containers, folder: Path) -> None:
+        self.network = network
+        self.containers = containers
+        self.folder = folder
+        (self.container,) = find("StatefulSet", "trouped")["template"]["spec"]["containers"]
+
+    def start(self, ordinal: int, *more: str) -> None:
+        """Start one as the manifest says, behind the image's entry point."""
+        fields = {"metadata.name": f"trouped-{ordinal}", "metadata.namespace": "default"}
+        environ: dict[str, str] = {}
+        for entry in self.container["env"]:
+            source = entry.get("valueFrom")
+            text = fields[source["fieldRef"]["fieldPath"]] if source else entry["value"]
+            environ[entry["name"]] = expanded(text, environ)
+        arguments = [expanded(text, environ) for text in self.container["args"]]
+        data = {"/var/lib/trouped": self.folder / f"data-{ordinal}"}
+        self.containers.start(ordinal, ["trouped", *arguments, *more], environ, data)
+
+    def passes(self, ordinal: int, probe: str) -> bool:
+        """Ask as a kubelet does."""
+        asked = self.container[probe]["httpGet"]
+        ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
+        url = f"http://{self.network.address(ordinal)}:{ports[asked['port']]}{asked['path']}"
+        try:
+            with urllib.request.urlopen(
+                url, timeout=self.container[probe].get("timeoutSeconds", 1)
+            ):
+                return True
+        except (urllib.error.URLError, TimeoutError, ConnectionError):
+            return False
+
+    def become_ready(self, *ordinals: int) -> None:
+        """Wait until clients are sent to them."""
+
+        def are_ready() -> bool:
+            return all(self.passes(ordinal, "readinessProbe") for ordinal in ordinals)
+
+        eventually(are_ready, f"{ordinals} are ready", PATIENCE)
+
+
+@pytest.fixture
+def pods(tmp_path: Path) -> Iterator[Pods]:
+    """None runs yet. The last place on the network is for jobs."""
+    why_not = unavailable()
+    if why_not:
+        pytest.skip(why_not)
+    names = {f"trouped-{ordinal}.trouped.default.svc": ordinal for ordinal in range(SIZE)}
+    with (
+        Network(SIZE + 1) as network,
+        Containers(network, tmp_path, names | {"trouped-client": 1}) as containers,
+    ):
+        yield Pods(network, containers, tmp_path)
+
+
+@pytest.mark.e2e
+@pytest.mark.long
+def test_its_pods_become_a_cluster_whose_backup_restores(pods: Pods, tmp_path: Path) -> None:
+    pods.start(0)
+    eventually(lambda: pods.passes(0, "startupProbe"), "the first has started", PATIENCE)
+    eventually(lambda: pods.passes(0, "livenessProbe"), "it is alive", PATIENCE)
+    assert not pods.passes(0, "readinessProbe")
+    for ordinal in (1, 2):
+        pods.start(ordinal)
+    pods.become_ready(0, 1, 2)
+    with Client(f"{pods.network.address(2)}:2379") as client:
+        client.put(b"kept", b"1")
+
+    backup = back_up(pods, tmp_path)
+
+    restored = Member(tmp_path / "restored")
+    command = [TROUPECTL, "snapshot", "restore", str(backup), f"--data-dir={restored.data_dir}"]
+    subprocess.run(command, check=True)
+    with restored, Client(restored.endpoint) as client:
+        assert client.get(b"kept") == b"1"
+    grace = find("StatefulSet", "trouped")["template"]["spec"]["terminationGracePeriodSeconds"]
+    assert [pods.containers.stop(ordinal, grace) for ordinal in range(SIZE)] == [0] * SIZE
+
+
+def back_up(pods: Pods, folder: Path) -> Path:
+    """Run the job, at the last place of the network; return the file it has made."""
+    template = find("CronJob", "trouped-backup")["jobTemplate"]["spec"]["template"]
+    (job,) = template["spec"]["containers"]
+    command = [expanded(text, {}) for text in job["command"] + job["args"]]
+    mounted = folder / "backup"
+    mounted.mkdir()
+    pods.containers.run(SIZE, command, {"/backup": mounted})
+    (backup,) = mounted.iterdir()
+    assert re.fullmatch(r"trouped-[1-7]\.db", backup.name)
+    return backup
+
+
+@pytest.mark.e2e
+@pytest.mark.long
+def test_a_pod_that_has_lost_its_volume_is_replaced(pods: Pods) -> None:
+    """As docs/operating.md says: removed, added, and started with `existing`."""
+    for ordinal in range(SIZE):
+        pods.start(ordinal)
+    pods.become_ready(0, 1, 2)
+    pods.containers.stop(1)
+    shutil.rmtree(pods.folder / "data-1")
+
+    with Client(f"{pods.network.address(0)}:2379") as client:
+        asked = pb.MemberListRequest(linearizable=True)  # each has told its name
+        listed = client.call(asked, pb.MemberListResponse).members
+        (lost,) = [member for member in listed if member.name == "trouped-1"]
+        # Refused, as by etcd, until the others have noticed that it has gone.
+        removed = pb.MemberRemoveRequest(ID=lost.ID)
+        eventually(lambda: client.answer(removed, PATIENCE).ok, "it is removed", PATIENCE)
+        added = pb.MemberAddRequest(peerURLs=lost.peerURLs)
+        eventually(lambda: client.answer(added, PATIENCE).ok, "it is added again", PATIENCE)
+    pods.start(1, "--initial-cluster-state=existing")
+
+    pods.become_ready(1)

@@ -1,0 +1,88 @@
+"""Whatever the pages name is there, and they tell of today: no dates, no commits."""
+
+from __future__ import annotations
+
+import configparser
+import re
+from pathlib import Path
+
+import pytest
+
+from trouped.proxy.grpc.flags import OPTIONS as GRPC_PROXY
+from trouped.proxy.tcp_command import OPTIONS as GATEWAY
+from trouped.supervisor.config.flags import FLAGS
+from trouped.supervisor.config.flags_page import page
+
+ROOT = Path(__file__).parents[3]
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), ROOT / "storage" / "DESIGN.md"])
+FOREIGN = {
+    "build", "cluster", "command-timeout", "consistency", "endpoints", "home-dir", "learner",
+    "load", "now", "peer-urls", "shell", "sort-by", "stream", "system", "user",
+}  # fmt: skip
+"""Options of etcdctl, pip, docker and systemctl that the pages use."""
+
+
+def by_name(path: Path) -> str:
+    return str(path.relative_to(ROOT))
+
+
+def anchors(path: Path) -> set[str]:
+    """The anchors that GitHub gives to the headings of a page."""
+    headings = re.findall(r"^#+ (.+)$", path.read_text(), re.M)
+    return {re.sub(r"[^\w\- ]", "", text.lower()).replace(" ", "-") for text in headings}
+
+
+def test_the_page_of_flags_is_current() -> None:
+    """If not: `make flags-page`."""
+    assert (ROOT / "docs" / "flags.md").read_text() == page()
+
+
+@pytest.mark.parametrize("path", PAGES, ids=by_name)
+def test_links_lead_somewhere(path: Path) -> None:
+    for target in re.findall(r"\]\(([^)\s]+)\)", path.read_text()):
+        if not target.startswith("http"):
+            name, _, anchor = target.partition("#")
+            there = path.parent / name if name else path
+            assert there.exists(), target
+            assert not anchor or anchor in anchors(there), target
+
+
+@pytest.mark.parametrize("path", PAGES, ids=by_name)
+def test_files_that_are_named_exist(path: Path) -> None:
+    named = re.findall(r"`((?:[a-z_.]+/)+[\w.]*|[a-z_/]+\.(?:py|md|yaml))`", path.read_text())
+    near = [ROOT, path.parent, *(each for each in ROOT.glob("actors/*") if each.is_dir())]
+
+    assert [name for name in named if not any((folder / name).exists() for folder in near)] == []
+
+
+@pytest.mark.parametrize("path", PAGES, ids=by_name)
+def test_no_page_is_a_diary(path: Path) -> None:
+    assert not re.search(r"\b20\d\d-\d\d-\d\d\b|\bcommit [0-9a-f]{7}", path.read_text())
+
+
+def test_every_dependency_has_its_reason() -> None:
+    setup = configparser.ConfigParser()
+    setup.read(ROOT / "setup.cfg")
+    needed = re.findall(r"^[\w-]+", setup["options"]["install_requires"], re.M)
+    table = (ROOT / "ARCHITECTURE.md").read_text().partition("## Dependencies")[2]
+
+    assert set(needed) <= set(re.findall(r"^\| ([\w-]+)", table, re.M))
+
+
+def test_commands_and_options_that_are_named_exist() -> None:
+    text = "\n".join(path.read_text() for path in PAGES)
+    targets = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob("*/targets.mk")))
+    source = "".join(
+        path.read_text()
+        for folder in ("cli", "supervisor", "benchmarks", "tests")
+        for path in (ROOT / folder).rglob("*.py")
+    )
+    options = set(re.findall(r'"--([a-z0-9-]+)"', source)) | set(FLAGS) | FOREIGN
+    options |= set(re.findall(r'Option\(\s*"([a-z0-9-]+)"', source))
+    options |= {option.name for option in (*GATEWAY, *GRPC_PROXY)}
+
+    for name in re.findall(r"(?:`|^    )make ([a-z0-9-]+)", text, re.M):
+        assert re.search(rf"^{name}:", targets, re.M), name
+    for name in re.findall(r"`troupectl ([a-z]+)", text):
+        assert f'"{name}"' in source, name
+    assert set(re.findall(r"(?<![\w-])--([a-z][a-z0-9-]+)", text)) - options == set()

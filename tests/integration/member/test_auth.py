@@ -1,0 +1,335 @@
+"""Who must not get in, and what must no longer be told; the texts are etcd's."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import json
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+)
+from google.protobuf.message import Message
+
+from tests.compat.differential.auth.calls import NOBODY, Player, Step
+from tests.support.api.json_answers import Exchange
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.etcdpb.auth_pb2 import Permission
+from trouped.pytest_trouped.member import Member
+
+pytestmark = pytest.mark.e2e
+
+CHEAP: Final = "--bcrypt-cost=4"
+TTL: Final = 1
+PATIENCE: Final = 30.0
+INVALID: Final = "UNAUTHENTICATED: etcdserver: invalid auth token"
+DENIED: Final = "PERMISSION_DENIED: etcdserver: permission denied"
+NO_NAME: Final = "INVALID_ARGUMENT: etcdserver: user name is empty"
+WRONG: Final = "INVALID_ARGUMENT: etcdserver: authentication failed, invalid user ID or password"
+GET: Final = pb.RangeRequest(key=b"fruit/pear")
+PUT: Final = pb.PutRequest(key=b"fruit/pear", value=b"1")
+
+
+class Users:
+    """Those of one member; `#root` and others are known by their tokens once they logged in."""
+
+    def __init__(self, member: Member) -> None:
+        self.member = member
+        self.player = Player(member.endpoint)
+
+    def told(self, who: str, request: Message) -> str:
+        """Ask as somebody."""
+        return self.player.play(Step.of(who, request))
+
+    def does(self, who: str, *requests: Message) -> None:
+        """Ask for what must succeed."""
+        for request in requests:
+            told = self.told(who, request)
+            assert told.startswith("header"), f"{who} {request}: {told}"
+
+    def log_in(self, name: str, password: str = "secret") -> str:
+        """Return what stands for the token."""
+        who = f"#{name}"
+        self.does(who, pb.AuthenticateRequest(name=name, password=password))
+        return who
+
+    def add(self, name: str, *, role: str = "") -> str:
+        """Add a user, log in, and return what stands for the token."""
+        self.does("#root", pb.AuthUserAddRequest(name=name, password="secret"))
+        if role:
+            self.does("#root", pb.AuthUserGrantRoleRequest(user=name, role=role))
+        return self.log_in(name)
+
+    def restart(self, *flags: str) -> None:
+        """Start the member again, with other flags."""
+        self.player.__exit__()
+        self.member.flags = [CHEAP, *flags]
+        self.member.restart()
+        self.player = Player(self.member.endpoint)
+        self.log_in("root")
+
+
+@pytest.fixture(scope="module")
+def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Users]:
+    """A member with authentication on, and a role `fruit` for what begins with fruit/."""
+    with Member(tmp_path_factory.mktemp("auth"), flags=[CHEAP]) as member:
+        users = Users(member)
+        fruit = Permission(permType=Permission.READWRITE, key=b"fruit/", range_end=b"fruit0")
+        users.does(
+            NOBODY,
+            PUT,
+            pb.AuthUserAddRequest(name="root", password="secret"),
+            pb.AuthUserGrantRoleRequest(user="root", role="root"),
+            pb.AuthRoleAddRequest(name="fruit"),
+            pb.AuthRoleGrantPermissionRequest(name="fruit", perm=fruit),
+            pb.AuthEnableRequest(),
+        )
+        users.log_in("root")
+        yield users
+        users.player.__exit__()
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        GET,
+        PUT,
+        pb.DeleteRangeRequest(key=b"fruit/pear"),
+        pb.TxnRequest(success=[pb.RequestOp(request_range=GET)]),
+        pb.TxnRequest(failure=[pb.RequestOp(request_put=PUT)]),
+        pb.LeaseGrantRequest(ID=1, TTL=100),
+        pb.LeaseLeasesRequest(),
+        pb.LeaseTimeToLiveRequest(ID=1, keys=True),
+        pb.MemberListRequest(),
+        pb.StatusRequest(),
+        pb.HashKVRequest(),
+        pb.SnapshotRequest(),
+        pb.AuthUserListRequest(),
+        pb.AuthDisableRequest(),
+        pb.AuthUserAddRequest(name="mallory", options={"no_password": True}),
+    ],
+    ids=lambda request: type(request).__name__,
+)
+def test_nobody_gets_in(users: Users, request_: Message) -> None:
+    assert users.told(NOBODY, request_) == NO_NAME
+    assert users.told("guessed.1", request_) == INVALID
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [pb.LeaseGrantRequest(ID=7, TTL=60), pb.LeaseRevokeRequest(ID=6), PUT, GET, pb.StatusRequest()],
+    ids=lambda request: type(request).__name__,
+)
+def test_a_deleted_user_is_out(users: Users, request_: Message) -> None:
+    name = type(request_).__name__
+    gone = users.add(name, role="fruit")
+    users.does(gone, PUT)
+    users.does("#root", pb.LeaseGrantRequest(ID=6, TTL=60))
+
+    users.does("#root", pb.AuthUserDeleteRequest(name=name))
+
+    assert users.told(gone, request_) == INVALID
+    users.does("#root", pb.LeaseRevokeRequest(ID=6))
+
+
+def test_a_deleted_user_s_token_is_not_a_new_one_s(users: Users) -> None:
+    ida = users.add("ida", role="fruit")
+    users.does("#root", pb.AuthUserDeleteRequest(name="ida"))
+    token = users.player.tokens[ida]
+
+    users.add("ida", role="fruit")
+
+    assert users.told(token, GET) == INVALID
+
+
+def test_another_password_ends_all_that_the_old_one_gave(users: Users) -> None:
+    bert = users.add("bert", role="fruit")
+    users.does(bert, GET)
+
+    users.does("#root", pb.AuthUserChangePasswordRequest(name="bert", password="other"))
+
+    assert users.told(bert, GET) == INVALID
+    assert users.told("#old", pb.AuthenticateRequest(name="bert", password="secret")) == WRONG
+    users.does(users.log_in("bert", "other"), GET)
+
+
+def test_json_clients_bring_their_token_in_a_header(users: Users) -> None:
+    users.add("jane", role="fruit")
+
+    def post(path: str, body: str, **headers: str) -> tuple[int, str]:
+        answer = Exchange("POST", path, headers, body, 0, "").asked_of(users.member.endpoint)
+        return answer.status, answer.answer
+
+    _, answer = post("/v3/auth/authenticate", '{"name": "jane", "password": "secret"}')
+    token = json.loads(answer)["token"]
+    get = "/v3/kv/range", '{"key": "ZnJ1aXQvcGVhcg=="}'
+    told = [
+        post(*get, Authorization=token)[0],
+        post(*get, Authorization=f"Bearer {token}")[0],
+        post("/v3/kv/range", '{"key": "YQ=="}', Authorization=token),
+        post(*get),
+        post(*get, Authorization="guessed.1"),
+        post("/v3/auth/authenticate", '{"name": "jane", "password": "Secret"}'),
+    ]
+
+    assert told == [
+        200,
+        200,
+        (403, '{"code":7,"message":"etcdserver: permission denied"}'),
+        (400, '{"code":3,"message":"etcdserver: user name is empty"}'),
+        (401, '{"code":16,"message":"etcdserver: invalid auth token"}'),
+        (400, f'{{"code":3,"message":"{WRONG.partition(": ")[2]}"}}'),
+    ]
+
+
+def test_a_watch_ends_with_the_role_that_allowed_it(users: Users) -> None:
+    if not users.member.is_trouped:
+        pytest.skip("etcd looks at who watches only when the watch begins")
+    carl = users.add("carl", role="fruit")
+    watch = users.player.watch(carl)
+    create = pb.WatchCreateRequest(key=b"fruit/", range_end=b"fruit0")
+    opened = watch.ask(pb.WatchRequest(create_request=create), 0)
+
+    users.does("#root", pb.AuthUserRevokeRoleRequest(name="carl", role="fruit"), PUT)
+    progress = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
+    told = watch.ask(progress, users.player.revision)
+    again = watch.ask(pb.WatchRequest(create_request=create), 0)
+    watch.close()
+
+    assert opened == "header { } created: true"
+    reason = (
+        'cancel_reason: "rpc error: code = PermissionDenied desc = etcdserver: permission denied"'
+    )
+    assert told == f"header {{ }} canceled: true {reason}"
+    assert again == f"header {{ }} watch_id: -1 created: true canceled: true {reason}"
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [pb.LeaseKeepAliveRequest(ID=8), pb.LeaseGrantRequest(ID=9, TTL=60), PUT, GET],
+    ids=lambda request: type(request).__name__,
+)
+def test_strangers_are_out_from_the_moment_it_is_on(users: Users, request_: Message) -> None:
+    users.does("#root", pb.AuthDisableRequest())
+    users.does(NOBODY, pb.LeaseGrantRequest(ID=8, TTL=60))
+
+    users.does(NOBODY, pb.AuthEnableRequest())
+
+    assert users.told(NOBODY, request_) == NO_NAME
+    users.does(users.log_in("root"), pb.LeaseRevokeRequest(ID=8))
+
+
+def test_a_restart_changes_no_rights(users: Users) -> None:
+    dora, emil = users.add("dora", role="fruit"), users.add("emil", role="fruit")
+    users.does(dora, PUT)
+    users.does("#root", pb.AuthUserRevokeRoleRequest(name="dora", role="fruit"))
+    users.does("#root", pb.AuthUserDeleteRequest(name="emil"))
+    tokens = users.player.tokens
+
+    users.restart()
+
+    assert users.told(NOBODY, GET) == NO_NAME
+    assert users.told(tokens[emil], GET) == INVALID
+    assert users.told(tokens[dora], GET) in (DENIED, INVALID)  # etcd's simple tokens are gone
+    assert users.told(users.log_in("dora"), GET) == DENIED
+    users.does(users.add("fred", role="fruit"), PUT)
+
+
+@pytest.mark.long
+def test_a_token_not_used_for_its_time_is_over(users: Users) -> None:
+    gina = users.add("gina", role="fruit")
+    users.restart(f"--auth-token-ttl={TTL}")
+    took = float(TTL)
+    while took >= TTL:  # again, if the machine was too busy to use the token in time
+        before = time.monotonic()
+        users.log_in("gina")
+        used = users.told(gina, GET)
+        took = time.monotonic() - before
+
+    assert used.startswith("header")
+    pause = 2 * TTL + 0.5  # etcd looks once a second
+    time.sleep(pause)
+    while users.told(gina, GET) != INVALID:  # the use before was noted late, and this is another
+        assert pause < PATIENCE
+        pause *= 2
+        time.sleep(pause)
+
+
+# --- signed tokens --------------------------------------------------------------------------------
+
+
+def _pem(key: rsa.RSAPrivateKey) -> tuple[bytes, bytes]:
+    """Return the private and the public key."""
+    return (
+        key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()),
+        key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo),
+    )
+
+
+def _part(data: Any) -> str:
+    """Return a part of a token: bytes or JSON."""
+    data = data if isinstance(data, bytes) else json.dumps(data).encode()
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def _signed_by_hand(claims: dict[str, Any], secret: bytes) -> str:
+    """Sign as if the public key were a secret that both sides know."""
+    body = f"{_part({'alg': 'HS256', 'typ': 'JWT'})}.{_part(claims)}"
+    return f"{body}.{_part(hmac.digest(secret, body.encode(), hashlib.sha256))}"
+
+
+def _sign_tokens(users: Users, folder: Path) -> tuple[bytes, bytes]:
+    """Start the member again with tokens that are signed; return the keys."""
+    private, public = _pem(rsa.generate_private_key(65537, 2048))
+    (folder / "private").write_bytes(private)
+    (folder / "public").write_bytes(public)
+    keys = f"priv-key={folder}/private,pub-key={folder}/public"
+    users.restart(f"--auth-token=jwt,{keys},sign-method=RS256,ttl=10m")
+    return private, public
+
+
+@pytest.mark.long
+def test_only_tokens_signed_by_the_members_are_taken(users: Users, tmp_path: Path) -> None:
+    private, public = _sign_tokens(users, tmp_path)
+    another = rsa.generate_private_key(65537, 2048)
+
+    issued = users.player.tokens["#root"]
+    claims = jwt.decode(issued, options={"verify_signature": False})
+    assert users.told(jwt.encode(claims, private, "RS256"), GET).startswith("header")
+    head, body, signature = issued.split(".")
+    forged = {
+        "another key": jwt.encode(claims, _pem(another)[0], "RS256"),
+        "another method": jwt.encode(claims, private, "RS512"),
+        "none": jwt.encode(claims, None, "none"),
+        "none, in capitals": f"{_part({'alg': 'NONE'})}.{_part(claims)}.",
+        "the public key as a secret": _signed_by_hand(claims, public),
+        "no signature": f"{head}.{body}.",
+        "another body": f"{head}.{_part(claims | {'x': 1})}.{signature}",
+        "over": jwt.encode(claims | {"exp": int(time.time()) - 1}, private, "RS256"),
+        "no user": jwt.encode({"exp": claims["exp"], "revision": 1}, private, "RS256"),
+    }
+    told = {kind: users.told(token, GET) for kind, token in forged.items()}
+    assert told == dict.fromkeys(forged, INVALID)
+
+
+def test_a_signed_token_does_not_outlive_its_user(users: Users, tmp_path: Path) -> None:
+    _sign_tokens(users, tmp_path)
+    hans = users.add("hans", role="fruit")
+    users.does(hans, PUT)
+
+    users.does("#root", pb.AuthUserDeleteRequest(name="hans"))
+
+    old = "INVALID_ARGUMENT: etcdserver: revision of auth store is old"
+    assert users.told(hans, GET) == old
+    assert users.told(hans, PUT) == old

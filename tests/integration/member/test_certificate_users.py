@@ -1,0 +1,80 @@
+"""With --client-cert-auth a certificate's name is a user's; pages and health checks need none."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+
+from tests.support.certificates import Pair
+from tests.support.member.tls import HEALTHY, PATIENCE, TROUPECTL, SecureMember, connect, health
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.etcdpb.auth_pb2 import Permission
+
+pytestmark = pytest.mark.e2e
+NONE = {"no_password": True}
+
+
+@contextmanager
+def known_as(member: SecureMember, pair: Pair) -> Iterator[Any]:
+    """Give `ask(method, request)`, which returns why a call is refused, "" if it is not."""
+    credentials = grpc.ssl_channel_credentials(
+        member.authority.path.read_bytes(), pair.key.read_bytes(), pair.cert.read_bytes()
+    )
+    with grpc.secure_channel(f"localhost:{member.tls_port}", credentials) as channel:
+
+        def ask(method: str, request: Any) -> str:
+            call = channel.unary_unary(f"/etcdserverpb.{method}")
+            try:
+                call(request.SerializeToString(), timeout=PATIENCE)
+            except grpc.RpcError as error:
+                return str(error.details())  # type: ignore[attr-defined]
+            return ""
+
+        yield ask
+
+
+def as_json(member: SecureMember, pair: Pair, path: str, body: str) -> str:
+    """Post JSON; return the whole answer."""
+    head = f"POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"
+    with connect(member, pair) as link:
+        link.sendall(f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode())
+        return b"".join(iter(lambda: link.recv(4096), b"")).decode()
+
+
+def test_who_has_a_certificate_is_whom_it_names(tmp_path: Path) -> None:
+    with SecureMember(tmp_path) as member:
+        root, alice = (member.authority.issue(name) for name in ("root", "alice"))
+        fruit = Permission(permType=Permission.READWRITE, key=b"fruit")
+        with known_as(member, root) as ask:
+            for method, request in {
+                "Auth/UserAdd": pb.AuthUserAddRequest(name="root", options=NONE),
+                "Auth/UserGrantRole": pb.AuthUserGrantRoleRequest(user="root", role="root"),
+                "Auth/RoleAdd": pb.AuthRoleAddRequest(name="r"),
+                "Auth/RoleGrantPermission": pb.AuthRoleGrantPermissionRequest(name="r", perm=fruit),
+                "Auth/AuthEnable": pb.AuthEnableRequest(),
+            }.items():
+                assert ask(method, request) == "", method
+            assert ask("Auth/UserAdd", pb.AuthUserAddRequest(name="alice", options=NONE)) == ""
+            grant = pb.AuthUserGrantRoleRequest(user="alice", role="r")
+            assert ask("Auth/UserGrantRole", grant) == ""
+
+        with known_as(member, alice) as ask:
+            assert ask("KV/Put", pb.PutRequest(key=b"fruit")) == ""
+            assert ask("KV/Put", pb.PutRequest(key=b"stone")) == "etcdserver: permission denied"
+
+        # etcd's gateway speaks to the server by a certificate of its own: it names no user.
+        answer = as_json(member, alice, "/v3/kv/put", '{"key": "ZnJ1aXQ="}')
+        assert answer.startswith("HTTP/1.1 400")
+        assert "CommonName of client sending a request against gateway will be ignored" in answer
+
+        assert health(member, alice) == HEALTHY
+        checked = subprocess.run(
+            [TROUPECTL, "health", f"--data-dir={member.data_dir}", "--timeout=60"], check=False
+        )
+        assert checked.returncode == 0

@@ -1,0 +1,112 @@
+"""SIGTERM ends a member soon, whatever its clients have open."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import time
+from pathlib import Path
+
+import grpc
+import pytest
+
+from tests.support.retry import detect_starvation, retry_if_starved
+from tests.support.stopwatch import Stopwatch, quick_folder
+from tests.support.supervisor.toys import eventually
+from tests.support.timing import check_ok, checked_afterwards, timing_checks
+from tests.support.watch.streams import Watches
+from trouped.actors.gateway.listeners import DRAIN_SECONDS
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.member import Member
+
+pytestmark = pytest.mark.e2e
+
+STOP_SECONDS_MAX = 1.5
+SYNC_SECONDS = 3.0  # of those that a member gives to answers under way
+
+
+@pytest.mark.alone
+@pytest.mark.parametrize("streams", [0, 1, 50])
+def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
+    with quick_folder() as folder, Member(folder) as member, Watches(member.endpoint) as watches:
+        for _ in range(streams):
+            watches.stream().watch(b"a")
+
+        assert member.process is not None
+        watch = Stopwatch.over(member)
+        os.kill(member.pid, signal.SIGTERM)
+        took = watch.until_end(member.process)
+        status = member.process.returncode
+        log = member.log
+
+    print(f"{streams} streams open: stopped after {took:.2f} s")  # noqa: T201
+    assert status == 0
+    assert took < STOP_SECONDS_MAX
+    assert '"caller":"stderr"' not in log  # nor does any process end in disorder
+
+
+def refuses(member: Member) -> bool:
+    """Whether a member that still runs takes no connections."""
+    assert member.process is not None
+    assert member.process.poll() in (None, 0)
+    with timing_checks():
+        assert member.process.poll() is None, "it has ended"
+    try:
+        socket.create_connection(("127.0.0.1", member.client_port), 5).close()
+    except ConnectionRefusedError:
+        return True
+    except ConnectionResetError:  # just before the port was closed
+        return False
+    return False
+
+
+@pytest.mark.long
+@retry_if_starved
+def test_a_put_under_way_is_answered_and_nobody_new_is_taken(tmp_path: Path) -> None:
+    control = tmp_path / "faults.json"
+    with (
+        Member(tmp_path, environ={"TROUPED_FAULT_IO": str(control)}) as member,
+        Client(member.endpoint) as client,
+        detect_starvation([member]),
+    ):
+        client.put(b"a", b"1")
+        control.write_text(json.dumps({"sync_seconds": SYNC_SECONDS}))
+        put = client.begin(pb.PutRequest(key=b"a", value=b"2"))
+        client.get(b"a", serializable=True)  # behind it on the same connection: it has arrived
+        assert member.process is not None
+
+        os.kill(member.pid, signal.SIGTERM)
+        with checked_afterwards(lambda: check_ok(put())):
+            eventually(lambda: refuses(member), "nobody new is taken")
+        control.write_text("{}")
+
+        assert member.process.wait(60) == 0
+
+
+@pytest.mark.long
+def test_a_backup_under_way_is_sent_to_its_end(tmp_path: Path) -> None:
+    with (
+        Member(tmp_path) as member,
+        Client(member.endpoint) as client,
+        grpc.insecure_channel(member.endpoint) as channel,
+    ):
+        for number in range(30):
+            client.put(b"%d" % number, bytes(1_000_000))
+        call = channel.unary_stream(
+            "/etcdserverpb.Maintenance/Snapshot",
+            request_serializer=pb.SnapshotRequest.SerializeToString,
+            response_deserializer=pb.SnapshotResponse.FromString,
+        )
+        backup = call(pb.SnapshotRequest())
+        next(backup)
+        assert member.process is not None
+
+        os.kill(member.pid, signal.SIGTERM)
+        time.sleep(2 * DRAIN_SECONDS)
+        rest = list(backup)
+
+        assert rest[-1].remaining_bytes == 0
+        assert member.process.wait(60) == 0

@@ -1,0 +1,124 @@
+"""A member that was away for longer than the log is kept gets the tree of v2 by a snapshot."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from tests.support.cluster_faults.snapshots import installed
+from tests.support.cluster_faults.timing import FAST
+from tests.support.member.v2_client import Answer, V2Client
+from tests.support.member.v2_load import Stream
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+
+pytestmark = [pytest.mark.e2e, pytest.mark.long]
+
+CLIENTS = 4
+SNAPSHOTS = ("--snapshot-count=50", "--snapshot-catchup-entries=10")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    flags = [*FAST, *SNAPSHOTS, "--enable-v2", "--enable-faults"]
+    with Cluster(tmp_path_factory.mktemp("v2"), flags=flags) as running:
+        yield running
+
+
+def fill(member: ClusterMember, count: int) -> None:
+    """Put so many numbers into a queue or more, in at least a quarter as many entries."""
+
+    def post(_: int) -> None:
+        with V2Client(member.endpoint) as client:
+            for number in range(count // CLIENTS):
+                while (answer := client.post("/queue", value=number)).status != 201:
+                    assert answer.status == 500, answer  # two members, and one stood still too long
+
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        list(pool.map(post, range(CLIENTS)))
+
+
+def cut_to(member: ClusterMember) -> int:
+    """Return the index up to which a member has let go of its log."""
+    return max(map(int, re.findall(r'"compact_index":(\d+)', member.log)), default=0)
+
+
+def lasting(answer: Answer) -> Any:
+    """Return what an answer says, without what changes by the second."""
+    found = json.loads(
+        answer.text, object_hook=lambda node: {name: node[name] for name in node if name != "ttl"}
+    )
+    return answer.status, answer.headers["X-Etcd-Index"], found
+
+
+def test_the_tree_its_events_and_its_ttls_come_with_a_snapshot(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    follower = cluster.others(leader)[0]
+    with V2Client(leader.endpoint) as there:
+        first = there.put("/d/changes", value="before").index
+        there.put("/d/goes", value="before")
+        cluster.wait_applied()
+        follower.kill()
+        there.put("/d/changes", value="after", prevValue="before")
+        there.delete("/d/goes")
+        there.put("/d/_hidden/stays", value="after", ttl=1000)
+        fill(leader, 1100)
+        born = there.put("/d/mortal", value="after", ttl=6).index
+
+        follower.spawn()
+        cluster.wait_for(lambda: installed(follower) > 0, "it has a snapshot")
+        cluster.wait_ready()
+        cluster.wait_applied()
+
+        with V2Client(follower.endpoint) as here:
+            newest = here.get("/").index
+            asks: list[Callable[[V2Client], Answer]] = [
+                lambda client: client.get("/", recursive=True),
+                lambda client: client.get("/d", recursive=True, quorum=True),
+                lambda client: client.get("/d/_hidden", recursive=True),
+                lambda client: client.get("/d/goes"),
+                *[
+                    lambda client, index=index: client.get(
+                        "/", recursive=True, wait=True, waitIndex=index
+                    )
+                    for index in (first, newest - 999, newest - 500, newest)
+                ],
+            ]
+            for ask in asks:  # something may expire between two answers
+                cluster.wait_for(
+                    lambda ask=ask: lasting(ask(here)) == lasting(ask(there)), "they agree"
+                )
+            assert here.get("/", wait=True, waitIndex=first).json["errorCode"] == 401
+
+            stream = Stream(follower.endpoint, "/d", born + 1)  # on a slow machine it has expired
+            heir = pb.MoveLeaderRequest(targetID=cluster.status(follower).header.member_id)
+            cluster.client(cluster.leader()).call(heir, pb.MoveLeaderResponse)
+            event = stream.next()
+
+    assert (event["action"], event["node"]["key"]) == ("expire", "/d/mortal")
+
+
+def test_a_watch_that_was_open_meanwhile_misses_nothing(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    follower = cluster.others(leader)[0]
+    before = installed(follower)
+    with V2Client(leader.endpoint) as client:
+        client.put("/queue", dir=True)
+        cluster.wait_applied()
+        index = client.get("/").index
+        stream = Stream(follower.endpoint, "/queue", index + 1)
+
+        follower.faults.cut(seconds=600)
+        reached = cluster.status(follower).raftAppliedIndex
+        fill(leader, 400)
+        cluster.wait_for(lambda: cut_to(leader) > reached, "the log lacks what it needs")
+        follower.faults.heal()
+        cluster.wait_for(lambda: installed(follower) > before, "it has another snapshot")
+
+        told = [event["node"]["modifiedIndex"] for event in stream.read(400)]
+    assert told == list(range(index + 1, index + 401))

@@ -1,0 +1,247 @@
+"""Explanations of real requests: what they are, what they wait behind, and for whom."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.retry import retry_if_starved
+from tests.support.supervisor.toys import eventually
+from tests.support.timing import LONG_REQUEST_TIMEOUT, timing_checks, wait_in_time
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe import explain, fault_client
+from trouped.observe.member_view import MemberView
+from trouped.observe.recorder import recorder
+from trouped.pytest_trouped.client import Answer, Client
+from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.pytest_trouped.member import Member
+
+pytestmark = pytest.mark.e2e
+SLOW_MS = 400
+KEYS = 20_000
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    folder = tmp_path_factory.mktemp("explained")
+    # No slow disk costs an election here: it would be told of instead.
+    flags = ["--enable-faults", "--gateways=1", "--election-timeout=4000"]
+    with Cluster(folder, flags=flags) as made:
+        yield made
+
+
+@pytest.fixture
+def slow_disks(cluster: Cluster) -> Iterator[Callable[..., None]]:
+    def slow(*members: ClusterMember) -> None:
+        eventually(lambda: is_quick(cluster), "what was slow before is over")
+        for member in members:
+            fault_client.inject(member.view, "fsync-slow", "", ms=SLOW_MS, **{"for": 20.0})
+
+    yield slow
+    for member in cluster.members:
+        fault_client.inject(member.view, "heal", "")
+
+
+def is_quick(cluster: Cluster) -> bool:
+    """Whether one of a few puts through every member is quick: with a slow disk none would be."""
+    took: dict[str, float] = {}
+    for member in cluster.members * 3:
+        began = time.monotonic()
+        cluster.client(member).put(b"a", b"1")
+        took[member.name] = min(took.get(member.name, 60.0), time.monotonic() - began)
+    return max(took.values()) < SLOW_MS / 4000
+
+
+def identity(cluster: Cluster, member: ClusterMember) -> str:
+    return f"{cluster.status(member).header.member_id:x}"
+
+
+def explained(view: MemberView, since_ns: int, operation: str) -> dict[str, Any]:
+    """Return the slowest that began after a moment and is of an operation; it has a verdict."""
+    found: list[dict[str, Any]] = explain.explain(view, limit=1000)["slowest"]
+    ours = (one for one in found if one["began_ns"] >= since_ns and operation in one["operations"])
+    return next(ours, {"finished": False, "verdict": ""})
+
+
+def slow_put(cluster: Cluster, member: ClusterMember, since_ns: int) -> dict[str, Any]:
+    """Put until one was slow; return what is said of it."""
+    with Client(member.endpoint) as client:
+
+        def is_slow() -> bool:
+            began = time.monotonic()
+            client.put(b"a", b"1")
+            return time.monotonic() - began > 0.9 * SLOW_MS / 1000
+
+        eventually(is_slow, "a put is slow")
+    # The client may know of its end before the record of it is there.
+    eventually(lambda: explained(member.view, since_ns, "Put")["finished"], "its end is recorded")
+    one = explained(member.view, since_ns, "Put")
+    with timing_checks():
+        assert one["total_ns"] > 0.9 * SLOW_MS * 1e6
+    assert " ms, Put: " in one["verdict"]
+    return one
+
+
+@retry_if_starved
+def test_a_slow_disk_of_the_leader_is_the_leaders_own_sync(
+    cluster: Cluster, slow_disks: Callable[..., None]
+) -> None:
+    leader = cluster.leader()
+    slow_disks(leader)
+    since = time.monotonic_ns()
+
+    one = slow_put(cluster, leader, since)
+
+    with timing_checks():  # a verdict names the step that took longest
+        assert one["verdict"].endswith("in raft-node, syncing the log")
+
+
+@retry_if_starved
+def test_slow_disks_of_followers_are_a_quorum_waited_for(
+    cluster: Cluster, slow_disks: Callable[..., None]
+) -> None:
+    leader = cluster.leader()
+    followers = cluster.others(leader)
+    slow_disks(*followers)
+    since = time.monotonic_ns()
+
+    one = slow_put(cluster, leader, since)
+
+    said = one["verdict"].partition(": ")[2]
+    head, _, who = said.partition("in raft-node, waiting for a quorum of followers: ")
+    with timing_checks():
+        assert head, one
+    assert who in {f"{identity(cluster, member)} answered last" for member in followers}
+
+
+@retry_if_starved
+def test_who_has_not_answered_a_leader_yet_is_named(
+    cluster: Cluster, slow_disks: Callable[..., None]
+) -> None:
+    leader = cluster.leader()
+    followers = cluster.others(leader)
+    names = {identity(cluster, member) for member in followers}
+    slow_disks(*followers)
+    with Client(leader.endpoint) as client:
+        seen: list[str] = []
+
+        def is_told() -> bool:
+            since = time.monotonic_ns()
+            answer = client.begin(pb.PutRequest(key=b"a"))
+            time.sleep(0.6 * SLOW_MS / 1000)
+            one = explained(leader.view, since, "Put")
+            answer()
+            seen.append(one["verdict"])
+            return not one["finished"] and "no answer yet of" in one["verdict"]
+
+        wait_in_time(is_told, "an open put is told of", 20.0)
+    said, _, who = seen[-1].partition(": no answer yet of ")
+    assert said.startswith("not answered for ")
+    assert said.endswith("in raft-node, waiting for a quorum of followers")
+    assert set(who.split(", ")) <= names
+
+
+@retry_if_starved
+def test_a_follower_waits_for_its_leader(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
+    leader = cluster.leader()
+    asked, other = cluster.others(leader)
+    name = identity(cluster, leader)
+    slow_disks(leader, other)  # with one of them there is a quorum
+    since = time.monotonic_ns()
+
+    one = slow_put(cluster, asked, since)
+
+    with timing_checks():
+        assert one["verdict"].endswith(f"in raft-node, waiting for the leader: {name}")
+
+
+def test_a_linearizable_read_is_named_and_waits_for_a_quorum(cluster: Cluster) -> None:
+    leader, since = cluster.leader(), time.monotonic_ns()
+    with Client(leader.endpoint) as client:
+        client.range(pb.RangeRequest(key=b"a"))
+
+    # The client may know of its end before the record of it is there.
+    eventually(lambda: ", Range: " in explained(leader.view, since, "Range")["verdict"], "it is")
+    assert explained(leader.view, since, "Range")["kind"] == "read"
+
+
+@pytest.fixture
+def member(tmp_path: Path) -> Iterator[Member]:
+    with Member(tmp_path, flags=["--gateways=1", LONG_REQUEST_TIMEOUT]) as made:
+        yield made
+
+
+def test_operations_in_a_batch_are_named_and_so_is_what_was_waited_behind(member: Member) -> None:
+    view = member.view
+    with Client(member.endpoint) as client:
+
+        def waited() -> bool:
+            """Delete, and put meanwhile: that is over soon, and we may come too late."""
+            fill(client)
+            since = time.monotonic_ns()
+            deleting = client.begin(pb.DeleteRangeRequest(key=b"k", range_end=b"l"), timeout=60.0)
+            while not view.doing_operations("applier") and time.monotonic_ns() - since < 10**9:
+                time.sleep(0.001)
+            running = view.sample("applier")
+            put = pb.RequestOp(request_put=pb.PutRequest(key=b"a"))
+            assert client.answer(pb.TxnRequest(success=[put]), timeout=60.0).ok
+            assert deleting().ok
+            behind, itself = (explained(view, since, name) for name in ("Txn", "DeleteRange"))
+            flushes = [row["operations"] for row in recorder(view, "applier") if row["operations"]]
+            print(running.doing, behind["verdict"], itself["verdict"], flushes)  # noqa: T201
+            return (
+                running.doing == "Flush"
+                and "waiting in applier's mailbox behind DeleteRange" in behind["verdict"]
+                and itself["verdict"].endswith("in applier, in DeleteRange")
+                and ["DeleteRange"] in flushes
+            )
+
+        eventually(waited, "a put waits behind it", 180.0)
+
+
+def test_a_put_that_waits_behind_the_pruning_of_a_compaction_says_so(member: Member) -> None:
+    view = member.view
+    spans: list[dict[str, Any]] = []
+    flushes: list[list[str]] = []
+    with Client(member.endpoint) as client:
+
+        def waited() -> bool:
+            fill(client)
+            since = time.monotonic_ns()
+            revision = client.put(b"a", b"1")
+            compacting = client.begin(pb.CompactionRequest(revision=revision, physical=True), 60.0)
+            while not spans and time.monotonic_ns() - since < 1_000_000_000:
+                client.put(b"a", b"2")
+                found = explain.explain(view, limit=1000)["slowest"]
+                writes = [one for one in found if one["began_ns"] >= since]
+                spans.extend(s for one in writes for s in one["spans"] if "Compact" in s["behind"])
+            flushes.extend(row["operations"] for row in recorder(view, "applier"))
+            assert compacting().ok
+            return bool(spans)
+
+        eventually(waited, "a put waits behind it", 180.0)
+
+    assert {span["actor"] for span in spans} == {"applier"}
+    assert any("Compact" in operations for operations in flushes)
+
+
+def fill(client: Client) -> None:
+    """Put KEYS keys, a hundred at once, and no more at a time than is carried out in time."""
+    for first in range(0, KEYS, KEYS // 10):
+        answers: list[Callable[[], Answer]] = [
+            client.begin(
+                pb.TxnRequest(
+                    success=[
+                        pb.RequestOp(request_put=pb.PutRequest(key=b"k%06d" % number))
+                        for number in range(begun, begun + 100)
+                    ]
+                ),
+                timeout=60.0,
+            )
+            for begun in range(first, first + KEYS // 10, 100)
+        ]
+        assert all(answer().ok for answer in answers)

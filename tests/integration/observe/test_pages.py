@@ -1,0 +1,341 @@
+"""`/debug/actors`: the JSON over HTTP, and the page in a real browser."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import signal
+import threading
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.observe.chromium import Browser, chromium
+from tests.support.retry import retry_if_starved, run_with_retries
+from tests.support.stopwatch import Stopwatch
+from tests.support.supervisor.toys import eventually
+from tests.support.timing import (
+    timing_checks,
+)
+from trouped.actors.gateway.http import debug_actors
+from trouped.actors.gateway.http.debug_actors import Rates
+from trouped.actors.metrics.actor import BUCKET_BITS, buckets
+from trouped.cli.troupectl import run
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
+from trouped.transport.shm.latency import BUCKETS, Durations
+
+SECRET = b"pa55word"
+IMAGES = Path(__file__).parents[3] / "docs" / "images"
+browser_needed = pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
+    flags = ["--warning-unary-request-duration=1h"]  # no put is slow, whatever it takes
+    folder = tmp_path_factory.mktemp("pages")
+    with Member(folder, flags=flags) as made, Client(made.endpoint) as client:
+        assert client.answer(pb.PutRequest(key=b"a", value=SECRET)).ok
+        yield made
+
+
+def get(member: Member, path: str) -> Any:
+    with urllib.request.urlopen(f"{member.url}/debug/actors{path}", timeout=10) as answer:
+        return json.load(answer)
+
+
+def status(member: Member, path: str) -> int:
+    try:
+        with urllib.request.urlopen(f"{member.url}/debug/actors{path}", timeout=10) as answer:
+            return int(answer.status)
+    except urllib.error.HTTPError as error:
+        return error.code
+
+
+@pytest.mark.e2e
+def test_the_tree_and_top_tell_of_every_actor(member: Member) -> None:
+    names = [child["name"] for child in get(member, "/tree.json")["children"]]
+    top = get(member, "/top.json")
+
+    assert [row["name"] for row in top["actors"]] == names
+    assert {"applier", "raft-node", "gateway-0"} <= set(names)
+    assert all(row["pss_bytes"] > 0 for row in top["actors"])
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize("kind", ["recorder", "state", "peek", "tap"])
+def test_what_is_told_of_an_actor_holds_no_value(member: Member, kind: str) -> None:
+    found = get(member, f"/{kind}/applier.json")
+
+    assert SECRET.decode() not in json.dumps(found)
+    if kind != "tap":
+        assert found
+
+
+@pytest.mark.e2e
+def test_edges_events_slow_requests_and_crashes_are_served(member: Member) -> None:
+    edges = {(edge["sender"], edge["receiver"]): edge for edge in get(member, "/edges.json")}
+    explained = get(member, "/explain.json")
+
+    assert edges["gateway-0", "raft-node"]["sent"] > 0
+    assert "started" in {event["event"] for event in get(member, "/events.json")}
+    assert {one["kind"] for one in explained["slowest"]} >= {"write"}
+    assert get(member, "/crashes.json") == []
+    assert get(member, "/slow.json")["slow"] == 0
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize(
+    "path", ["/nothing.json", "/state/nobody.json", "/state", "/tree", "/../x"]
+)
+def test_what_there_is_not_is_not_found(member: Member, path: str) -> None:
+    assert status(member, path) == 404
+
+
+@pytest.mark.long
+@pytest.mark.e2e
+def test_explain_takes_over_http_what_the_command_takes(
+    member: Member, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with Client(member.endpoint) as client:
+        for _ in range(12):
+            assert client.answer(pb.PutRequest(key=b"a", value=SECRET)).ok
+
+    everything = get(member, "/explain.json?limit=1000")
+    totals = sorted((one["total_ns"] for one in everything["slowest"]), reverse=True)
+    middle_ms = totals[5] / 1e6
+    some = get(member, f"/explain.json?over={middle_ms}&limit=3")
+    kept = partial(get, member, "/explain.json?kept&over=0&limit=1")
+    command = ["explain", "--limit=2", "--json", "--run-dir", str(member.view.run_dir)]
+
+    assert everything["explained"] == len(totals) >= 12
+    assert [one["total_ns"] for one in some["slowest"]] == totals[:3]
+    assert some["explained"] == 6
+    assert get(member, "/explain.json?over=1000s")["slowest"] == []
+    assert get(member, "/explain.json?over=0.000001s&limit=0")["slowest"] == []
+    assert len(get(member, "/explain.json")["slowest"]) == 10
+    assert set(kept()) == {"explained", "slow", "slowest"}
+    with Client(member.endpoint) as client:
+        again = pb.PutRequest(key=b"a", value=SECRET)
+        eventually(lambda: client.answer(again).ok and kept()["slowest"], "a sample is kept")
+    assert len(kept()["slowest"]) == 1
+
+    def told_alike() -> bool:  # unless the oldest were written over between the two
+        some = get(member, f"/explain.json?over={middle_ms}&limit=2")
+        assert run([*command, f"--over={middle_ms}ms"]) == 0
+        return json.loads(capsys.readouterr().out) == some
+
+    eventually(told_alike, "the command tells what the page tells")
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize(
+    "query", ["over=", "over=fast", "over=-1ms", "over=1h", "limit=", "limit=x", "limit=-1"]
+)
+def test_explain_refuses_what_is_no_duration_or_limit(member: Member, query: str) -> None:
+    assert status(member, f"/explain.json?{query}") == 400
+
+
+@pytest.mark.e2e
+def test_nothing_but_reading_is_allowed(member: Member) -> None:
+    request = urllib.request.Request(
+        f"{member.url}/debug/actors/tree.json", method="POST", data=b""
+    )
+    with pytest.raises(urllib.error.HTTPError) as caught:
+        urllib.request.urlopen(request, timeout=10)
+
+    assert caught.value.code == 405
+
+
+@pytest.mark.e2e
+def test_a_frozen_actor_is_told_of_while_it_is_frozen(member: Member) -> None:
+    def attempt() -> None:
+        pid = member.actors()["applier"]
+        freeze_all([pid])  # for four seconds: then it is killed for being stuck
+        try:
+            rows = {row["name"]: row for row in get(member, "/top.json")["actors"]}
+            answer = get(member, "/state/applier.json")
+            with timing_checks():
+                assert alive(pid)
+        finally:
+            signal_all([pid], signal.SIGCONT)
+
+        assert rows["applier"]["state"] == "frozen"
+        assert not answer["answers"]
+
+    run_with_retries(attempt, [member])
+
+
+@pytest.mark.e2e
+def test_metrics_hold_the_histograms_of_every_actor(member: Member) -> None:
+    with urllib.request.urlopen(f"{member.url}/metrics", timeout=10) as answer:
+        text = answer.read().decode()
+
+    for name in ("wait", "work", "flush"):
+        assert f'trouped_actor_{name}_seconds_count{{actor="raft-node"}}' in text
+    assert 'trouped_actor_busy_seconds_total{actor="applier"}' in text
+
+
+def test_buckets_are_cumulative_and_end_with_all() -> None:
+    counts = [0] * BUCKETS
+    counts[5] = 2
+    counts[13] = 3
+    counts[50] = 1
+
+    found = buckets(Durations(tuple(counts), 0))
+
+    assert [count for _, count in found] == [2.0] + [5.0] * (len(BUCKET_BITS) - 1) + [6.0]
+    assert found[0][0] == str(4096 / 1e9)
+
+
+class Clock:
+    """Stands for the module `time`."""
+
+    now = 0.0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds
+
+
+def test_rates_are_of_half_a_second_or_more_once_there_is_a_past(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = Clock()
+    monkeypatch.setattr(debug_actors, "time", clock)
+    taken = itertools.count()
+    rates = Rates(lambda: next(taken))
+
+    first = rates.pair()
+    for _ in range(60):
+        clock.sleep(0.01)
+        before, now, seconds = rates.pair()
+
+    assert first[0] < first[1]
+    assert 0.5 <= seconds < 1.0
+    assert before < now
+
+
+@pytest.mark.long
+@pytest.mark.e2e
+@browser_needed
+@pytest.mark.parametrize(("width", "dark"), [(1440, False), (360, True)])
+@retry_if_starved
+def test_the_page_shows_a_kill_within_two_seconds(
+    member: Member, browser: Browser, width: int, dark: bool, request: pytest.FixtureRequest
+) -> None:
+    stop = threading.Event()
+
+    def load() -> None:
+        with Client(member.endpoint) as client:
+            while not stop.wait(0.005):
+                client.answer(pb.PutRequest(key=b"a", value=SECRET), timeout=5.0)
+
+    writing = threading.Thread(target=load)
+    writing.start()
+    try:
+        browser.begin(width, 900, dark=dark)
+        browser.open(f"{member.url}/debug/actors")
+        browser.until("document.querySelectorAll('#rows tr').length >= 7")
+        browser.until("document.querySelectorAll('#events li').length >= 7")
+        events = browser.evaluate("document.querySelectorAll('#events li').length")
+        watch = Stopwatch(lambda: [*member.pids(), *browser.pids()])
+        os.kill(member.actors()["applier"], signal.SIGKILL)
+
+        took = browser.until(f"document.querySelectorAll('#events li').length > {events}")
+
+        waited = watch.waited
+        assert browser.evaluate(
+            "document.documentElement.scrollWidth <= document.documentElement.clientWidth"
+        )
+        browser.until("document.querySelectorAll('#slow .waterfall').length > 0")
+        browser.until("document.querySelectorAll('#crashes b').length > 0")
+        if request.config.getoption("--rewrite"):
+            browser.until("document.querySelectorAll('#rows path.line').length > 0")
+            time.sleep(55)  # the graphs show a minute
+            IMAGES.mkdir(parents=True, exist_ok=True)
+            browser.screenshot(IMAGES / f"actors-{width}{'-dark' if dark else ''}.png")
+        assert {url.split("/")[2] for url in browser.requests} == {member.endpoint}
+        browser.check_no_problems()
+        with timing_checks():
+            assert took < 2.0 + waited
+    finally:
+        stop.set()
+        writing.join()
+
+
+CUT = """[...document.querySelectorAll("#rows td, #rows b, .edges td, .scroll")]
+    .filter(one => one.offsetParent && one.scrollWidth > one.clientWidth + 1)
+    .map(one => `${one.className} ${one.textContent}`.slice(0, 60))"""
+"""What does not show all of its text."""
+BUSY = """document.querySelectorAll("#rows td:last-child").forEach(one => {
+    one.dataset.label = "at"; one.textContent = "CompactionScheduled 52.9 ms"; })"""
+"""Have every actor be in a message with a long name, until the page is told otherwise."""
+HEADS = """[...document.querySelectorAll("#rows tr:first-child svg")].map(graph => {
+    const head = document.querySelectorAll("#actors th")[graph.closest("td").cellIndex];
+    const [from, to] = [head, graph].map(one => one.getBoundingClientRect().left);
+    return [head.textContent, from - to];
+})"""
+"""How far heads are from where their graphs begin."""
+
+
+@pytest.mark.e2e
+@browser_needed
+def test_the_page_fits_any_window_and_heads_stand_above_their_graphs(
+    member: Member, browser: Browser
+) -> None:
+    browser.open(f"{member.url}/debug/actors")
+    browser.until("document.querySelectorAll('#rows path.line').length > 0")
+    browser.until("document.querySelectorAll('.edges td').length > 7")
+
+    assert browser.evaluate(HEADS) == [["mailbox depth", 0], ["wait p99", 0]]
+    for width in (1920, 1440, 1280, 1281, 1100, 1021, 1020, 800, 701, 700, 360):
+        browser.resize(width, 900)
+        assert browser.evaluate("document.documentElement.scrollWidth") <= width
+        assert browser.evaluate(f"{BUSY}, {CUT}") == [], width
+
+
+@pytest.mark.e2e
+@browser_needed
+@retry_if_starved
+def test_the_page_is_worked_with_the_keyboard(member: Member, browser: Browser) -> None:
+    browser.begin()
+    browser.open(f"{member.url}/debug/actors")
+    browser.until("document.querySelectorAll('#rows tr').length >= 7")
+
+    browser.press("j")
+    browser.press("Enter")
+    browser.until("!document.getElementById('detail').hidden")
+    browser.until("document.getElementById('inside').textContent.includes('applied_index')")
+    browser.press("2")
+    browser.until("document.getElementById('inside').textContent.includes('In the mailbox')")
+    assert "{" not in browser.evaluate("document.getElementById('inside').textContent")
+    browser.press("3")
+    browser.until("document.querySelectorAll('#inside table tr').length > 3")
+    name = browser.evaluate("document.getElementById('h-detail').textContent")
+    browser.press("4")
+    browser.until("tap !== null && tap.readyState === EventSource.OPEN")
+    with Client(member.endpoint) as client:
+
+        def is_tapped() -> bool:  # the stream is open before the tap is
+            assert client.answer(pb.PutRequest(key=b"a", value=SECRET)).ok
+            shown = "document.getElementById('inside').textContent.includes('Apply #')"
+            return bool(browser.evaluate(shown))
+
+        eventually(is_tapped, "the tap shows a put")
+    assert SECRET.decode() not in browser.evaluate("document.body.textContent")
+    browser.press("Escape")
+    browser.until("document.getElementById('detail').hidden && tap === null")
+
+    assert name == "applier"
+    browser.check_no_problems()

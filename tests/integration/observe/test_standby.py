@@ -1,0 +1,355 @@
+"""A lone gateway has a standby: pages, metrics and new clients are served while it is stuck."""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+import signal
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pytest
+
+from tests.support.observe.chromium import Browser, chromium
+from tests.support.retry import run_with_retries
+from tests.support.stopwatch import Stopwatch
+from tests.support.supervisor.toys import eventually
+from tests.support.timing import check_ok, timing_checks, wait_in_time
+from trouped.actors.gateway.balance import TOGETHER_CONNECTIONS
+from trouped.actors.shared.gateway_state import GatewayState
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.observe import fault_client
+from trouped.observe.member_view import MemberView
+from trouped.pytest_trouped.client import Answer, Client
+from trouped.pytest_trouped.member import Member, free_port, freeze_all
+from trouped.transport.shm.table import Cell
+
+pytestmark = pytest.mark.e2e
+GATEWAY, STANDBY = "gateway-0", "gateway-1"
+CORES = 2
+"""As many as get one gateway and a standby."""
+ANSWER_SECONDS_MAX = 1.0
+UPDATE_SECONDS_MAX = 2.5
+SETTLED_SECONDS = 0.5
+"""Long enough for everybody to see on the board who lives."""
+PAGES = (
+    "/metrics", "/health", "/debug/actors", "/debug/actors/top.json", "/debug/actors/tree.json",
+    "/debug/actors/edges.json", "/debug/actors/events.json", "/debug/actors/crashes.json",
+    "/debug/actors/explain.json", "/debug/actors/recorder/gateway-0.json",
+    "/debug/actors/state/gateway-0.json", "/debug/actors/peek/gateway-0.json",
+)  # fmt: skip
+
+
+@contextmanager
+def few_cores() -> Iterator[None]:
+    """Give this thread, and whom it starts, no more cores than a standby comes with."""
+    before = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, sorted(before)[:CORES])
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, before)
+
+
+@pytest.fixture(scope="module")
+def metrics() -> str:
+    return f"http://127.0.0.1:{free_port()}"
+
+
+@pytest.fixture(scope="module")
+def member(metrics: str) -> Iterator[Member]:
+    """A member that was not told how many gateways it has.
+
+    Its data is in memory, if there is such: it is timed here, and a disk that others use too may
+    hold up one sync for a second.
+    """
+    flags = ["--enable-faults", f"--listen-metrics-urls={metrics}"]
+    memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+    with (
+        TemporaryDirectory(dir=memory) as folder,
+        few_cores(),
+        Member(Path(folder), flags=flags) as made,
+    ):
+        yield made
+
+
+@pytest.fixture
+def view(member: Member) -> Iterator[MemberView]:
+    """Nobody is stuck for longer than the test."""
+    yield member.view
+    fault_client.inject(member.view, "heal", "")
+
+
+def settled(test: Callable[..., None]) -> Callable[..., None]:
+    """Run a test once both gateways serve, with the retries of `run_with_retries`."""
+
+    @functools.wraps(test)
+    def run(member: Member, view: MemberView, **fixtures: Any) -> None:
+        def attempt() -> None:
+            fault_client.inject(view, "heal", "")
+            eventually(lambda: all_serve(view), "both serve")
+            time.sleep(SETTLED_SECONDS)
+            test(member=member, view=view, **fixtures)
+
+        run_with_retries(attempt, [member])
+
+    return run
+
+
+def all_serve(view: MemberView) -> bool:
+    ready = GatewayState.ready.cell
+    return all(
+        view.sample(name).state == "running" and view.board.get(name, ready)
+        for name in (GATEWAY, STANDBY)
+    )
+
+
+def stop(view: MemberView, name: str) -> None:
+    freeze_all([view.sample(name).pid])
+
+
+def hang(view: MemberView, name: str) -> None:
+    fault_client.inject(view, "hang", name, **{"for": 120.0})
+
+
+def got(view: MemberView, url: str) -> tuple[bytes, float]:
+    """Return a page, over a connection of its own, and the seconds it took."""
+    watch = Stopwatch.of(view)
+    with urllib.request.urlopen(url, timeout=30.0) as answer:
+        return answer.read(), watch.seconds
+
+
+def put(view: MemberView, member: Member) -> float:
+    """Put as a new client; return the seconds it took."""
+    watch = Stopwatch.of(view)
+    with Client(member.endpoint) as client:
+        check_ok(client.answer(pb.PutRequest(key=b"a"), wait=True))
+    return watch.seconds
+
+
+def clients_of(view: MemberView, name: str) -> int:
+    return view.board.get(name, Cell.CONNECTIONS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("stick", [stop, hang])
+@settled
+def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
+    member: Member, view: MemberView, metrics: str, stick: Callable[[MemberView, str], None]
+) -> None:
+    incarnation = view.board.get(GATEWAY, Cell.INCARNATION)
+    took: dict[str, list[float]] = {}
+    states = set()
+
+    stick(view, GATEWAY)
+    while view.board.get(GATEWAY, Cell.INCARNATION) == incarnation:
+        for page in PAGES:
+            for address in (metrics, member.url):
+                found, seconds = got(view, address + page)
+                took.setdefault(page, []).append(seconds)
+                if page.endswith("/top.json"):
+                    rows = {row["name"]: row["state"] for row in json.loads(found)["actors"]}
+                    states.add(rows[GATEWAY])
+                elif page == "/health":
+                    assert json.loads(found)["health"] == "true"
+        took.setdefault("put", []).append(put(view, member))
+
+    longest = {page: round(max(seconds), 3) for page, seconds in took.items()}
+    assert set(longest) == {*PAGES, "put"}
+    assert states & {"frozen", "running"}
+    with timing_checks():
+        assert max(longest.values()) < ANSWER_SECONDS_MAX, longest
+
+
+@pytest.mark.long
+@settled
+def test_a_suspended_gateway_says_that_it_lives_and_is_not_waited_for(
+    member: Member, view: MemberView, metrics: str
+) -> None:
+    incarnation = view.board.get(GATEWAY, Cell.INCARNATION)
+    fault_client.inject(view, "suspend", GATEWAY, **{"for": 120.0})
+    began = time.monotonic()
+    took = []
+    while time.monotonic() - began < 5.0:  # longer than root waits for who shows no progress
+        took += [got(view, url + page)[1] for page in PAGES[:4] for url in (metrics, member.url)]
+        took.append(put(view, member))
+
+    assert view.board.get(GATEWAY, Cell.INCARNATION) == incarnation
+    with timing_checks():
+        assert max(took) < ANSWER_SECONDS_MAX
+
+
+@settled
+def test_who_came_to_the_standby_stays_and_the_next_ones_go_to_the_gateway(
+    member: Member, view: MemberView
+) -> None:
+    took = put(view, member)
+    eventually(lambda: clients_of(view, GATEWAY) == clients_of(view, STANDBY) == 0, "nobody")
+    stop(view, GATEWAY)
+    time.sleep(SETTLED_SECONDS)
+    with Client(member.endpoint) as early, ExitStack() as clients:
+        assert early.answer(pb.PutRequest(key=b"a"), wait=True).ok
+        # One that has hung up may still be counted for a moment.
+        wait_in_time(lambda: clients_of(view, STANDBY) == 1, "it is at the standby", 10.0)
+        os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
+        time.sleep(SETTLED_SECONDS)
+
+        late = [clients.enter_context(Client(member.endpoint)) for _ in range(5)]
+        check_ok(*(one.answer(pb.PutRequest(key=b"b"), wait=True) for one in (*late, early)))
+
+        def counts() -> tuple[int, int]:
+            return clients_of(view, GATEWAY), clients_of(view, STANDBY)
+
+        wait_in_time(lambda: counts() == (len(late), 1), "the others are at the gateway", 10.0)
+
+    with timing_checks():
+        assert took < ANSWER_SECONDS_MAX
+
+
+@pytest.mark.skipif(len(os.sched_getaffinity(0)) < CORES, reason="one core is nobody's to share")
+@settled
+def test_many_clients_are_shared_and_none_of_a_crowd_waits(
+    member: Member, view: MemberView
+) -> None:
+    eventually(lambda: clients_of(view, GATEWAY) == clients_of(view, STANDBY) == 0, "nobody")
+    crowd = 6 * TOGETHER_CONNECTIONS
+
+    def shares() -> list[int]:
+        return [clients_of(view, name) for name in (GATEWAY, STANDBY)]
+
+    with ExitStack() as clients:
+        made = [clients.enter_context(Client(member.endpoint)) for _ in range(crowd)]
+        watch = Stopwatch.of(view)
+        asked = [one.begin(pb.PutRequest(key=b"a"), wait=True) for one in made]
+        answers = [answer().ok for answer in asked]
+        took = watch.seconds
+        eventually(lambda: sum(shares()) == crowd, "all are counted, each once")
+        least = min(shares())
+
+    assert all(answers)
+    with timing_checks():
+        assert took < ANSWER_SECONDS_MAX
+        assert least >= crowd // 3
+
+
+@settled
+def test_scrapes_are_the_standbys_and_clients_the_gateways(
+    member: Member, view: MemberView, metrics: str
+) -> None:
+    def work() -> list[int]:
+        return [view.sample(name).handled_items for name in (GATEWAY, STANDBY)]
+
+    with Client(member.endpoint) as client:
+        assert client.answer(pb.PutRequest(key=b"a"), wait=True).ok
+        before = work()
+        for _ in range(20):
+            assert client.answer(pb.PutRequest(key=b"a")).ok
+        after = work()
+        stop(view, GATEWAY)
+        try:
+            scraped = [got(view, metrics + "/metrics")[1] for _ in range(5)]  # none of them waits
+        finally:
+            os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
+
+    with timing_checks():
+        assert max(scraped) < 0.25  # less than it takes to see that somebody stands still
+        assert after[0] - before[0] >= 20
+        assert after[1] == before[1]  # the applier tells a standby without clients nothing
+
+
+@pytest.mark.long
+@settled
+def test_a_killed_or_stopped_standby_harms_nobody(
+    member: Member, view: MemberView, metrics: str
+) -> None:
+    took: list[float] = []
+    answers: list[Answer] = []
+    over = threading.Event()
+
+    def write(client: Client) -> None:
+        while not over.is_set():
+            watch = Stopwatch.of(view)
+            answers.append(client.answer(pb.PutRequest(key=b"a")))
+            took.append(watch.seconds)
+
+    with Client(member.endpoint) as client:
+        assert client.answer(pb.PutRequest(key=b"a"), wait=True).ok
+        with timing_checks():
+            assert clients_of(view, GATEWAY) == 1
+        writer = threading.Thread(target=write, args=(client,))
+        writer.start()
+        try:
+            os.kill(view.sample(STANDBY).pid, signal.SIGKILL)
+            killed = [got(view, url + page)[1] for page in PAGES for url in (metrics, member.url)]
+            eventually(lambda: all_serve(view), "it is back")
+            time.sleep(SETTLED_SECONDS)
+            stop(view, STANDBY)
+            stopped = [got(view, url + page)[1] for page in PAGES for url in (metrics, member.url)]
+            new = put(view, member)
+        finally:
+            over.set()
+            writer.join()
+
+    check_ok(*answers)
+    with timing_checks():
+        assert max(killed) < ANSWER_SECONDS_MAX
+        assert max(stopped) < ANSWER_SECONDS_MAX
+        assert max(new, *took) < ANSWER_SECONDS_MAX
+
+
+@pytest.mark.long
+@pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
+@pytest.mark.parametrize(
+    ("where", "stick"),
+    [
+        ("client", stop),
+        pytest.param("client", hang, marks=pytest.mark.long),
+        pytest.param("metrics", stop, marks=pytest.mark.long),
+        ("metrics", hang),
+    ],
+)
+@settled
+def test_an_open_page_goes_on_through_another_gateway_when_its_own_is_stuck(
+    member: Member,
+    view: MemberView,
+    metrics: str,
+    browser: Browser,
+    where: str,
+    stick: Callable[[MemberView, str], None],
+) -> None:
+    url, own = {"client": (member.url, GATEWAY), "metrics": (metrics, STANDBY)}[where]
+    count = "document.querySelectorAll('#events li').length"
+    browser.open(f"{url}/debug/actors")
+    browser.until("document.querySelectorAll('#rows tr').length >= 8")
+    browser.until(f"{count} >= 8")
+    events = browser.evaluate(count)
+    browser.evaluate("globalThis.shown = 0")
+    browser.evaluate(
+        "new MutationObserver(() => { shown = performance.now(); })"
+        ".observe(document.getElementById('rows'), { childList: true }) ?? 0"
+    )
+    browser.until("shown > 0")
+
+    stick(view, own)
+    watch = Stopwatch(lambda: [*member.pids(), *browser.pids()])
+    began = time.monotonic()
+    longest = 0.0
+    os.kill(view.sample("compactor").pid, signal.SIGKILL)
+    while time.monotonic() - began < 3.5:  # root replaces it after four
+        longest = max(longest, browser.evaluate("performance.now() - shown") / 1000)
+        if browser.evaluate(f"{count} > {events}"):
+            events = 1 << 30
+            told = time.monotonic() - began
+        time.sleep(0.02)
+
+    with timing_checks():
+        assert events == 1 << 30, "the kill is not told of"
+        assert told < UPDATE_SECONDS_MAX + watch.waited
+        assert longest < UPDATE_SECONDS_MAX + watch.waited

@@ -1,0 +1,108 @@
+"""What can still be looked at while a gateway is stuck: all of it, over HTTP by another gateway."""
+
+from __future__ import annotations
+
+import json
+import time
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.retry import retry_if_starved
+from tests.support.stopwatch import Stopwatch
+from tests.support.supervisor.toys import eventually
+from tests.support.timing import timing_checks
+from trouped.cli.troupectl import run
+from trouped.observe.member_view import MemberView
+from trouped.pytest_trouped.member import Member, alive, freeze_all
+from trouped.transport.shm.table import Cell
+
+pytestmark = pytest.mark.e2e
+AWAY_SECONDS_MAX = 8.0
+"""Stuck for 4 s, then killed, restarted and looked for."""
+PATIENCE = 60.0
+
+
+@pytest.fixture
+def gateways(request: pytest.FixtureRequest) -> int:
+    count: int = request.param
+    return count
+
+
+@pytest.fixture
+def member(tmp_path: Path, gateways: int) -> Iterator[Member]:
+    with Member(tmp_path, flags=[f"--gateways={gateways}"]) as made:
+        yield made
+
+
+def page(member: Member, kind: str, timeout: float) -> Any:
+    with urllib.request.urlopen(f"{member.url}/debug/actors/{kind}.json", timeout=timeout) as got:
+        return json.load(got)
+
+
+def look_at_everything(view: MemberView, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
+    """Look by troupectl at all that is told without asking the gateway itself."""
+    found = {}
+    for command in (
+        ("tree",), ("top",), ("edges",), ("events",), ("peek", "gateway-0"),
+        ("recorder", "gateway-0"), ("explain",), ("crash", "list"),
+    ):  # fmt: skip
+        assert run([*command, "--run-dir", str(view.run_dir), "--json"]) == 0
+        found[command[0]] = json.loads(capsys.readouterr().out)
+    return found
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("gateways", [1], indirect=True)
+@retry_if_starved
+def test_troupectl_tells_all_while_the_only_gateway_is_stuck_and_its_heir_serves_the_page(
+    member: Member, capsys: pytest.CaptureFixture[str]
+) -> None:
+    view = member.view
+    before = view.sample("gateway-0")
+    freeze_all([before.pid])
+    watch = Stopwatch.of(view)
+    found = look_at_everything(view, capsys)
+    looked = time.monotonic() - watch.began
+    with timing_checks():  # root replaces it after four seconds
+        assert alive(before.pid)
+
+    rows = page(member, "top", PATIENCE)["actors"]  # it waits in the listening socket
+    away, waited = time.monotonic() - watch.began, watch.waited
+
+    (row,) = [row for row in found["top"] if row["name"] == "gateway-0"]
+    assert (row["pid"], row["state"]) == (before.pid, "frozen")
+    (heir,) = [row for row in rows if row["name"] == "gateway-0"]
+    assert heir["incarnation"] == before.incarnation + 1
+    eventually(
+        lambda: "gateway-0" in {report["actor"] for report in page(member, "crashes", 5.0)},
+        "the crash report is served",
+    )
+    with timing_checks():
+        assert looked < away < AWAY_SECONDS_MAX + waited
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("gateways", [2], indirect=True)
+@retry_if_starved
+def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) -> None:
+    view = member.view
+    before = view.sample("gateway-0")
+    freeze_all([before.pid])
+    longest = 0.0
+    kinds = ["tree", "top", "edges", "explain", "peek/gateway-0", "recorder/gateway-0"]
+    states = set()
+    while view.board.get("gateway-0", Cell.INCARNATION) == before.incarnation:
+        for kind in kinds:
+            watch = Stopwatch.of(view)
+            found = page(member, kind, PATIENCE)
+            longest = max(longest, watch.seconds)
+            if kind == "top":
+                states |= {r["state"] for r in found["actors"] if r["name"] == "gateway-0"}
+
+    with timing_checks():
+        assert "frozen" in states
+        assert longest < 3.5  # a peek gives the frozen one time to answer

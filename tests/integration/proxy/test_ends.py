@@ -1,0 +1,388 @@
+"""What proxies do when a member or its clients leave in the middle of something."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import socket
+import weakref
+from types import SimpleNamespace
+
+import pytest
+import uvloop
+
+from tests.support.proxy.ends import SETTINGS, be_silent, connected, speak, with_members
+from trouped.etcdpb.rpc_pb2 import LeaseKeepAliveRequest
+from trouped.kv.errors import Code
+from trouped.net.grpc import client as grpc_client
+from trouped.net.grpc.failover_client import Endpoint, Upstream
+from trouped.proxy.grpc import keepalive
+from trouped.proxy.grpc.http import Pages
+from trouped.proxy.grpc.keepalive import Line
+from trouped.proxy.grpc.watch_upstream import Source
+from trouped.proxy.tcp_proxy import TcpProxy
+from trouped.supervisor.bootstrap.srv_records import SrvRecord
+
+
+class Client:
+    """Somebody's stream; `failed` is how it ended."""
+
+    def __init__(self):
+        self.watchers = {}
+        self.failed = None
+
+    def fail(self, code, text):
+        self.failed = (code, text)
+
+
+class SilentMember:
+    """A connection, and the upstream that has it: calls are made, and nothing is answered."""
+
+    def __init__(self):
+        self.sent = []
+
+    def connected(self, ready):
+        ready(self)
+
+    def call(self, path, receiver, headers):
+        return self
+
+    def send(self, message):
+        self.sent.append(message)
+
+    def cancel(self):
+        pass
+
+
+def test_a_question_about_progress_ends_with_who_asked():
+    async def scene():
+        client = Client()
+        source = Source(SilentMember(), (), None, lambda: None)
+        source.enter(client)
+        source.ask_progress(client)
+
+        source.leave(client)
+
+        left = weakref.ref(source)
+        del source
+        gc.collect()
+        assert left() is None
+
+    asyncio.run(scene())
+
+
+def test_all_who_wait_for_a_lease_hear_that_it_is_refused():
+    member = SilentMember()
+    line = Line(member, ())
+    line.clients = 2
+    clients = [Client(), Client()]
+    for client in clients:
+        line.renew(7, client)
+
+    line.on_end(Code.UNAUTHENTICATED, "why")
+
+    assert member.sent == [LeaseKeepAliveRequest(ID=7).SerializeToString()]
+    assert [client.failed for client in clients] == [(Code.UNAUTHENTICATED, "why")] * 2
+
+
+def test_who_does_not_read_gets_no_more_renewals(monkeypatch):
+    monkeypatch.setattr(keepalive, "OWED_MAX", 5)
+    member, ends = SilentMember(), []
+    call = SimpleNamespace(
+        identity=(), writable=True, finish=lambda *end: ends.append(end), send=lambda _: None
+    )
+    line = Line(member, ())
+    line.clients = 1
+    stream = keepalive.ClientStream(call, line, SimpleNamespace(left=lambda line: None))
+    asked = [LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in range(1, 7)]
+
+    for message in asked[:2]:
+        stream.on_message(message)
+    call.writable = False
+    for message in asked[2:5]:
+        stream.on_message(message)
+    assert member.sent == asked[:2]
+    assert ends == []
+    call.writable = True
+    stream.on_drain()
+    assert member.sent == asked[:5]
+    stream.on_message(asked[5])
+
+    assert ends == [(Code.UNKNOWN, "etcdserver: too many requests")]
+    assert member.sent == asked[:5]
+
+
+def test_metrics_of_who_speaks_no_http_are_an_error():
+    async def scene():
+        async def babble(reader, writer):
+            await reader.readline()
+            writer.write(b"220 hello\r\n\r\n")
+            await writer.drain()
+            writer.close()
+
+        server = await asyncio.start_server(babble, "127.0.0.1", 0)
+        host, port = server.sockets[0].getsockname()
+        upstream = Upstream([Endpoint(f"{host}:{port}", secure=False)], print)
+        answered = asyncio.get_running_loop().create_future()
+
+        Pages(upstream, None, lambda: None)._metrics(SimpleNamespace(reply=answered.set_result))
+
+        assert (await asyncio.wait_for(answered, 60)).status == 500
+        server.close()
+
+    asyncio.run(scene())
+
+
+def test_a_client_whose_member_leaves_at_once_is_let_go():
+    class Leaving(TcpProxy):
+        async def _dial(self):
+            member = await super()._dial()
+            asyncio.get_running_loop().call_soon(member.connection_lost, None)
+            return member
+
+    async def scene():
+        server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0)
+        proxy = Leaving([SrvRecord(*server.sockets[0].getsockname())], 60, print)
+        listener = socket.create_server(("127.0.0.1", 0))
+        listener.setblocking(False)
+        serving = asyncio.create_task(proxy.serve(listener))
+
+        reader, writer = await asyncio.open_connection(*listener.getsockname())
+
+        assert await asyncio.wait_for(reader.read(), 30) == b""
+        writer.close()
+        serving.cancel()
+        listener.close()
+        server.close()
+
+    asyncio.run(scene())
+
+
+class Early(TcpProxy):
+    """Joins a client with its member only after a moment, in which both may have said much."""
+
+    async def _dial(self):
+        member = await super()._dial()
+        await asyncio.sleep(0.1)
+        return member
+
+
+def through(proxy_of, on_member, scene):
+    """Run `scene(reader, writer)` as a client that a proxy joins with a member."""
+
+    async def whole():
+        server = await asyncio.start_server(on_member, "127.0.0.1", 0)
+        proxy = proxy_of([SrvRecord(*server.sockets[0].getsockname())], 60, print)
+        listener = socket.create_server(("127.0.0.1", 0))
+        listener.setblocking(False)
+        serving = asyncio.create_task(proxy.serve(listener))
+        reader, writer = await asyncio.open_connection(*listener.getsockname())
+        try:
+            await asyncio.wait_for(scene(reader, writer), 60)
+        finally:
+            writer.transport.abort()
+            serving.cancel()
+            listener.close()
+            server.close()
+
+    uvloop.run(whole())
+
+
+def test_what_a_member_says_first_arrives_even_if_it_leaves_then():
+    async def greet(reader, writer):
+        writer.write(b"hello")
+        writer.close()
+
+    async def scene(reader, writer):
+        assert await reader.read() == b"hello"
+
+    through(Early, greet, scene)
+
+
+async def send_until_it_waits(writer):
+    """Return how many bytes were taken from somebody whose peer does not read."""
+    sent = 0
+    while sent < 1 << 28:
+        writer.write(bytes(1 << 20))
+        sent += 1 << 20
+        try:
+            await asyncio.wait_for(writer.drain(), 1)
+        except TimeoutError:
+            break
+    return sent
+
+
+def test_nothing_is_kept_for_a_member_that_never_reads():
+    """Not even if its client sends before the two are joined."""
+
+    async def never_read(reader, writer):
+        writer.transport.pause_reading()
+
+    async def scene(reader, writer):
+        assert await send_until_it_waits(writer) < 1 << 26
+
+    through(Early, never_read, scene)
+
+
+def test_nothing_is_kept_for_a_client_that_never_reads():
+    sent = []
+
+    async def flood(reader, writer):
+        sent.append(await send_until_it_waits(writer))
+
+    async def scene(reader, writer):
+        writer.transport.pause_reading()
+        while not sent:
+            await asyncio.sleep(0.01)
+        assert sent[0] < 1 << 26
+
+    through(Early, flood, scene)
+
+
+async def hang_up(reader, writer):
+    writer.close()
+
+
+async def speak_and_hang_up(reader, writer):
+    writer.write(SETTINGS)
+    writer.close()
+
+
+@with_members(hang_up, be_silent, speak, dial_seconds=0.5)
+async def test_who_accepts_and_says_nothing_is_no_member(upstream):
+    member = upstream.endpoints[2]
+
+    while (connection := await connected(upstream)) is None:
+        pass  # who stands still for as long as that is none either
+
+    assert not connection.lost
+    assert upstream.endpoints[-1] == member
+
+
+@with_members(hang_up)
+async def test_why_there_is_no_member_is_told(upstream):
+    assert await connected(upstream) is None
+
+    assert "error reading server preface: EOF" in upstream.error
+
+
+async def speak_http_1(reader, writer):
+    writer.write(b"HTTP")
+    await asyncio.sleep(0.01)
+    writer.write(b"/1.1 400 Bad Request\r\nConnection: keep-alive\r\n\r\n")
+    await reader.read()
+    writer.close()
+
+
+@with_members(speak_http_1, speak)
+async def test_who_answers_in_http_1_is_no_member(upstream):
+    member = upstream.endpoints[1]
+
+    connection = await connected(upstream)
+
+    assert not connection.lost
+    assert upstream.endpoints[-1] == member
+
+
+@with_members(speak_http_1)
+async def test_calls_end_that_are_answered_in_http_1(upstream):
+    connection = await upstream._open(upstream.endpoints[0])
+    early, late = Ended(), Ended()
+
+    connection.call(b"/a", early)
+    while not connection.lost:
+        await asyncio.sleep(0.001)
+    connection.call(b"/a", late)
+
+    while not (early.codes and late.codes):
+        await asyncio.sleep(0.001)
+    assert early.codes == late.codes == [Code.UNAVAILABLE]
+
+
+@with_members(speak_and_hang_up)
+async def test_a_connection_that_is_lost_is_not_kept(upstream):
+    for _ in range(20):
+        before = await connected(upstream)
+        while before is not None and not before.lost:
+            await asyncio.sleep(0.001)
+        assert await connected(upstream) is not before or before is None
+
+
+def probes(transport):
+    connection = transport.get_extra_info("socket")
+    options = (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
+    found = [connection.getsockopt(socket.IPPROTO_TCP, option) for option in options]
+    return [connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE), *found]
+
+
+@with_members(speak)
+async def test_a_member_whose_machine_has_gone_is_noticed(upstream):
+    connection = await connected(upstream)
+    host, _, port = upstream.endpoints[0].address.rpartition(":")
+
+    side = await TcpProxy([SrvRecord(host, int(port))], 60, print)._dial()
+
+    assert probes(connection._transport) == probes(side.transport) == [1, 15, 15, 9]
+    side.transport.abort()
+
+
+def test_a_port_that_can_not_be_is_nobody():
+    async def scene():
+        upstream = Upstream([Endpoint("127.0.0.1:99999", secure=False)], lambda *_, **__: None)
+
+        assert await asyncio.wait_for(connected(upstream), 60) is None
+
+    uvloop.run(scene())
+
+
+class Ended:
+    """Waits for the end of a call."""
+
+    def __init__(self):
+        self.codes = []
+
+    def on_message(self, message):
+        pass
+
+    def on_end(self, code, text):
+        self.codes.append(code)
+
+
+def test_a_connection_whose_numbers_are_used_up_makes_room_for_the_next(monkeypatch):
+    monkeypatch.setattr(grpc_client, "STREAM_ID_MAX", 4)
+
+    @with_members(speak)
+    async def scene(upstream):
+        first = await connected(upstream)
+        last = Ended()
+        calls = [first.call(b"/a", last) for _ in range(3)]
+        second = await connected(upstream)
+        assert second is not first
+        assert last.codes == []
+
+        for call in calls:
+            call.cancel()
+
+        while first._transport is not None:
+            await asyncio.sleep(0.001)
+
+    scene()
+
+
+@pytest.mark.parametrize(
+    ("text", "endpoint"),
+    [
+        ("h:1", Endpoint("h:1", secure=True)),
+        (" h:1 ", Endpoint("h:1", secure=True)),
+        ("http://h:1", Endpoint("h:1", secure=False)),
+        ("HTTP://h:1/", Endpoint("h:1", secure=False)),
+        ("HTTPS://h:1/x", Endpoint("h:1", secure=True)),
+        ("https://m1.a.test.:1", Endpoint("m1.a.test:1", secure=True)),
+        ("[::1]:1", Endpoint("[::1]:1", secure=True)),
+        ("unix:///a/b", Endpoint("/a/b", secure=False, is_unix=True)),
+        ("unix:b:1", Endpoint("b:1", secure=False, is_unix=True)),
+        ("unixs://b:1", Endpoint("b:1", secure=True, is_unix=True)),
+    ],
+)
+def test_endpoints_in_any_spelling(text, endpoint):
+    assert Endpoint.parse(text, secure=True) == endpoint

@@ -1,1 +1,0 @@
-"""Tests of trouped as others install it."""

@@ -1,1 +1,0 @@
-"""What stands before a cluster, and how clusters are found."""

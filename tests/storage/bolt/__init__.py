@@ -1,1 +1,0 @@
-"""Backup files in etcd's format."""

@@ -1,0 +1,169 @@
+"""Shared by the tests of cluster and other test modules."""
+
+from __future__ import annotations
+
+import select
+from math import inf
+from pathlib import Path
+from typing import Any
+
+from tests.support.actors.boards import context, make_board
+from trouped.actors.messages import (
+    Apply,
+    CommittedTo,
+    PeerMessages,
+    PeerReceived,
+)
+from trouped.actors.raft_node.actor import RaftNode
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.slots import Slot, cell_of
+from trouped.actors.shared.transport_state import TransportState
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.peers.frame import Standing
+
+NAMES = ("m1", "m2", "m3")
+URLS = {name: [f"http://127.0.0.1:{2380 + place}"] for place, name in enumerate(NAMES)}
+CONFIG = {
+    "snapshot_count": 10_000,
+    "snapshot_catchup_entries": 5000,
+    "max_wals": 5,
+    "heartbeat_interval_ms": 100,
+    "election_timeout_ms": 1000,
+    "pre_vote": True,
+    "initial_cluster_token": "token",
+    "initial_cluster": URLS,
+    "wal_dir": "",
+}
+
+
+class Node:
+    """One raft node on a bench, and what it has sent."""
+
+    def __init__(
+        self,
+        folder: Path,
+        name: str,
+        incarnation: int = 1,
+        *,
+        standing: Standing = Standing.NEW,
+    ) -> None:
+        self.folder, self.name = folder, name
+        self.actor = RaftNode(
+            context(folder, "raft-node", CONFIG | {"name": name}, incarnation),
+        )
+        self.sent: list[tuple[str, Any]] = []
+        self.actor.send = self._send  # type: ignore[method-assign]
+        self.actor.links.is_open = lambda receiver: True  # type: ignore[method-assign]
+        self.standing(standing)
+        self.actor.on_start()
+        self.actor.welcome("transport", 0)
+        self.applied_word = self.actor.board.block("applier") + ApplierState.applied_index.cell
+        self.actor.welcome("applier", self.actor._words[self.applied_word])
+        self.id = self.actor._id
+
+    def _send(self, receiver: str, message: object, items: int = 1) -> bool:
+        self.sent.append((receiver, message))
+        return True
+
+    def standing(self, standing: Standing) -> None:
+        """Have a peer tell how this member stands with it."""
+        word = TransportState.standing.cell
+        self.actor.board.set("transport", word, standing)
+
+    def word(self, word: Slot | int) -> int:
+        """Return a word of the board."""
+        return self.actor._words[self.actor._block + cell_of(word)]
+
+    def turn(self) -> list[PeerMessages]:
+        """Flush; wait for syncs under way; apply at once; return what goes to peers."""
+        self.actor._clients.note(inf)  # as if all had clients: nobody is told later
+        for member in self.actor._conf_state.voters:
+            self.actor._outbox.has_clients(member, inf)
+        self.actor.flush(Flush())
+        if not self.actor._log.settled:
+            assert self.actor._log.syncer is not None
+            self.actor._log.syncer.wakes = True
+            if not self.actor._log.has_synced:
+                select.select([self.actor._log.syncer.descriptor], [], [], 5)
+            self.actor._synced()
+            self.actor.flush(Flush())
+        while self.actor._outbox.holding:  # for a moment
+            self.actor.flush(Flush())
+        self.apply()
+        return self.take(PeerMessages)
+
+    def apply(self) -> None:
+        """Be the applier: have done all that is committed."""
+        applied = self.actor._words[self.applied_word]
+        for apply in self.take(Apply):
+            assert apply.contested or apply.first_index + len(apply.datas) - 1 <= apply.committed
+            applied = max(applied, apply.committed)
+        for told in self.take(CommittedTo):
+            applied = max(applied, told.index)
+        self.actor._words[self.applied_word] = applied
+
+    def take(self, kind: type[Any]) -> list[Any]:
+        """Take out the messages of one kind."""
+        found = [message for _, message in self.sent if type(message) is kind]
+        self.sent = [(to, message) for to, message in self.sent if type(message) is not kind]
+        return found
+
+    def kill(self) -> None:
+        """End it as a SIGKILL would: nothing is told to anybody."""
+        self.actor._log.close()
+        self.actor.links.close()
+
+
+class Bench:
+    """Three members and the wire between them."""
+
+    def __init__(self, folder: Path) -> None:
+        self.now = 0.0
+        self.nodes: dict[int, Node] = {}
+        for name in NAMES:
+            (folder / name).mkdir()
+            make_board(folder / name)
+            node = Node(folder / name, name)
+            self.nodes[node.id] = node
+        self.settle()
+
+    def settle(self) -> None:
+        """Carry messages until nobody has any more to say."""
+        for _ in range(200):
+            said = [self.carry(node) for node in list(self.nodes.values())]
+            if not any(said):
+                return
+        raise AssertionError("they never stop talking")
+
+    def carry(self, node: Node) -> bool:
+        """Take one turn of a node and deliver what it says; whether it said anything."""
+        said = False
+        for order in node.turn():
+            for to, payload in zip(order.to, order.payloads, strict=True):
+                said = True
+                if to in self.nodes:
+                    lanes = [0]
+                    self.nodes[to].actor.peer_received(PeerReceived([node.id], lanes, [payload]))
+        return said
+
+    def tick(self, *nodes: Node) -> None:
+        """One heartbeat interval passes for some nodes."""
+        for node in nodes:
+            self.now = max(self.now, node.actor._next_tick)
+            node.actor.tick(Tick(node.actor._next_tick))
+        self.settle()
+
+    def elect(self) -> Node:
+        """Tick until there is a leader whose no-op all have applied."""
+        for _ in range(100):
+            self.tick(*self.nodes.values())
+            leaders = [node for node in self.nodes.values() if node.word(RaftState.is_leader)]
+            if leaders:
+                self.settle()
+                return leaders[0]
+        raise AssertionError("nobody is elected")
+
+    def others(self, node: Node) -> list[Node]:
+        """Return all but one."""
+        return [other for other in self.nodes.values() if other is not node]

@@ -1,0 +1,34 @@
+"""Shared by the tests of edge and other test modules."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+
+from tests.support.api.wire import Service
+from trouped.net.grpc.connection import Limits
+from trouped.net.http.http1 import HttpRoutes, Response
+from trouped.net.server import ClientProtocol, ClientServer
+
+PATIENCE = 10.0
+
+
+def serve(
+    loop: asyncio.AbstractEventLoop,
+    speak: Callable[[ClientServer], ClientProtocol] = ClientProtocol,
+    **limits: float,
+) -> tuple[ClientServer, int]:
+    """Start a server on a port of its own."""
+    routes = HttpRoutes()
+    routes.add("/health", lambda _: Response(200, b"ok"))
+    server = ClientServer(loop, Service().methods, routes, Limits(**limits))  # type: ignore[arg-type]
+    listener = socket.create_server(("127.0.0.1", 0), backlog=4096)
+    server.listen(listener, speak)
+    return server, listener.getsockname()[1]
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(PATIENCE):
+        while not condition():
+            await asyncio.sleep(0.005)

@@ -1,0 +1,96 @@
+"""Shared by the tests of json gateway and other test modules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from tests.support.api.wire import Clock
+from trouped.api.json.gateway import JsonGateway
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.kv.errors import Status
+from trouped.net.grpc.connection import Call, Limits, Method
+from trouped.net.http.http1 import Http1Connection, HttpRoutes
+
+RANGE, WATCH = b"/etcdserverpb.KV/Range", b"/etcdserverpb.Watch/Watch"
+
+
+class Timer:
+    """A callback that is due one day."""
+
+    def __init__(self, due: Callable[[], None]) -> None:
+        self.due = due
+        self.cancelled = False
+
+    def cancel(self) -> None:
+        self.cancelled = True
+
+
+class Stream:
+    """A StreamHandler that keeps what it is told."""
+
+    def __init__(self, call: Call) -> None:
+        self.call = call
+        self.told: list[Any] = []
+
+    def on_message(self, message: bytes) -> None:
+        self.told.append(pb.WatchRequest.FromString(message))
+
+    def on_half_close(self) -> None:
+        self.told.append("half-closed")
+
+    def on_cancel(self) -> None:
+        self.told.append("cancelled")
+
+    def on_drain(self) -> None:
+        self.told.append("room")
+
+
+class Site:
+    """One JSON client of two methods; Range is answered by the test, Watch keeps its stream."""
+
+    def __init__(self, refused: Status | None = None) -> None:
+        self.calls: list[tuple[Call, bytes]] = []
+        self.streams: list[Stream] = []
+        self.seen: list[dict[bytes, bytes]] = []
+        self.timers: list[Timer] = []
+        self.later: list[Callable[[], None]] = []
+        self.method = Method.unary(lambda call, data: self.calls.append((call, data)))
+        self.refused = refused
+        gateway = JsonGateway(
+            {RANGE: self.method, WATCH: Method.stream(self._open)},
+            self._intercept,
+            message_bytes_max=Limits().message_bytes_max,
+            max_txn_ops=128,
+            soon=self.later.append,
+            later=self._call_later,
+        )
+        routes = HttpRoutes()
+        routes.websockets = ("/v3/",)
+        routes.add("/v3/", gateway.handle, "POST", "GET")
+        self.connection = Http1Connection(routes, Limits(), Clock(), peer="client:1")
+
+    def _open(self, call: Call) -> Stream:
+        self.streams.append(Stream(call))
+        return self.streams[-1]
+
+    def _intercept(self, path: bytes, fields: Any) -> Status | None:
+        self.seen.append(dict(fields))
+        return self.refused
+
+    def _call_later(self, seconds: float, due: Callable[[], None]) -> Timer:
+        self.timers.append(Timer(due))
+        return self.timers[-1]
+
+    def post(self, path: str, body: str | bytes, *headers: str) -> bytes:
+        data = body if isinstance(body, bytes) else body.encode()
+        lines = [f"POST {path} HTTP/1.1", "Host: x", f"Content-Length: {len(data)}", *headers]
+        self.connection.receive("\r\n".join([*lines, "", ""]).encode() + data)
+        return self.connection.data_to_send()
+
+    def turn(self) -> None:
+        """Do what was left for later."""
+        later = self.later[:]
+        self.later.clear()
+        for callback in later:
+            callback()

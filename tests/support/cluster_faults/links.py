@@ -1,0 +1,39 @@
+"""Shared by the tests of links and other test modules."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster_faults.timing import FAST
+from trouped.pytest_trouped.cluster import Cluster
+from trouped.transport.peers.zeromq.keygen import generate_keys
+
+
+def keyed(folder: Path, names: list[str]) -> Cluster:
+    """Return a cluster whose members have keys; those of `names` are allowed."""
+    cluster = Cluster(folder, flags=FAST)
+    if not cluster.is_trouped:
+        pytest.skip("etcd protects its peers by TLS")
+    allowed = folder / "allowed"
+    allowed.mkdir()
+    for member in cluster.members:
+        secret, public = generate_keys(folder / "keys" / member.name, member.name)
+        (allowed / public.name).write_bytes(public.read_bytes())
+        member.flags += [
+            f"--peer-curve-secret-file={secret}",
+            f"--peer-curve-allow-dir={allowed}",
+        ]
+    for member in cluster.members:
+        if member.name not in names:
+            stranger = folder / "strangers"
+            secret, public = generate_keys(stranger, member.name)
+            member.flags[-2:] = [
+                f"--peer-curve-secret-file={secret}",
+                f"--peer-curve-allow-dir={stranger}",
+            ]
+            for other in cluster.others(member):
+                known = allowed / f"{other.name}.pub"
+                (stranger / known.name).write_bytes(known.read_bytes())
+    return cluster

@@ -1,0 +1,152 @@
+"""Clients of the v2 API at work while members and actors die, and what they were told."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Callable, Sequence
+from http.client import HTTPException
+from typing import Any, Final
+
+from tests.support.member.v2_client import V2Client
+
+CLIENTS: Final = 4
+PATIENT_SECONDS: Final = 60.0
+
+
+class Queuers:
+    """Clients that put numbers into a queue, each once, whatever comes of it.
+
+    Who is not answered asks the next endpoint from then on. While `rests()` nobody begins another
+    request.
+    """
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        path: str = "/queue",
+        ttl: int = 1000,
+        rests: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self.done: dict[str, str] = {}  # value -> the key that it was said to have
+        self.doubtful: list[str] = []
+        self.index = 0  # of the store, as answers told
+        self._endpoints, self._path, self._ttl, self._rests = endpoints, path, ttl, rests
+        self._stop = threading.Event()
+        self._fault: BaseException | None = None
+        self._threads = [
+            threading.Thread(target=self._run, args=(number,)) for number in range(CLIENTS)
+        ]
+        for thread in self._threads:
+            thread.start()
+
+    def _run(self, own: int) -> None:
+        try:
+            self._work(own)
+        except BaseException as error:
+            self._fault = error
+            raise
+
+    def _work(self, own: int) -> None:
+        number, turn = 0, own
+        client = V2Client(self._endpoints[turn % len(self._endpoints)], PATIENT_SECONDS)
+        while not self._stop.is_set():
+            if self._rests():
+                time.sleep(0.01)
+                continue
+            number += 1
+            value = f"{own}-{number}"
+            try:
+                answer = client.post(self._path, value=value, ttl=self._ttl)
+            except (OSError, HTTPException):
+                answer = None
+            if answer is None or answer.status == 500:  # whether it was done nobody can tell
+                self.doubtful.append(value)
+                turn += 1
+                client = V2Client(self._endpoints[turn % len(self._endpoints)], PATIENT_SECONDS)
+                continue
+            assert answer.status == 201, answer
+            self.done[value] = answer.node["key"]
+            self.index = max(self.index, answer.index)
+
+    def wait_for(self, more: int) -> None:
+        goal, deadline = len(self.done) + more, time.monotonic() + PATIENT_SECONDS
+        while len(self.done) < goal:
+            assert self._fault is None, self._fault
+            assert time.monotonic() < deadline, "clients are not answered"
+            time.sleep(0.01)
+
+    def stop(self) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            thread.join(PATIENT_SECONDS)
+        assert self._fault is None, self._fault
+
+
+class Stream:
+    """All events below a path from an index on, as one member tells them."""
+
+    def __init__(self, endpoint: str, path: str, index: int) -> None:
+        self._client = V2Client(endpoint, PATIENT_SECONDS)
+        self._answer = self._client.begin(
+            "GET", f"/v2/keys{path}", wait=True, stream=True, recursive=True, waitIndex=index
+        )
+        assert self._answer.status == 200, self._answer.read()
+
+    def next(self) -> Any:
+        """Return the next event, None at the end. Raises OSError, HTTPException when cut."""
+        line = self._answer.readline()
+        return json.loads(line) if line.endswith(b"\n") else None
+
+    def read(self, count: int) -> list[Any]:
+        return [self.next() for _ in range(count)]
+
+
+class Witness:
+    """A client that watches a path at one member, and asks again when that has died.
+
+    `events` are all it was told, until that of the file `end` in the path.
+    """
+
+    def __init__(self, endpoint: str, path: str, index: int) -> None:
+        self.events: list[Any] = []
+        self.index = index  # of the next event
+        self._endpoint, self._path = endpoint, path
+        self._fault: BaseException | None = None
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self._thread.start()
+
+    def _run(self) -> None:
+        try:
+            while not (self.events and self.events[-1]["node"]["key"] == f"{self._path}/end"):
+                try:
+                    self._watch()
+                except (OSError, HTTPException):
+                    time.sleep(0.05)
+        except BaseException as error:
+            self._fault = error
+            raise
+
+    def _watch(self) -> None:
+        stream = Stream(self._endpoint, self._path, self.index)
+        while event := stream.next():
+            self.events.append(event)
+            self.index = event["node"]["modifiedIndex"] + 1
+            if event["node"]["key"] == f"{self._path}/end":
+                return
+
+    def wait_for(self, index: int) -> None:
+        """Wait until it was told everything up to an index."""
+        deadline = time.monotonic() + PATIENT_SECONDS
+        while self.index <= index:
+            assert self._fault is None, self._fault
+            assert time.monotonic() < deadline, f"{self._endpoint} is silent since {self.index}"
+            time.sleep(0.01)
+
+    def all(self) -> list[Any]:
+        """Return everything it was told, once the end has come."""
+        self._thread.join(PATIENT_SECONDS)
+        assert self._fault is None, self._fault
+        assert not self._thread.is_alive(), f"{self._endpoint} is silent since {self.index}"
+        return self.events

@@ -1,0 +1,179 @@
+"""A real Chromium without a window, driven over its debugging pipe: no port, no library."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import select
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final, Self
+
+from tests.support.timing import (
+    check_no_errors,
+)
+from trouped.pytest_trouped.member import process_tree
+
+NAMES: Final = ("chromium", "chromium-browser", "google-chrome", "chrome")
+ANSWER_SECONDS: Final = 60.0
+
+
+def chromium() -> str | None:
+    """Return the browser of this machine, None if it has none."""
+    return next((path for name in NAMES if (path := shutil.which(name))), None)
+
+
+class Browser:
+    """One page. A context manager; `problems` collects what the page complained of."""
+
+    def __init__(self) -> None:
+        self._folder = tempfile.mkdtemp(prefix="chromium-")
+        self._number = 0
+        self._buffer = b""
+        self.problems: list[str] = []
+
+    def __enter__(self) -> Self:
+        binary = chromium()
+        assert binary is not None
+        orders, self._orders = os.pipe()
+        self._answers, answers = os.pipe()
+        command = [binary, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars"]
+        command += [f"--user-data-dir={self._folder}", "--remote-debugging-pipe", "about:blank"]
+        self._process = subprocess.Popen(
+            ["bash", "-c", f'exec "$@" 3<&{orders} 4>&{answers}', "bash", *command],
+            pass_fds=(orders, answers),
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
+        os.close(orders)
+        os.close(answers)
+        self._session = ""
+        target = self._tell("Target.createTarget", url="about:blank")["targetId"]
+        attached = self._tell("Target.attachToTarget", targetId=target, flatten=True)
+        self._session = attached["sessionId"]
+        for domain in ("Page", "Runtime", "Log", "Network"):
+            self._tell(f"{domain}.enable")
+        return self
+
+    def begin(self, width: int = 1440, height: int = 900, *, dark: bool = False) -> None:
+        """Leave the page and forget it; the next one has a window of this size."""
+        self.open("about:blank")
+        self.until("location.href === 'about:blank'")
+        self.resize(width, height)
+        scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
+        self._tell("Emulation.setEmulatedMedia", features=[scheme])
+        self.problems.clear()
+        self.requests.clear()
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        os.close(self._orders)  # ends the browser
+        try:
+            self._process.wait(60)
+        except subprocess.TimeoutExpired:
+            self._process.kill()
+            self._process.wait()
+        os.close(self._answers)
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+    def pids(self) -> list[int]:
+        """Return its processes."""
+        return process_tree(self._process.pid)
+
+    def resize(self, width: int, height: int) -> None:
+        """Make the window so many pixels wide and high."""
+        self._tell(
+            "Emulation.setDeviceMetricsOverride",
+            width=width,
+            height=height,
+            deviceScaleFactor=1,
+            mobile=False,
+        )
+
+    def open(self, url: str) -> None:
+        """Go to a page."""
+        while "ERR_NETWORK_CHANGED" in self._tell("Page.navigate", url=url).get("errorText", ""):
+            continue  # another test has made a network just now
+
+    def evaluate(self, expression: str) -> Any:
+        """Return the value of a JavaScript expression."""
+        found = self._tell("Runtime.evaluate", expression=expression, returnByValue=True)
+        assert "exceptionDetails" not in found, found["exceptionDetails"]
+        return found["result"].get("value")
+
+    def until(self, expression: str, seconds: float = 60.0) -> float:
+        """Wait until an expression holds; return how long it took."""
+        began = time.monotonic()
+        while not self.evaluate(expression):
+            assert time.monotonic() - began < seconds, f"not within {seconds} s: {expression}"
+            select.select([], [], [], 0.02)
+        return time.monotonic() - began
+
+    def check_no_problems(self) -> None:
+        """Fail if the page had a problem. A 503 means that an actor answered late."""
+        check_no_errors(self.problems, also_timing=["status of 503"])
+
+    def press(self, key: str) -> None:
+        """Press and release a key."""
+        code = {"Enter": 13, "Escape": 27, "ArrowDown": 40, "ArrowUp": 38, "Tab": 9}.get(key, 0)
+        text = {"Enter": "\r"}.get(key, key if len(key) == 1 else "")
+        fields = {"key": key, "windowsVirtualKeyCode": code}
+        self._tell("Input.dispatchKeyEvent", type="keyDown", text=text, **fields)
+        self._tell("Input.dispatchKeyEvent", type="keyUp", **fields)
+
+    def screenshot(self, path: Path) -> None:
+        """Write what the window shows, as PNG."""
+        data = self._tell("Page.captureScreenshot", format="png")["data"]
+        path.write_bytes(base64.b64decode(data))
+
+    def _tell(self, method: str, **parameters: Any) -> dict[str, Any]:
+        self._number += 1
+        order: dict[str, Any] = {"id": self._number, "method": method, "params": parameters}
+        if self._session:
+            order["sessionId"] = self._session
+        os.write(self._orders, json.dumps(order).encode() + b"\0")
+        return self._read(lambda message: message.get("id") == self._number)
+
+    def _read(self, wanted: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
+        deadline = time.monotonic() + ANSWER_SECONDS
+        while True:
+            while b"\0" in self._buffer:
+                line, _, self._buffer = self._buffer.partition(b"\0")
+                message: dict[str, Any] = json.loads(line)
+                self._note(message)
+                if wanted(message):
+                    assert "error" not in message, message["error"]
+                    result: dict[str, Any] = message["result"]
+                    return result
+            left = max(0.0, deadline - time.monotonic())
+            ready, _, _ = select.select([self._answers], [], [], left)
+            assert ready, "the browser does not answer"
+            data = os.read(self._answers, 1 << 20)
+            assert data, "the browser has ended"
+            self._buffer += data
+
+    def _note(self, message: dict[str, Any]) -> None:
+        parameters = message.get("params", {})
+        if message.get("method") == "Runtime.exceptionThrown":
+            self.problems.append(str(parameters["exceptionDetails"]))
+        elif message.get("method") == "Log.entryAdded":
+            if "net::ERR_NETWORK_CHANGED" not in (text := str(parameters["entry"]["text"])):
+                self.problems.append(text)  # that is another test, which makes networks
+        elif message.get("method") == "Network.requestWillBeSent":
+            self.requests.append(parameters["request"]["url"])
+
+    @property
+    def requests(self) -> list[str]:
+        """The URLs the page has asked for."""
+        found: list[str] = self.__dict__.setdefault("_requests", [])
+        return found

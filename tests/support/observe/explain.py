@@ -1,0 +1,113 @@
+"""Shared by the tests of explain and other test modules."""
+
+from __future__ import annotations
+
+import time
+
+from tests.support.observe.desk import Paper
+from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates
+from trouped.actors.wire import WIRE
+from trouped.observe.explain import explain
+from trouped.transport.shm.recorder import Kind, Recorder
+from trouped.transport.shm.table import Edge
+
+MS = 1_000_000
+KINDS: tuple[type, ...] = (Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates)
+TAGS = {kind: next(tag for tag, cls in WIRE.items() if cls is kind) for kind in KINDS}
+FLUSH = 250
+
+
+class Story:
+    """Writes what happened, `at` milliseconds after its beginning (ten seconds ago)."""
+
+    def __init__(self, paper: Paper) -> None:
+        self.paper = paper
+        self.began = time.monotonic_ns() - 10_000 * MS
+        self.rings = {name: Recorder(paper.board, name, 1) for name in paper.board.names}
+
+    def sent(
+        self,
+        name: str,
+        to: str,
+        kind: type,
+        at: float,
+        number: int,
+        sequence: int,
+        items: int = 1,
+        operations: int = 0,
+    ) -> None:
+        self._note(name, to, Kind.OUT, kind, at, number, sequence, items, 0, 0, operations)
+        edge = self.paper.board.edge(name, to)
+        self.paper.board.words[edge + Edge.SENT] = sequence + 1
+
+    def handled(
+        self,
+        name: str,
+        sender: str,
+        kind: type,
+        at: float,
+        number: int,
+        sequence: int,
+        wait: float,
+        work: float = 0.001,
+    ) -> None:
+        self._note(name, sender, Kind.IN, kind, at, number, sequence, 1, wait, work)
+        edge = self.paper.board.edge(sender, name)
+        self.paper.board.words[edge + Edge.HANDLED] = sequence + 1
+
+    def flushed(self, name: str, at: float, work: float, operations: int = 0) -> None:
+        self.local(name, FLUSH, at, work, operations)
+
+    def local(self, name: str, tag: int, at: float, work: float, operations: int = 0) -> None:
+        at_ns, work_ns = self.began + round(at * MS), round(work * MS)
+        self.rings[name].note(Kind.LOCAL, tag, 1, 0, 0, 0, 0, at_ns, 0, work_ns, operations)
+
+    def _note(
+        self,
+        name: str,
+        peer: str,
+        direction: Kind,
+        kind: type,
+        at: float,
+        number: int,
+        sequence: int,
+        items: int,
+        wait: float,
+        work: float,
+        operations: int = 0,
+    ) -> None:
+        self.rings[name].note(
+            direction,
+            TAGS[kind],
+            self.paper.board.position(peer),
+            sequence,
+            items,
+            50,
+            number,
+            self.began + round(at * MS),
+            round(wait * MS),
+            round(work * MS),
+            operations,
+        )
+
+    def explained(self) -> dict[str, object]:
+        found = explain(self.paper.view())["slowest"]
+        assert len(found) == 1
+        one: dict[str, object] = found[0]
+        return one
+
+
+def put(story: Story, *, applier_waits: float = 1.0, sync: float = 2.0, again: float = 0.0) -> None:
+    """A put that nothing holds up but what is said; asked again at a time, if at all."""
+    story.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
+    story.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
+    story.flushed("raft-node", 1.1, sync)
+    sent = 1 + sync
+    story.sent("raft-node", "applier", Apply, sent, 70, 5)
+    if again:
+        story.sent("gateway-0", "raft-node", Propose, again, 41, 10)
+    taken = sent + applier_waits
+    story.handled("applier", "raft-node", Apply, taken, 70, 5, wait=applier_waits)
+    story.sent("applier", "gateway-0", Applied, taken + 1, 41, 3)
+    story.flushed("applier", taken, 1.5)
+    story.handled("gateway-0", "applier", Applied, taken + 2, 41, 3, wait=1, work=0.5)

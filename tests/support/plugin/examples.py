@@ -1,0 +1,15 @@
+"""Shared by the tests of examples and other test modules."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+GUIDES = {
+    "today": Path(__file__).parents[3] / "docs" / "breaking.md",
+    "first": Path(__file__).with_name("first_guide.md"),
+}
+EXAMPLES = {
+    name: re.findall(r"^```python\n(.*?)^```", guide.read_text(), re.M | re.S)
+    for name, guide in GUIDES.items()
+}

@@ -1,0 +1,112 @@
+"""A network with nothing in it but loopback, where a name server of our own answers.
+
+Processes started in it can reach nobody else, so no question leaves it. Run as a program this is
+the name server: UDP, port 53, its records as JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final, Self
+
+import dns.flags
+import dns.message
+import dns.rcode
+import dns.rdatatype
+import dns.rrset
+
+from tests.support.supervisor.toys import ROOT_OF_SOURCES
+
+SETUP: Final = 'ip link set lo up && mount --bind "$1" /etc/resolv.conf && shift && exec "$@"'
+_NEW: Final = ("unshare", "--net", "--mount")
+
+
+def unavailable() -> str | None:
+    """Return why there can be no such network here, None if there can."""
+    for program in ("unshare", "nsenter", "ip"):
+        if shutil.which(program) is None:
+            return f"no program {program}"
+    command = [*_NEW, "sh", "-c", SETUP, "sh", "/dev/null", "true"]
+    tried = subprocess.run(command, capture_output=True, text=True, check=False)
+    return tried.stderr.strip() or None if tried.returncode else None
+
+
+class Names:
+    """Such a network. `records`: `_service._tcp.domain` -> "priority weight port target"…,
+    host -> address, `….in-addr.arpa` -> names.
+
+    A context manager; `inside` is what goes before a command to run it there.
+    """
+
+    def __init__(self, folder: Path, records: dict[str, Sequence[str]]) -> None:
+        configuration = folder / "resolv.conf"
+        configuration.write_text("nameserver 127.0.0.1\noptions timeout:30 attempts:2\n")
+        server = [sys.executable, "-m", "tests.support.proxy.names", json.dumps(records)]
+        self._server = subprocess.Popen(
+            [*_NEW, "sh", "-c", SETUP, "sh", str(configuration), *server],
+            stdout=subprocess.PIPE,
+            cwd=ROOT_OF_SOURCES,
+            text=True,
+        )
+        assert self._server.stdout is not None
+        assert self._server.stdout.readline() == "ready\n"
+        self.inside = ["nsenter", f"--target={self._server.pid}", "--net", "--mount", "--"]
+
+    def program(self, path: str, folder: Path) -> str:
+        """Return a program of the same name that runs there."""
+        made = folder / Path(path).name
+        made.write_text(f'#!/bin/sh\nexec {" ".join(self.inside)} "{path}" "$@"\n')
+        made.chmod(0o755)
+        return str(made)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._server.kill()
+        self._server.communicate()
+
+
+def answer(question: bytes, records: dict[str, Sequence[str]]) -> bytes:
+    """Answer a question of DNS from the records."""
+    asked: Any = dns.message.from_wire(question)
+    response: Any = dns.message.make_response(asked, recursion_available=True)
+    name, kind = asked.question[0].name, asked.question[0].rdtype
+    found = records.get(str(name).removesuffix(".").lower())
+    if found is None:
+        response.set_rcode(dns.rcode.NXDOMAIN)
+    else:
+        stored = dns.rdatatype.SRV if str(name).startswith("_") else dns.rdatatype.A
+        if str(name).endswith(".arpa."):
+            stored = dns.rdatatype.PTR
+        if kind == stored:
+            response.answer.append(dns.rrset.from_text(name, 5, "IN", stored, *found))
+    return bytes(response.to_wire(want_shuffle=False))
+
+
+def main() -> None:
+    """Answer until the end."""
+    records = json.loads(sys.argv[1])
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", 53))
+        sys.stdout.write("ready\n")
+        sys.stdout.flush()
+        while True:
+            question, peer = server.recvfrom(4096)
+            server.sendto(answer(question, records), peer)
+
+
+if __name__ == "__main__":
+    main()

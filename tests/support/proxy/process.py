@@ -1,0 +1,74 @@
+"""A proxy as a process: `trouped gateway start`, `trouped grpc-proxy start`."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Self
+
+from tests.support.member.etcdctl import binaries
+from tests.support.supervisor.toys import eventually
+from trouped.pytest_trouped.member import free_port, trouped_binary
+
+ETCDCTL = os.environ.get("TROUPED_TEST_ETCDCTL") or binaries()["3.5"]
+"""Another etcdctl than 3.5 can be named."""
+
+
+class Proxy:
+    """A running proxy. `command` is gateway or grpc-proxy; a context manager."""
+
+    def __init__(self, folder: Path, command: str, *flags: str, port: int = 0) -> None:
+        self.port = port or free_port()
+        self.endpoint = f"127.0.0.1:{self.port}"
+        self._log = folder / f"{command}-{self.port}.log"
+        with self._log.open("ab") as log:
+            self.process = subprocess.Popen(
+                [trouped_binary(), command, "start", f"--listen-addr={self.endpoint}", *flags],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                cwd=folder,
+            )
+
+    @property
+    def lines(self) -> list[dict[str, Any]]:
+        """What it has logged; what is no log line is left out, or not a whole one yet."""
+        found = self._log.read_text().rpartition("\n")[0].splitlines()
+        return [json.loads(line) for line in found if line.startswith("{")]
+
+    def told(self, msg: str) -> list[dict[str, Any]]:
+        """Its lines with a message."""
+        return [line for line in self.lines if line["msg"] == msg]
+
+    def __enter__(self) -> Self:
+        try:
+            eventually(self._serves, f"{self.endpoint} accepts")
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    def _serves(self) -> bool:
+        assert self.process.poll() is None, self._log.read_text()
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+    def stop(self) -> int:
+        """Stop it as an init system does; return the exit code."""
+        self.process.terminate()
+        try:
+            return self.process.wait(60)
+        finally:
+            self.process.kill()
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self.stop()

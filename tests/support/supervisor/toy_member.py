@@ -1,0 +1,69 @@
+"""A root over toy actors, as a process of its own: `python -m tests.support.supervisor.toy_member JSON`.
+
+JSON: {"run_dir", "children": [fields of ChildSpec], "behaviour": {name: behaviour},
+"stuck_detection": bool, "zygote_within": seconds}.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import socket
+import sys
+from pathlib import Path
+from typing import Any
+
+import trouped.supervisor.spawn.pid1  # noqa: F401 - as a member does
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.root import RootActor, Surroundings
+from trouped.supervisor.spawn.child import become_subreaper
+from trouped.supervisor.spec import ChildSpec
+from trouped.supervisor.startup.member import write_info
+from trouped.transport.shm.table import Board
+
+
+def spec_of(fields: dict[str, Any]) -> ChildSpec:
+    """Return the spec of a toy; tags come as text from JSON."""
+    allowances = {int(tag): seconds for tag, seconds in fields.pop("allowances", {}).items()}
+    told = {"exit_code": 77, "allowances": allowances, **fields}
+    return ChildSpec(module="tests.support.supervisor.toy_actor", reason="a toy", **told)
+
+
+def main() -> None:
+    """Be root."""
+    told = json.loads(sys.argv[1])
+    run_dir = Path(told["run_dir"])
+    specs = [spec_of(fields) for fields in told["children"]]
+    board = Board(run_dir / "board", create=["root", *(spec.name for spec in specs)])
+    sink = LogSink(level="info", log_format="json", outputs=("stderr",))
+    become_subreaper()
+    listener = socket.create_server(("127.0.0.1", 0))
+    lock_fd = os.open(run_dir / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+    fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    log_read_fd, log_write_fd = os.pipe()
+    os.set_blocking(log_write_fd, False)
+    url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+    write_info(run_dir, specs, name="toys", data_dir=run_dir, urls={"client": [url]})
+    (run_dir / "root.json").write_text("{}")
+    around = Surroundings(
+        run_dir=run_dir,
+        data_dir=run_dir,
+        member_name="toys",
+        config={"behaviour": told.get("behaviour", {})},
+        sockets={"client": [listener.fileno()]},
+        lock_fd=lock_fd,
+        log_read_fd=log_read_fd,
+        log_write_fd=log_write_fd,
+        stuck_detection=told.get("stuck_detection", True),
+        zygote_within=told.get("zygote_within", 15.0),
+    )
+    root = RootActor(specs, around, board, sink)
+    root.serve()
+    if root.failure is not None:
+        raise root.failure
+    sys.exit(root.exit_code)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,421 @@
+"""The applier alone, over a real database; what it sends is caught."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.actors.applier import SESSION, Bench, opening, put
+from trouped.actors.applier import actor as applier_module
+from trouped.actors.messages import (
+    Applied,
+    AppliedTo,
+    Checkpointed,
+    Committed,
+    CommittedTo,
+    CompactionScheduled,
+    Prune,
+    TakeBack,
+    Vacuum,
+    Vacuumed,
+    Vacuuming,
+)
+from trouped.actors.shared import sqlite_wal_reset
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.gateway_state import GatewayState
+from trouped.actors.shared.layout import ApplierMetric
+from trouped.actors.shared.raft_state import RaftState
+from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
+from trouped.etcdpb.rpc_pb2 import (
+    CompactionRequest,
+    DeleteRangeRequest,
+    PutRequest,
+)
+from trouped.kv.batch import Op, encode_batch
+from trouped.storage.db.database import DiskFullError
+from trouped.storage.read.reader import Reader
+from trouped.transport.local.mailbox import Flush, Tick
+from trouped.transport.local.streams import Welcome
+from trouped.transport.shm.table import Cell
+
+
+@pytest.fixture
+def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
+    monkeypatch.setattr(applier_module, "WATCH_NS", 0)
+    bench = Bench(tmp_path)
+    bench.apply(opening())
+    bench.sent.clear()
+    yield bench
+    bench.reader.close()
+    bench.actor.links.close()
+
+
+def test_committed_entries_are_answered_to_the_gateway_of_their_session(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"v"), put(2, b"k", b"w"))
+
+    assert bench.answers() == [[SESSION, 1, [2]], [SESSION, 2, [3]]]
+    assert bench.value(b"k") == b"w"
+
+    bench.actor.tick(Tick(0.0))
+
+    assert AppliedTo(3) in [m for _, m in bench.sent]
+
+
+def test_what_takes_long_is_committed_entry_by_entry(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else who is killed in the middle, as stuck, had to begin again with all that waits."""
+    monkeypatch.setattr(applier_module, "APPLY_SECONDS_MAX", 0.0)
+
+    bench.apply(*(put(number, b"k", b"v") for number in range(1, 4)))
+
+    told = [message for _, message in bench.sent if isinstance(message, Applied)]
+    assert [len(message.batches) for message in told] == [1, 1, 1]
+    assert bench.answers() == [[SESSION, 1, [2]], [SESSION, 2, [3]], [SESSION, 3, [4]]]
+
+
+def test_slow_requests_say_that_they_go_on(bench: Bench) -> None:
+    before = bench.actor.board.get("applier", Cell.LOOPS)
+    delete = DeleteRangeRequest(key=b"a", range_end=b"z").SerializeToString()
+
+    bench.apply(encode_batch(SESSION, 1, 1, bytes([Op.DELETE_RANGE] * 5), [delete] * 5))
+
+    assert bench.actor.board.get("applier", Cell.LOOPS) - before >= 5
+
+
+def test_large_responses_end_their_transaction(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """What one transaction holds in memory is bounded however many entries wait."""
+    monkeypatch.setattr(applier_module, "LARGE_BYTES_MAX", 100_000)
+    bench.apply(put(1, b"k", b"v" * 90_000))
+    bench.sent.clear()
+    again = PutRequest(key=b"k", value=b"w" * 90_000, prev_kv=True).SerializeToString()
+
+    bench.apply(
+        *(encode_batch(SESSION, 1, number, bytes([Op.PUT]), [again]) for number in range(2, 7))
+    )
+
+    told = [message for _, message in bench.sent if isinstance(message, Applied)]
+    assert [len(message.batches) for message in told] == [2, 2, 1]
+    assert [batch[1] for batch in bench.answers()] == [2, 3, 4, 5, 6]
+
+
+def test_a_gateway_is_told_of_others_batches_only_while_it_asks_for_that(bench: Bench) -> None:
+    bench.actor.welcome("gateway-1", SESSION + 1)
+    bench.apply(put(1, b"k", b"v"))
+    assert bench.told() == ["gateway-0"]
+    bench.actor.board.set("gateway-1", GatewayState.follows.cell, 1)
+    bench.apply(put(2, b"k", b"w"))
+
+    assert bench.told() == ["gateway-0", "gateway-0", "gateway-1"]
+    assert bench.sent[-1][1] == Applied(3, 3, [])
+
+
+def test_what_is_carried_out_ahead_is_neither_answered_nor_seen(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"v"), committed=1)
+
+    assert bench.answers() == []
+    assert bench.value(b"k") is None
+
+    bench.actor.committed_to(CommittedTo(2))
+    bench.actor.flush(Flush())
+
+    assert bench.answers() == [[SESSION, 1, [2]]]
+    assert bench.value(b"k") == b"v"
+
+
+def test_no_result_is_sent_before_the_commit(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"v"), committed=1)
+    early = list(bench.sent)
+
+    bench.actor.committed_to(CommittedTo(2))
+    bench.actor.flush(Flush())
+
+    assert early == []
+    assert bench.answers() == [[SESSION, 1, [2]]]
+
+
+def test_a_polled_commit_index_commits_without_a_message(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(applier_module, "WATCH_NS", 10_000_000_000)
+    bench.actor.board.set("raft-node", RaftState.committed_index.cell, 2)
+
+    bench.apply(put(1, b"k", b"v"), committed=1)
+
+    assert bench.told() == ["gateway-0"]
+    assert bench.value(b"k") == b"v"
+
+
+def test_the_revision_is_published_before_a_result_is_sent(bench: Bench) -> None:
+    """A client that was answered may ask another gateway, which reads that slot."""
+    seen: list[int] = []
+
+    def send(receiver: str, message: object, items: int = 1) -> bool:
+        if isinstance(message, Applied):
+            seen.append(bench.word(ApplierState.revision))
+        return True
+
+    bench.actor.send = send  # type: ignore[method-assign]
+    bench.apply(put(1, b"k", b"v"))
+
+    assert seen == [2]
+
+
+def test_results_of_a_rolled_back_transaction_are_never_sent(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"lost"), committed=1)
+    bench.actor.welcomed(Welcome("raft-node", 2, []))
+
+    bench.apply(put(2, b"k", b"kept"), first=2)
+
+    assert bench.answers() == [[SESSION, 2, [2]]]
+
+
+def test_a_commit_short_of_the_last_entry_commits_nothing(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"v"), put(2, b"k", b"w"), committed=1)
+
+    bench.actor.committed_to(CommittedTo(2))
+    bench.actor.flush(Flush())
+
+    assert bench.answers() == []
+    assert bench.value(b"k") is None
+
+
+def test_what_another_leader_may_replace_is_committed_by_message_alone(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The word on the board may be of the entry that has replaced it."""
+    monkeypatch.setattr(applier_module, "WATCH_NS", 10_000_000_000)
+    bench.actor.board.set("raft-node", RaftState.committed_index.cell, 2)
+
+    bench.apply(put(1, b"k", b"v"), committed=1, contested=True)
+
+    assert (bench.answers(), bench.value(b"k")) == ([], None)
+
+    bench.actor.committed_to(CommittedTo(2))
+    bench.actor.flush(Flush())
+
+    assert bench.answers() == [[SESSION, 1, [2]]]
+    assert bench.value(b"k") == b"v"
+
+
+def test_what_another_leader_has_replaced_leaves_no_trace(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"replaced"), committed=1, contested=True)
+
+    bench.actor.take_back(TakeBack(1))
+    bench.apply(put(1, b"k", b"kept"), first=2)
+
+    assert bench.answers() == [[SESSION, 1, [2]]]
+    assert bench.value(b"k") == b"kept"
+
+
+def test_what_is_committed_stays_when_the_rest_is_taken_back(bench: Bench) -> None:
+    batches = put(1, b"a", b"stays"), put(2, b"b", b"replaced")
+    bench.apply(*batches, committed=1, contested=True)
+
+    bench.actor.take_back(TakeBack(2))
+    bench.actor.committed_to(CommittedTo(2))
+    bench.actor.flush(Flush())
+
+    assert (bench.value(b"a"), bench.value(b"b")) == (b"stays", None)
+
+
+def test_a_new_stream_takes_back_what_was_carried_out_ahead(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"lost"), committed=1)
+
+    bench.actor.welcomed(Welcome("raft-node", 2, []))
+    has = bench.actor.have("raft-node")
+    bench.apply(put(1, b"k", b"kept"), first=2)
+
+    assert has == 1
+    assert bench.answers() == [[SESSION, 1, [2]]]
+    assert bench.value(b"k") == b"kept"
+
+
+def test_have_counts_only_what_is_committed(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"v"), committed=1)
+
+    assert bench.actor.have("raft-node") == 1
+
+
+def test_entries_it_has_already_are_passed_over(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"v"))
+    bench.sent.clear()
+
+    bench.apply(put(1, b"k", b"v"), put(2, b"k", b"w"), first=2)
+
+    assert bench.answers() == [[SESSION, 2, [3]]]
+    assert bench.value(b"k") == b"w"
+
+
+def test_a_gap_in_the_log_asks_for_the_stream_anew(bench: Bench) -> None:
+    before = bench.actor.links._incoming["raft-node"].stream
+
+    bench.apply(put(2, b"k", b"w"), first=3)
+
+    assert bench.actor.links._incoming["raft-node"].stream != before
+    assert bench.value(b"k") is None
+
+
+def test_the_same_request_again_is_answered_and_not_carried_out_again(bench: Bench) -> None:
+    bench.apply(put(1, b"k", b"v"))
+    bench.apply(put(1, b"k", b"v"))
+
+    assert bench.answers() == [[SESSION, 1, [2]], [SESSION, 1, [2]]]
+    with bench.reader.view() as view:
+        assert view.revision == 2
+
+
+def test_a_compaction_is_told_to_the_compactor_and_pruned_in_slices(bench: Bench) -> None:
+    bench.apply(*(put(n, b"k", b"%d" % n) for n in range(1, 11)))
+    request = CompactionRequest(revision=10).SerializeToString()
+
+    bench.apply(encode_batch(0, 0, 0, bytes([Op.COMPACT]), [request]))
+    scheduled = [m for _, m in bench.sent if isinstance(m, CompactionScheduled)]
+    bench.sent.clear()
+    bench.actor.prune(Prune(100, 10))
+    bench.actor.flush(Flush())
+
+    assert [m.revision for m in scheduled] == [10]
+    ((receiver, pruned),) = bench.sent
+    assert receiver == "compactor"
+    assert pruned.finished
+    assert pruned.keys == 8
+
+
+def defragment(bench: Bench, *, shorten: bool) -> Vacuuming:
+    """Order one slice; return what the compactor is told."""
+    bench.sent.clear()
+    bench.actor.vacuum(Vacuum(shorten))
+    bench.actor.flush(Flush())
+    ((to, told),) = [(to, m) for to, m in bench.sent if isinstance(m, Vacuumed)]
+    assert to == "compactor"
+    return Vacuuming(told.outcome)
+
+
+def emptied(bench: Bench) -> Path:
+    """Leave a file of free pages."""
+    bench.apply(*(put(n, b"k", b"x" * 100_000) for n in range(1, 31)))
+    request = CompactionRequest(revision=31).SerializeToString()
+    bench.apply(encode_batch(0, 0, 0, bytes([Op.COMPACT]), [request]))
+    bench.actor.prune(Prune(1000, 31))
+    bench.actor.flush(Flush())
+    assert bench.actor._store.restart_wal()
+    return Path(bench.actor._store._connection.filename)
+
+
+def test_a_database_is_defragmented_in_slices(bench: Bench) -> None:
+    file = emptied(bench)
+    before = file.stat().st_size
+    while defragment(bench, shorten=False) == Vacuuming.GOES_ON:
+        pass
+
+    assert defragment(bench, shorten=True) == Vacuuming.DONE
+    assert file.stat().st_size < before / 4
+    assert bench.value(b"k") == b"x" * 100_000
+
+
+def test_a_slice_waits_for_the_open_transaction(bench: Bench) -> None:
+    emptied(bench)
+    bench.apply(put(31, b"k", b"late"), committed=0)
+    bench.sent.clear()
+
+    bench.actor.vacuum(Vacuum(False))
+    bench.actor.flush(Flush())
+    before = [m for _, m in bench.sent if isinstance(m, Vacuumed)]
+    bench.actor.committed_to(CommittedTo(bench.index))
+    bench.actor.flush(Flush())
+
+    assert before == []
+    assert [type(m) for _, m in bench.sent if isinstance(m, Vacuumed | Applied)][-1:] == [Vacuumed]
+    assert bench.value(b"k") == b"late"
+
+
+def test_the_file_is_shortened_after_a_checkpoint_of_a_long_log(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    emptied(bench)
+    monkeypatch.setattr(applier_module, "BYTES_LEFT_MAX", 0)
+    monkeypatch.setattr(bench.actor.links, "is_open", lambda name: True)
+    while defragment(bench, shorten=False) == Vacuuming.GOES_ON:
+        pass
+
+    early = defragment(bench, shorten=True)
+    asked = [m.at_once for _, m in bench.sent if isinstance(m, Committed)]
+    bench.actor.checkpointed(Checkpointed(0))
+
+    assert (early, asked) == (Vacuuming.WAITS, [True])
+    assert defragment(bench, shorten=True) == Vacuuming.DONE
+
+
+def test_pages_move_on_after_a_checkpoint_of_a_log_that_is_too_long(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    emptied(bench)
+    monkeypatch.setattr(bench.actor.links, "is_open", lambda name: True)
+    for module in (applier_module, sqlite_wal_reset):
+        monkeypatch.setattr(module, "LOG_BYTES_MAX", 1)
+    defragment(bench, shorten=False)
+
+    early = defragment(bench, shorten=False)
+    asked = [m.at_once for _, m in bench.sent if isinstance(m, Committed)]
+    bench.actor.checkpointed(Checkpointed(0))
+
+    assert (early, asked) == (Vacuuming.WAITS, [True])
+    assert defragment(bench, shorten=False) != Vacuuming.WAITS
+
+
+def test_long_reads_rest_until_a_log_that_has_outgrown_its_limit_has_begun_anew(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sqlite_wal_reset, "LOG_BYTES_MAX", 100_000)
+    monkeypatch.setattr(sqlite_wal_reset, "REST_BYTES", 200_000)
+    monkeypatch.setattr(bench.actor.links, "is_open", lambda name: True)
+    rest = long_reads_rest(bench.actor.board)
+    reader = Reader(bench.actor._directory)
+    bench.apply(put(1, b"k", b"x" * 120_000))
+
+    with reader.view() as view:
+        assert view.revision == 2
+        bench.actor.checkpointed(Checkpointed(0))
+        early = rest()
+        bench.apply(put(2, b"k", b"x" * 120_000))
+        bench.actor.checkpointed(Checkpointed(0))
+        asked = rest()
+    bench.actor.checkpointed(Checkpointed(0))
+
+    assert (early, asked, rest()) == (False, True, False)
+    assert [m.at_once for _, m in bench.sent if isinstance(m, Committed)][-1:] == [True]
+    assert bench.actor._store.wal_bytes() == 0
+    reader.close()
+
+
+def test_a_defragmentation_the_disk_has_no_room_for_changes_nothing(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    emptied(bench)
+
+    def full(store: object) -> bool:
+        raise DiskFullError("database or disk is full")
+
+    monkeypatch.setattr(applier_module, "vacuum_slice", full)
+
+    assert defragment(bench, shorten=False) == Vacuuming.NO_SPACE
+    bench.apply(put(31, b"k", b"after"))
+    assert bench.value(b"k") == b"after"
+
+
+def test_a_slow_batch_is_counted_and_logged_in_etcds_words(tmp_path: Path) -> None:
+    bench = Bench(tmp_path, warning_apply_duration_seconds=0.0)
+    bench.apply(put(1, b"k", b"v"))
+    quick = Bench(tmp_path / "quick", warning_apply_duration_seconds=60.0)
+    quick.apply(put(1, b"k", b"v"))
+
+    slow = Cell.METRICS + ApplierMetric.SLOW_APPLIES
+    assert bench.actor.board.get("applier", slow) == 1
+    assert '"msg":"apply request took too long"' in bench.log.read_text()
+    assert quick.actor.board.get("applier", slow) == 0
+    assert quick.log.read_text() == ""

@@ -1,0 +1,200 @@
+"""Backups for clients: real files by a real process, sent as the client reads, gone with it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.storage.database_driver import filled
+from trouped.actors.gateway.admin.backups import BACKUPS_MAX, BLOB_BYTES, Backups
+from trouped.actors.runtime.cpu_pressure import CpuWait
+from trouped.etcdpb.rpc_pb2 import SnapshotResponse
+from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, Code, Status
+from trouped.storage.bolt.reader import BoltFile
+from trouped.storage.bolt.records import KEY, decode_change
+from trouped.transport.local.log import Logger
+
+pytestmark = pytest.mark.e2e
+
+
+class Caller:
+    """A call that ends the loop when it ends."""
+
+    peer = "client"
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self.closed = False
+        self.writable = True
+        self.on_drain: Callable[[], None] | None = None
+        self.on_close: Callable[[], None] | None = None
+        self.sent: list[SnapshotResponse] = []
+        self.outcome: Any = None
+
+    def send(self, message: bytes) -> None:
+        self.sent.append(SnapshotResponse.FromString(message))
+
+    def finish(self, code: int = 0, text: str = "") -> None:
+        self.closed = True
+        self.outcome = code, text
+        self._loop.stop()
+
+    def fail(self, status: Status) -> None:
+        self.closed = True
+        self.outcome = status
+
+    def hang_up(self) -> None:
+        self.closed = True
+        assert self.on_close is not None
+        self.on_close()
+
+
+class Log(Logger):
+    """Keeps what it is told."""
+
+    def __init__(self) -> None:
+        super().__init__(-1, "gateway-0")
+        self.lines: list[str] = []
+
+    def _write(self, level: str, msg: str, fields: dict[str, Any]) -> None:
+        self.lines.append(msg)
+
+
+@pytest.fixture
+def loop() -> Iterator[asyncio.AbstractEventLoop]:
+    made = asyncio.new_event_loop()
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Path:
+    database = filled(tmp_path)
+    database.put(*(f"k{number:03}" for number in range(300)), value=b"v" * 1000)
+    database.store.close()
+    return tmp_path / "db"
+
+
+def until(loop: asyncio.AbstractEventLoop, condition: Callable[[], bool]) -> None:
+    end = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < end
+        loop.call_later(0.01, loop.stop)
+        loop.run_forever()
+
+
+def children() -> set[str]:
+    return set(Path(f"/proc/{os.getpid()}/task/{os.getpid()}/children").read_text().split())
+
+
+def test_a_client_gets_a_whole_backup(
+    loop: asyncio.AbstractEventLoop, directory: Path, tmp_path: Path
+) -> None:
+    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+
+    backups.start(call, "3.7.0")
+    until(loop, lambda: call.closed)
+
+    assert call.outcome == (0, "")
+    *blobs, sha = call.sent
+    assert {len(one.blob) for one in blobs[:-1]} == {BLOB_BYTES}
+    left = sum(len(one.blob) for one in blobs)
+    for one in blobs:
+        left -= len(one.blob)
+        assert (one.remaining_bytes, one.version) == (left, "3.7.0")
+    assert (len(sha.blob), sha.remaining_bytes) == (32, 0)
+    (tmp_path / "file").write_bytes(b"".join(one.blob for one in call.sent))
+    with BoltFile(tmp_path / "file") as file:
+        file.check_sha()
+        changes = list(map(decode_change, file.entries(KEY)))
+    assert [change[1] for change in changes if change] == [b"k%03d" % n for n in range(300)]
+    assert len(backups) == 0
+
+
+def test_a_client_that_does_not_read_is_waited_for(
+    loop: asyncio.AbstractEventLoop, directory: Path
+) -> None:
+    backups, call = Backups(directory, loop, Log(), CpuWait()), Caller(loop)
+    call.writable = False
+
+    backups.start(call, "")
+    until(loop, lambda: call.on_drain is not None)
+
+    assert not call.sent
+    call.writable = True
+    call.on_drain()  # type: ignore[misc]
+    until(loop, lambda: call.closed)
+    assert call.outcome == (0, "")
+
+
+def test_nothing_is_left_of_a_client_that_hangs_up(
+    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backups, before = Backups(directory, loop, Log(), CpuWait()), children()
+    files = set(os.listdir("/proc/self/fd"))
+    early, late = Caller(loop), Caller(loop)
+    late.writable = False
+    backups.start(late, "")
+    until(loop, lambda: late.on_drain is not None)
+    backups.start(early, "")
+    assert children() - before
+
+    waiting: list[str] = []
+    wait = subprocess.Popen.wait
+
+    def noted(process: Any) -> int:
+        waiting.append(threading.current_thread().name)
+        return wait(process)
+
+    monkeypatch.setattr(subprocess.Popen, "wait", noted)
+    early.hang_up()
+    late.hang_up()
+
+    assert len(backups) == 0
+    until(loop, lambda: not children() - before)
+    assert set(waiting) == {"backup-close"}  # not this one: others' calls would wait too
+    until(loop, lambda: set(os.listdir("/proc/self/fd")) == files)
+    assert not [name for name in os.listdir(directory) if name.startswith("snapshot")]
+
+
+def test_too_many_at_once_wait_for_their_turn(
+    loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("trouped.actors.gateway.admin.backups.WAITING_MAX", 1)
+    backups = Backups(directory, loop, Log(), CpuWait())
+    calls = [Caller(loop) for _ in range(BACKUPS_MAX + 2)]
+
+    for call in calls:
+        backups.start(call, "")
+
+    *running, waiting, refused = calls
+    assert refused.outcome == REQUEST_TOO_MANY_REQUESTS
+    assert waiting.on_close is None  # not begun
+    for call in running:
+        call.hang_up()
+    until(loop, lambda: waiting.on_close is not None)
+    waiting.hang_up()
+
+
+def test_what_goes_wrong_is_told_in_one_line(
+    loop: asyncio.AbstractEventLoop, tmp_path: Path
+) -> None:
+    log, call = Log(), Caller(loop)
+    backups = Backups(tmp_path, loop, log, CpuWait())  # there is no database
+
+    backups.start(call, "")
+    until(loop, lambda: call.closed)
+
+    code, text = call.outcome
+    assert code == Code.INTERNAL
+    assert text.startswith("trouped: no snapshot could be made: ")
+    assert "CURRENT does not exist" in text
+    assert log.lines[-1] == "failed to make a snapshot for a client"

@@ -1,0 +1,252 @@
+"""The HTTP pages: etcd's bodies, codes and content types."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.actors.boards import make_board
+from trouped.actors.gateway.http.endpoints import MemberPages
+from trouped.actors.metrics.collector import MemberCollector
+from trouped.actors.metrics.health_counts import CheckCounts
+from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.raft_state import RaftState
+from trouped.etcdpb.rpc_pb2 import AlarmType
+from trouped.kv.errors import TIMEOUT
+from trouped.kv.version import VERSION
+from trouped.net.http.http1 import Response
+
+PAGES = ("/version", "/health", "/metrics", "/livez", "/readyz", "/livez/serializable_read")
+TEXT = "text/plain; charset=utf-8"
+
+
+class Database:
+    """A view's alarms and version."""
+
+    def __init__(self) -> None:
+        self.raised: list[tuple[int, int]] = []
+        self.version: str | None = "3.7.0"
+
+    @contextmanager
+    def view(self) -> Iterator[Database]:
+        yield self
+
+    def alarms(self) -> list[tuple[int, int]]:
+        return self.raised
+
+    def cluster_version(self) -> str | None:
+        return self.version
+
+
+class Request:
+    """One GET."""
+
+    def __init__(self, query: dict[str, list[str]]) -> None:
+        self.query = query
+        self.takes_gzip = False
+        self.answers: list[Response] = []
+
+    def reply(self, response: Response) -> None:
+        self.answers.append(response)
+
+
+class Site:
+    """The pages of a member; reads are served at once, or fail."""
+
+    def __init__(self, folder: Path) -> None:
+        self.board = make_board(folder)
+        self.board.set("raft-node", RaftState.leader.cell, 7)
+        self.database = Database()
+        self.linearizable_fails = False
+        self.reads: list[bool] = []
+        self.counted: list[int] = []
+        status = MemberWords(self.board, 2 << 30)
+        collector = MemberCollector(self.board, status, dict)
+        reader: Any = self.database
+        self.status = status
+        self.routes = MemberPages(
+            self._read,
+            reader,
+            status,
+            lambda: collector,
+            self.counted.append,
+            CheckCounts(self.board, "gateway-1"),
+        ).routes()
+
+    def _read(self, call: Any, serve: Any, *, serializable: bool) -> None:
+        self.reads.append(serializable)
+        if self.linearizable_fails and not serializable:
+            call.fail(TIMEOUT)
+        else:
+            serve(self.database, call)
+
+    def get(self, path: str, *, takes_gzip: bool = False, **query: list[str]) -> Response:
+        found = self.routes.find(path)
+        assert found is not None
+        request: Any = Request(query)
+        request.takes_gzip = takes_gzip
+        answer = found[0](request)
+        if answer is not None:
+            request.answers.append(answer)
+        (response,) = request.answers
+        assert isinstance(response, Response)
+        return response
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path)
+
+
+def test_only_get_is_answered_as_in_etcd(site: Site) -> None:
+    verbs = {}
+    for page in PAGES:
+        found = site.routes.find(page)
+        assert found is not None
+        verbs[page] = found[1]
+
+    assert {page for page, allowed in verbs.items() if allowed != {"GET"}} <= {"/metrics"}
+
+
+def test_version_names_server_cluster_and_storage(site: Site) -> None:
+    response = site.get("/version")
+
+    assert (response.status, response.content_type) == (200, "application/json")
+    assert response.body.decode() == (
+        f'{{"etcdserver":"{VERSION}","etcdcluster":"3.7.0","storage":"3.7.0"}}'
+    )
+
+
+def test_an_undecided_version_is_said_to_be(site: Site) -> None:
+    site.database.version = None
+
+    found = json.loads(site.get("/version").body)
+
+    assert (found["etcdcluster"], found["storage"]) == ("not_decided", "unknown")
+
+
+def test_a_healthy_member_says_so_and_counts_it(site: Site) -> None:
+    response = site.get("/health")
+
+    assert (response.status, response.content_type) == (200, TEXT)
+    assert response.body == b'{"health":"true","reason":""}'
+    assert site.reads == [False]
+    assert site.counted == [GatewayMetric.HEALTH_SUCCESS]
+
+
+def test_health_may_be_asked_without_a_quorum(site: Site) -> None:
+    site.board.set("raft-node", RaftState.leader.cell, 0)
+
+    alone = site.get("/health", serializable=["true"])
+    together = site.get("/health")
+
+    assert alone.status == 200
+    assert site.reads == [True]
+    assert (together.status, together.body) == (
+        503,
+        b'{"health":"false","reason":"RAFT NO LEADER"}\n',
+    )
+    assert site.counted == [GatewayMetric.HEALTH_SUCCESS, GatewayMetric.HEALTH_FAILURES]
+
+
+def test_a_failed_read_is_a_reason(site: Site) -> None:
+    site.linearizable_fails = True
+
+    response = site.get("/health")
+
+    assert response.status == 503
+    assert json.loads(response.body)["reason"] == f"RANGE ERROR:{TIMEOUT.text}"
+    assert ("X-Content-Type-Options", "nosniff") in response.headers
+
+
+def test_an_alarm_is_a_reason_unless_it_is_excluded(site: Site) -> None:
+    site.database.raised = [(7, AlarmType.NOSPACE)]
+
+    raised = site.get("/health")
+    excluded = site.get("/health", exclude=["NOSPACE"])
+
+    assert json.loads(raised.body)["reason"] == "ALARM NOSPACE"
+    assert excluded.status == 200
+
+
+def test_checks_are_counted_as_etcd_does(site: Site) -> None:
+    assert "etcd_server_healthcheck{" not in site.get("/metrics").body.decode()
+    site.get("/livez")
+    site.get("/readyz")
+    site.linearizable_fails = True
+    site.get("/readyz/linearizable_read")
+
+    lines = site.get("/metrics").body.decode().splitlines()
+
+    assert 'etcd_server_healthcheck{type="livez",name="serializable_read"} 1' in lines
+    assert 'etcd_server_healthcheck{type="readyz",name="linearizable_read"} 0' in lines
+    counts = 'etcd_server_healthchecks_total{type="readyz",name="linearizable_read",status="%s"} 1'
+    assert counts % "success" in lines
+    assert counts % "error" in lines
+
+
+def test_readyz_tells_each_check_when_asked_to(site: Site) -> None:
+    plain = site.get("/readyz")
+    verbose = site.get("/readyz", verbose=[""])
+
+    assert plain.body == b"ok\n"
+    assert verbose.body.decode().splitlines() == [
+        "[+]data_corruption ok",
+        "[+]serializable_read ok",
+        "[+]linearizable_read ok",
+        "[+]non_learner ok",
+        "ok",
+    ]
+
+
+def test_a_failed_check_is_named_with_its_reason(site: Site) -> None:
+    site.linearizable_fails = True
+
+    response = site.get("/readyz")
+
+    assert response.status == 503
+    assert f"[-]linearizable_read failed: {TIMEOUT.text}\n" in response.body.decode()
+    assert site.get("/livez").status == 200
+    assert site.get("/readyz", exclude=["linearizable_read"]).status == 200
+
+
+def test_corruption_makes_a_member_unready_and_a_full_disk_does_not(site: Site) -> None:
+    site.database.raised = [(7, AlarmType.NOSPACE)]
+    full = site.get("/readyz")
+    site.database.raised = [(7, AlarmType.CORRUPT)]
+    corrupt = site.get("/readyz/data_corruption")
+
+    assert full.status == 200
+    assert (corrupt.status, corrupt.body) == (
+        503,
+        b"[-]data_corruption failed: alarm activated: CORRUPT\n\n",
+    )
+
+
+def test_a_learner_is_not_ready(site: Site) -> None:
+    site.status.is_learner = True
+
+    response = site.get("/readyz/non_learner")
+
+    assert response.body == b"[-]non_learner failed: not supported for learner\n\n"
+
+
+def test_metrics_are_in_prometheus_text_format(site: Site) -> None:
+    response = site.get("/metrics")
+
+    assert response.content_type == "text/plain; version=0.0.4; charset=utf-8"
+    assert b"# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 1\n" in response.body
+
+
+def test_metrics_are_compressed_for_who_takes_that(site: Site) -> None:
+    response = site.get("/metrics", takes_gzip=True)
+
+    assert response.headers == (("Content-Encoding", "gzip"),)
+    assert b"# TYPE etcd_server_has_leader gauge\n" in gzip.decompress(response.body)

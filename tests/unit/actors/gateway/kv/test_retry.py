@@ -1,0 +1,50 @@
+"""What a gateway does about proposals whose answers are late."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.actors.boards import make_board
+from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
+from tests.support.storage.database_driver import filled
+from trouped.actors.gateway.kv.proposals import Proposals
+from trouped.actors.gateway.kv.retry import WORK_SECONDS, applier_is_at_work, retry_late
+from trouped.actors.shared.process_state import ProcessState
+from trouped.kv.batch import Op
+from trouped.transport.shm.table import Cell
+
+LATE = 0.6
+
+
+def test_an_applier_is_at_work_that_is_in_one_message_for_a_while(tmp_path: Path) -> None:
+    board = make_board(tmp_path)
+    board.set("applier", Cell.SINCE_NS, 10 * 10**9)
+
+    idle = applier_is_at_work(ProcessState(board, "applier"), 20.0)
+    board.set("applier", Cell.TAG, 1)
+    soon = applier_is_at_work(ProcessState(board, "applier"), 10.0 + WORK_SECONDS / 2)
+    later = applier_is_at_work(ProcessState(board, "applier"), 10.0 + WORK_SECONDS)
+
+    assert (idle, soon, later) == (False, False, True)
+
+
+def test_a_late_batch_is_proposed_again_unless_the_applier_is_at_something(tmp_path: Path) -> None:
+    driver, wire = filled(tmp_path), Wire()
+    proposals = Proposals(SESSION, wire, lambda asker, r, b: asker.answered(r, b), timeout=7.0)
+    proposals.open = True
+    proposals.add(Op.PUT, b"put", Asker())
+    proposals.flush(0.0)
+
+    seen: list[tuple[int, int]] = []
+
+    def found(first_id: int, count: int) -> None:
+        seen.append((first_id, count))
+
+    held = retry_late(driver.reader, proposals, LATE, found, at_work=True)
+    early = retry_late(driver.reader, proposals, LATE + 0.1, found, at_work=False)
+    again = retry_late(driver.reader, proposals, LATE + 1.0, found, at_work=False)
+
+    assert (held, early, again) == (0, 0, 1)
+    assert wire.sent == [wire.sent[0]] * 2
+    assert not seen
+    driver.close()

@@ -1,0 +1,182 @@
+"""Long answers of the v2 API leave as fast as they are read, and share a bound."""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.kv.v2_driver import TreeDriver
+from trouped.actors.gateway.v2 import listings
+from trouped.actors.gateway.v2.listings import V2Listings
+from trouped.actors.shared.sqlite_wal_reset import HOLD_EVERY_SECONDS, HOLD_SECONDS, ListingGate
+from trouped.api.v2.responses import get_texts
+from trouped.kv.v2.errors import V2Error
+from trouped.kv.v2.node import ROOT
+from trouped.storage.read import scan
+
+FILES = 20
+FILE_BYTES = 50_000
+
+
+class Get:
+    """A request whose client reads what it is sent, or does not."""
+
+    method = "GET"
+
+    def __init__(self, *, reads: bool = True) -> None:
+        self.reads = self.writable = reads
+        self.received = b""
+        self.closed = False
+        self.on_close: Callable[[], None] | None = None
+        self.on_room: Callable[[], None] | None = None
+
+    def begin(self, response: Any) -> None:
+        assert response.status == 200
+
+    def write(self, data: bytes) -> None:
+        self.received += data
+        self.writable = False
+
+    def end(self) -> None:
+        self.closed = True
+
+    def take(self) -> None:
+        """Read what was sent."""
+        self.writable = True
+        if self.on_room is not None:
+            self.on_room()
+
+
+class Stage:
+    """A directory of a megabyte, and the listings of one gateway."""
+
+    def __init__(self, folder: Path) -> None:
+        self.tree = TreeDriver("sqlite", folder)
+        for number in range(FILES):
+            self.tree.set(f"/{number:02}", value="v" * FILE_BYTES)
+        self.due: deque[Callable[[], None]] = deque()
+        reader = self.tree.driver.reader  # type: ignore[attr-defined]
+        self.timers: list[Callable[[], None]] = []
+        self.now, self.rest_until_ns = 100.0, 0
+        self.gate = ListingGate(lambda: self.rest_until_ns, lambda: self.now)
+        self.listings = V2Listings(
+            reader, self.due.append, lambda _, call: self.timers.append(call), self.gate
+        )
+
+    def run(self) -> None:
+        while self.due:
+            self.due.popleft()()
+
+    def want_reset(self) -> None:
+        """Ask long reads to rest, as the applier does when the SQLite WAL is too long."""
+        self.rest_until_ns = int((self.now + 1) * 1e9)
+
+    def ask(self, get: Any, *, run: bool = True) -> list[V2Error]:
+        """Have a request answered as far as that goes; return why it was refused."""
+        refusals: list[V2Error] = []
+        self.listings.start(
+            get,
+            0,
+            lambda reads: get_texts(reads, ROOT, 0, recursive=True),
+            lambda index: (("X-Etcd-Index", str(index)),),
+            lambda error, index: refusals.append(error),
+        )
+        if run:
+            self.run()
+        return refusals
+
+
+@pytest.fixture(params=[0.0, 60.0], ids=["many steps", "one step"])
+def stage(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Stage]:
+    monkeypatch.setattr(scan, "STEP_SECONDS", request.param)
+    made = Stage(tmp_path)
+    yield made
+    made.tree.driver.close()
+
+
+def test_an_answer_leaves_piece_by_piece(stage: Stage) -> None:
+    get = Get()
+
+    assert stage.ask(get) == []
+    pieces = 1
+    while not get.closed:
+        get.take()
+        pieces += 1
+
+    assert len(json.loads(get.received)["node"]["nodes"]) == FILES
+    assert pieces == -(-len(get.received) // listings.PIECE_BYTES)
+
+
+def test_what_nobody_reads_leaves_less_room_for_others(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listings, "BYTES_MAX", 3 * FILES * FILE_BYTES // 2)
+    lazy, refused, served = Get(reads=False), Get(), Get()
+
+    assert stage.ask(lazy) == []
+    (error,) = stage.ask(refused)
+    assert lazy.on_close is not None
+    lazy.on_close()
+
+    assert error.cause == b"etcdserver: too many requests"
+    assert (refused.received, stage.ask(served)) == (b"", [])
+    assert served.received
+
+
+def test_what_is_too_long_by_itself_is_refused(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listings, "BYTES_MAX", FILES * FILE_BYTES // 2)
+
+    (error,) = stage.ask(Get())
+
+    assert error.cause == b"etcdserver: response is too large"
+
+
+def test_listings_in_progress_end_and_new_ones_wait_for_the_wal_reset(stage: Stage) -> None:
+    started, waiting = Get(), Get()
+    stage.ask(started, run=False)
+    stage.due.popleft()()
+    stage.want_reset()
+
+    stage.ask(waiting)
+    assert started.received
+    assert not waiting.received
+
+    stage.rest_until_ns = 0
+    stage.timers.pop()()
+    stage.run()
+    assert waiting.received
+
+
+def test_listings_wait_only_part_of_the_time_if_the_wal_cannot_be_reset(stage: Stage) -> None:
+    closed = []
+    for seconds in (0, HOLD_SECONDS - 1, HOLD_SECONDS, HOLD_EVERY_SECONDS):
+        stage.now = 100.0 + seconds
+        stage.want_reset()
+        closed.append(stage.gate.is_closed())
+    stage.now += 10  # the applier has stopped asking
+
+    assert closed == [True, True, False, True]
+    assert not stage.gate.is_closed()
+
+
+def test_listings_past_the_limit_wait_for_their_turn(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listings, "RUNNING_MAX", 1)
+    monkeypatch.setattr(listings, "WAITING_MAX", 2)
+    gets = [Get() for _ in range(4)]
+
+    refusals = [len(stage.ask(get, run=False)) for get in gets]
+    stage.run()
+
+    assert refusals == [0, 0, 0, 1]
+    assert [bool(get.received) for get in gets] == [True, True, True, False]

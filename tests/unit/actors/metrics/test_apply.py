@@ -1,0 +1,39 @@
+"""Requests are timed by their share of the transaction they were carried out in."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.actors.boards import make_board
+from trouped.actors.metrics.apply import ApplyTimes, apply_family
+from trouped.kv.batch import Op
+
+
+def test_each_request_has_its_share_and_the_refused_are_told_apart(tmp_path: Path) -> None:
+    board = make_board(tmp_path)
+    times = ApplyTimes(board)
+    times.begins(bytes((Op.TXN,)))
+    times.forget()  # it was rolled back
+
+    times.begins(bytes((Op.PUT, Op.PUT, Op.LEASE_EXPIRE)))
+    times.begins(bytes((Op.LEASE_REVOKE, Op.OPEN_SESSION)))
+    times.took(5_000_000, bytes((Op.LEASE_REVOKE,)))
+    times.count()
+
+    found = {
+        (
+            sample.labels["op"],
+            sample.labels["success"],
+            sample.name.rpartition("_")[2],
+        ): sample.value
+        for sample in apply_family(board).samples
+        if "le" not in sample.labels
+    }
+    assert found == {
+        ("Put", "true", "count"): 2,
+        ("Put", "true", "sum"): 0.002,
+        ("LeaseRevoke", "true", "count"): 1,
+        ("LeaseRevoke", "true", "sum"): 0.001,
+        ("LeaseRevoke", "false", "count"): 1,
+        ("LeaseRevoke", "false", "sum"): 0.001,
+    }

@@ -1,0 +1,86 @@
+"""One process is told of, and a member is several."""
+
+from __future__ import annotations
+
+import os
+import resource
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.actors.boards import make_board
+from trouped.actors.metrics.process import descriptors, process_families, scarcest
+from trouped.transport.shm.table import Board, Cell
+
+HELD = """
+import resource, sys
+files = [open("/dev/null") for _ in range(40)]
+resource.setrlimit(resource.RLIMIT_NOFILE, (50, 50))
+print(len(files), flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def crowded() -> Iterator[subprocess.Popen[str]]:
+    """A process with few descriptors left."""
+    with subprocess.Popen(
+        [sys.executable, "-c", HELD], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
+        assert process.stdout is not None
+        process.stdout.readline()
+        yield process
+        process.communicate()
+
+
+def values(board: Board, memory: int | None = None) -> dict[str, float]:
+    return {
+        sample.name: sample.value
+        for family in process_families(board, memory)
+        for sample in family.samples
+    }
+
+
+@pytest.mark.e2e
+def test_descriptors_are_those_of_the_process_that_has_fewest_left(
+    tmp_path: Path, crowded: subprocess.Popen[str]
+) -> None:
+    board = make_board(tmp_path)
+    for name in board.names:
+        board.set(name, Cell.PID, os.getpid())
+    board.set("lessor", Cell.PID, crowded.pid)
+
+    found = values(board)
+
+    assert found["process_max_fds"] == found["os_fd_limit"] == 50
+    assert 43 <= found["process_open_fds"] == found["os_fd_used"] < 50
+
+
+def test_a_process_without_a_limit_or_that_has_gone_is_never_the_scarcest() -> None:
+    own = descriptors(os.getpid())
+
+    assert scarcest([os.getpid(), 2**22 + 1]) == own
+    assert own.limit == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    assert scarcest([]) is None
+
+
+@pytest.mark.e2e
+def test_cpu_time_is_that_of_all_processes_and_of_those_that_have_ended(tmp_path: Path) -> None:
+    board = make_board(tmp_path)
+    for name in board.names:
+        board.set(name, Cell.PID, 0)
+    board.set("root", Cell.PID, os.getpid())
+    before = values(board)["process_cpu_seconds_total"]
+    spent = "import time\nwhile time.process_time() < 0.2: pass"
+
+    subprocess.run([sys.executable, "-c", spent], check=True)
+    after = values(board, memory=7)
+
+    assert after["process_cpu_seconds_total"] >= before + 0.19
+    assert after["process_resident_memory_bytes"] == 7
+    assert 0 <= time.time() - after["process_start_time_seconds"] < 24 * 3600
+    assert after["process_virtual_memory_bytes"] > 1 << 20

@@ -1,0 +1,164 @@
+"""Calls are spread over the times of what was answered: counts are exact, times what is known."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.actors.boards import make_board
+from trouped.actors.metrics.request import (
+    Answered,
+    RequestTimes,
+    gateway_timings,
+    request_families,
+    spread,
+)
+from trouped.actors.shared.layout import Timings
+from trouped.kv.errors import Code
+from trouped.kv.operations import Operation
+from trouped.net.grpc.connection import Method
+
+KV = b"/etcdserverpb.KV/"
+MILLISECOND = 1_000_000
+
+
+@pytest.mark.parametrize(
+    ("calls", "times", "given"),
+    [
+        (3, [(0.1, 3)], [(0.1, 3)]),
+        (100, [(0.1, 1), (0.2, 3)], [(0.1, 25), (0.2, 75)]),
+        (1, [(0.1, 1), (0.2, 3)], [(0.2, 1)]),
+        (0, [(0.1, 1)], []),
+        (7, [(0.1, 2), (0.2, 2), (0.3, 2)], [(0.1, 2), (0.2, 2), (0.3, 3)]),
+    ],
+)
+def test_every_call_gets_one_of_the_times(
+    calls: int, times: list[tuple[float, int]], given: list[tuple[float, int]]
+) -> None:
+    assert list(spread(calls, times)) == given
+
+
+class Gateway:
+    """A gateway's router and its times."""
+
+    def __init__(self, folder: Path) -> None:
+        self.board = make_board(folder)
+        names = (b"Put", b"Range", b"Txn")
+        self.router = {KV + name: Method.unary(lambda call, message: None) for name in names}
+        self.txns = 0
+        self.times = RequestTimes(
+            self.board, "gateway-1", self.router, lambda: self.txns, extensive=True
+        )
+
+    def handled(self, name: bytes, code: Code, count: int = 1) -> None:
+        self.router[KV + name].handled[code] += count
+
+    def told(self) -> dict[tuple[str, str], tuple[int, float]]:
+        """Return (type, success) -> (count, seconds) as scraped."""
+        self.times.count()
+        calls = [(path.decode(), "unary") for path in sorted(self.router)]
+        gateways = ["gateway-0", "gateway-1"]
+        family, *_ = request_families(self.board, gateways, calls, extensive=True)
+        counts = {
+            (s.labels["type"], s.labels["success"]): s.value
+            for s in family.samples
+            if s.name.endswith("_count")
+        }
+        sums = {
+            (s.labels["type"], s.labels["success"]): s.value
+            for s in family.samples
+            if s.name.endswith("_sum")
+        }
+        return {key: (int(count), round(sums[key], 6)) for key, count in counts.items()}
+
+
+@pytest.fixture
+def gateway(tmp_path: Path) -> Gateway:
+    return Gateway(tmp_path)
+
+
+def test_puts_take_as_long_as_their_batches(gateway: Gateway) -> None:
+    gateway.handled(b"Put", Code.OK, 4)
+    gateway.times.answered(
+        [
+            Answered(int(Operation.PUT), 3, 10 * MILLISECOND),
+            Answered(int(Operation.PUT | Operation.TXN), 1, 50 * MILLISECOND),
+            Answered(int(Operation.LEASE_GRANT), 9, 900 * MILLISECOND),
+        ]
+    )
+
+    assert gateway.told() == {("Put", "true"): (4, 0.08)}
+    gateway.handled(b"Put", Code.OK)
+    assert gateway.told()["Put", "true"][0] == 5
+
+
+def test_what_was_refused_unasked_is_not_timed_and_what_failed_is_told(gateway: Gateway) -> None:
+    gateway.handled(b"Put", Code.INVALID_ARGUMENT, 5)
+    gateway.handled(b"Put", Code.UNAVAILABLE)
+    gateway.handled(b"Put", Code.NOT_FOUND)  # no such lease: the log has it
+    gateway.handled(b"Range", Code.OUT_OF_RANGE)
+    gateway.handled(b"Range", Code.OK)
+
+    counts = {key: count for key, (count, _) in gateway.told().items()}
+
+    assert counts == {
+        ("Put", "false"): 1,
+        ("Put", "true"): 1,
+        ("Range", "false"): 1,
+        ("Range", "true"): 1,
+    }
+
+
+def test_txns_that_only_read_are_a_type_of_their_own(gateway: Gateway) -> None:
+    gateway.txns = 3  # one is still under way
+    gateway.handled(b"Txn", Code.OK, 2)
+    gateway.times.answered(
+        [
+            Answered(int(Operation.TXN), 1, 10 * MILLISECOND),
+            Answered(int(Operation.TXN), 1, MILLISECOND, is_read=True),
+        ]
+    )
+    assert gateway.told() == {("Txn", "true"): (2, 0.02)}
+
+    gateway.handled(b"Txn", Code.OK, 4)
+    counts = {key: count for key, (count, _) in gateway.told().items()}
+
+    assert counts == {("Txn", "true"): 3, ("ReadonlyTxn", "true"): 3}
+
+
+def test_a_range_in_slices_tells_its_own_time(gateway: Gateway) -> None:
+    gateway.handled(b"Range", Code.OK, 2)
+    gateway.times.scanned(KV + b"Range", 3.0)
+
+    count, seconds = gateway.told()["Range", "true"]
+
+    assert (count, seconds) == (2, 3.0)
+    _, ranges, handling = gateway_timings(gateway.board, "gateway-1")
+    assert ranges.read()[2][1] == 3.0
+    assert handling.read()[2][0][9] == 1  # up to 5 s
+
+
+def test_a_range_that_was_refused_in_slices_is_none_that_went_well(gateway: Gateway) -> None:
+    """Who reads a compacted revision must not end the gateway."""
+    gateway.handled(b"Range", Code.OUT_OF_RANGE, 2)
+    gateway.handled(b"Range", Code.CANCELED)
+    for seconds in (3.0, 4.0, 5.0):
+        gateway.times.scanned(KV + b"Range", seconds)
+
+    gateway.times.count()
+
+    _, ranges, _ = gateway_timings(gateway.board, "gateway-1")
+    told = {success: (sum(counts), seconds) for success, (counts, seconds) in ranges.read().items()}
+    assert told == {1: (2, 7.0)}
+
+
+def test_histograms_go_on_with_a_successor_and_end_where_there_is_no_room(tmp_path: Path) -> None:
+    board = make_board(tmp_path)
+    for what in (7, 8, 9):
+        Timings(board, "applier", 64, 2, (0.1, 0.2)).observe(what, 0.15, 2)
+    Timings(board, "applier", 64, 2, (0.1, 0.2)).observe(8, 1.0)
+
+    found = Timings(board, "applier", 64, 2, (0.1, 0.2)).read()
+
+    assert found == {7: ([0, 2, 0], 0.3), 8: ([0, 2, 1], 1.3)}

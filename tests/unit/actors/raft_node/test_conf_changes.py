@@ -1,0 +1,123 @@
+"""Which changes of members a leader takes, by what its database says."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.support.actors.boards import context, make_board, set_peer
+from tests.support.storage.database_driver import filled
+from trouped.actors.gateway.admin.member_changes import order_of
+from trouped.actors.raft_node.conf_changes import ChangesTaken
+from trouped.actors.shared.layout import PeerMetric
+from trouped.actors.shared.peer_status import PeerWords
+from trouped.kv.cluster import Member, MemberChange, encode_member_change
+from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
+from trouped.raft.state import ConfState, Entry, EntryType
+
+MEMBERS = [Member(id_, f"m{id_}", (f"http://{id_}:1",)) for id_ in (1, 2, 3)]
+
+
+class Leader:
+    """Member 1 of three, which leads; `raft` is what is asked of the core."""
+
+    def __init__(self, folder: Path) -> None:
+        (folder / "member").mkdir()
+        self.database = filled(folder / "member")
+        for member in MEMBERS:
+            self.apply(MemberChange("add", member))
+        config = SimpleNamespace(voters=frozenset((1, 2, 3)), voters_outgoing=frozenset())
+        self.raft = SimpleNamespace(
+            id=1,
+            pending_conf_index=3,
+            log=SimpleNamespace(applied=3),
+            tracker=SimpleNamespace(config=config),
+        )
+        self.leadership_to: list[int] = []
+        node: Any = SimpleNamespace(raft=self.raft, transfer_leader=self.leadership_to.append)
+        self.board = make_board(folder)
+        peers = PeerWords(self.board)
+        self.takes = ChangesTaken(node, context(folder, "raft-node", {}), peers)
+
+    def apply(self, change: MemberChange) -> None:
+        machine, store = self.database.machine, self.database.store
+        store.begin()
+        machine.apply_conf_change(machine.applied_index + 1, 1, ConfState(voters=(1,)), change)
+        machine.flush()
+        store.commit()
+
+
+@pytest.fixture
+def leader(tmp_path: Path) -> Leader:
+    return Leader(tmp_path)
+
+
+def proposed(change: MemberChange) -> Entry:
+    order = order_of(change)
+    return Entry(0, 0, order.data, EntryType(order.kind))
+
+
+def test_a_change_that_fits_is_taken_once(leader: Leader) -> None:
+    change = MemberChange("add", Member(4, peer_urls=("http://4:1",)), 77)
+
+    first = leader.takes(proposed(change))
+    leader.apply(change)
+    copy = leader.takes(proposed(change))
+
+    assert first
+    assert not copy
+
+
+def test_what_was_checked_against_other_members_is_left_out(leader: Leader) -> None:
+    first = MemberChange("add", Member(4, peer_urls=("http://4:1",)), 77)
+    second = MemberChange("add", Member(5, peer_urls=("http://5:1",)), 78)
+    before = leader.takes(proposed(second))
+
+    leader.apply(first)
+
+    assert before
+    assert not leader.takes(proposed(second))
+    assert leader.takes(proposed(replace(second, after=77)))
+
+
+def test_what_does_not_fit_is_left_out(leader: Leader) -> None:
+    assert not leader.takes(proposed(MemberChange("remove", Member(9), 77)))
+
+
+def test_nothing_is_taken_while_another_change_is_under_way(leader: Leader) -> None:
+    change = proposed(MemberChange("remove", Member(3), 77))
+    leader.raft.log.applied = 2
+    pending = leader.takes(change)
+    leader.raft.log.applied = 3
+    leader.raft.tracker.config.voters_outgoing = frozenset((1, 2))
+
+    assert not pending
+    assert not leader.takes(change)
+
+
+@pytest.mark.parametrize(
+    ("since", "to"), [({2: 5, 3: 4}, [3]), ({2: 0, 3: 4, 9: 1}, [3]), ({}, [])]
+)
+def test_a_leader_that_is_to_go_hands_over_first(
+    leader: Leader, since: dict[int, int], to: list[int]
+) -> None:
+    for slot, (peer, began) in enumerate(since.items()):
+        set_peer(leader.board, slot, {PeerMetric.ID: peer, PeerMetric.ACTIVE_SINCE_NS: began})
+
+    taken = leader.takes(proposed(MemberChange("remove", Member(1), 77)))
+
+    assert not taken
+    assert leader.leadership_to == to
+
+
+def test_what_no_client_asked_for_is_rafts_own_affair(leader: Leader) -> None:
+    context_ = encode_member_change(MemberChange("remove", Member(9)))
+    kind, data = encode(ConfChange(ConfChangeType.REMOVE_NODE, 9, context_))
+    leave, nothing = encode(None)
+
+    assert leader.takes(Entry(0, 0, data, kind))
+    assert leader.takes(Entry(0, 0, nothing, leave))

@@ -1,0 +1,175 @@
+"""A raft node's own connections: who gets what, and when the transport has to."""
+
+from __future__ import annotations
+
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.actors.boards import make_board
+from trouped.actors.messages import PeerMessages
+from trouped.actors.raft_node.peer_connections import Direct
+from trouped.actors.shared.layout import PEER_SLOTS
+from trouped.transport.local.log import Logger
+from trouped.transport.peers.lanes import Lane
+from trouped.transport.peers.poll_loop import PollLoop
+from trouped.transport.peers.tcp.connection import GREETING, Place, hand_over
+from trouped.transport.peers.zeromq.connection import Timing
+
+CLUSTER = 0xC1
+PATIENCE_SECONDS = 10.0
+
+
+class Node:
+    """What a raft node is to its connections; `port` is where the others reach it."""
+
+    def __init__(self, folder: Path, member: int, loop: PollLoop) -> None:
+        folder.mkdir()
+        self.folder = folder
+        self.member = member
+        self.members = {1, 2}
+        self.faulty = False
+        self.log = Logger(sys.stderr.fileno(), "raft-node")
+        self.got: list[tuple[int, int, list[bytes]]] = []
+        self.lost: list[int] = []
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._listener.setblocking(False)
+        board, timing = make_board(folder), Timing(0.1, 1.0)
+        identity = (CLUSTER, member)
+        self.direct = Direct(self, loop, board, folder, identity, timing, self._no_tls)
+
+    @property
+    def place(self) -> Place:
+        host, port = self._listener.getsockname()
+        return Place(self.member, host, host, port, False)
+
+    def turn(self) -> None:
+        """Do what the transport does, and time."""
+        with suppress(BlockingIOError):
+            hand_over(self._listener.accept()[0], self.folder, is_secure=False)
+        self.direct.tick(time.monotonic())
+
+    def close(self) -> None:
+        self.direct.hang_up()
+        self._listener.close()
+
+    def may_be_direct(self) -> bool:
+        return not self.faulty
+
+    def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
+        assert size > sum(map(len, payloads))
+        self.got.append((sender, lane, payloads))
+
+    def broken(self, member: int) -> None:
+        self.lost.append(member)
+
+    def knows(self, member: int) -> bool:
+        return member in self.members
+
+    def _no_tls(self) -> Any:
+        raise AssertionError("nobody speaks TLS here")
+
+
+class Pair:
+    def __init__(self, folder: Path) -> None:
+        self.loop = PollLoop()
+        self.nodes = [Node(folder / str(member), member, self.loop) for member in (1, 2)]
+
+    def run(self, until: Callable[[], object]) -> None:
+        began = time.monotonic()
+        while not until():
+            assert time.monotonic() - began < PATIENCE_SECONDS, "it never happened"
+            self.turn()
+
+    def turn(self) -> None:
+        self.loop.turn(0.005)
+        for node in self.nodes:
+            node.turn()
+
+    def join(self) -> None:
+        first, second = self.nodes
+        first.direct.set_places([second.place], time.monotonic())
+        second.direct.set_places([first.place], time.monotonic())
+        self.run(lambda: first.direct.reaches(2) and second.direct.reaches(1))
+
+
+@pytest.fixture
+def pair(tmp_path: Path) -> Iterator[Pair]:
+    pair = Pair(tmp_path)
+    yield pair
+    for node in pair.nodes:
+        node.close()
+
+
+def test_what_cannot_go_directly_is_left_to_the_transport(pair: Pair) -> None:
+    first, second = pair.nodes
+    order = PeerMessages([2, 3], [Lane.APPEND, Lane.CONTROL], [b"entries", b"vote"])
+    assert first.direct.send(order) == (PeerMessages([], [], []), order)
+    pair.join()
+
+    sent, rest = first.direct.send(order)
+
+    assert sent == PeerMessages([2], [Lane.APPEND], [b"entries"])
+    assert rest == PeerMessages([3], [Lane.CONTROL], [b"vote"])
+    pair.run(lambda: second.got)
+    assert second.got == [(1, Lane.APPEND, [b"entries"])]
+
+
+def test_a_fault_leaves_all_to_the_transport_until_it_is_over(pair: Pair) -> None:
+    first, second = pair.nodes
+    pair.join()
+    order = PeerMessages([1], [Lane.CONTROL], [b"vote"])
+
+    first.faulty = True
+
+    pair.run(lambda: not second.direct.reaches(1))
+    assert second.lost
+    assert second.direct.send(order)[1] == order
+    assert first.got == []
+    first.faulty = False
+    pair.run(lambda: first.direct.reaches(2) and second.direct.reaches(1))
+
+
+def test_who_speaks_first_when_a_fault_is_set_is_let_go(pair: Pair) -> None:
+    first, _ = pair.nodes
+    with socket.create_connection((first.place.address, first.place.port)) as guest:
+        guest.sendall(GREETING)
+        for _ in range(10):
+            pair.turn()
+        first.faulty = True
+
+        guest.sendall(b"who I am")
+        for _ in range(10):
+            pair.turn()
+
+        guest.settimeout(PATIENCE_SECONDS)
+        with suppress(ConnectionResetError):  # what it said was not read
+            assert guest.recv(1) == b""
+
+
+def test_a_former_member_is_neither_heard_nor_told(pair: Pair) -> None:
+    first, second = pair.nodes
+    pair.join()
+
+    first.members = {1}
+
+    pair.run(lambda: not second.direct.reaches(1))
+    assert not first.direct.reaches(2)
+
+
+def test_figures_of_former_members_make_room(pair: Pair) -> None:
+    first, _ = pair.nodes
+    pair.join()
+    for member in range(3, 3 + 2 * PEER_SLOTS):
+        first.members = {1, 2, member}
+        first.direct._slot(member)
+
+    assert list(first.direct._slots) == [2, member]
+    first.members = {1}
+    first.direct.tick(time.monotonic())  # connections of who has no figures any more end, too

@@ -1,0 +1,197 @@
+"""What /v2/keys does not ask of a member, and of a cluster that could not carry it out."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.support.api.backend import Backend
+from tests.support.kv.v2_driver import TreeDriver
+from trouped.api.v2 import keys
+from trouped.api.v2.keys import KeysService
+from trouped.kv.batch import Op
+from trouped.kv.v2.node import Node
+from trouped.kv.v2.rows import FIRST_INDEX
+from trouped.storage.db.v2_tree import LOOK_UP_BYTES
+
+READY = {"asks_for_users": False, "no_space": False, "lowest_release": 3}
+
+
+class Post:
+    """A POST of an empty form."""
+
+    method, query_string, body = "POST", "", b""
+    headers: dict[str, str] = {}
+    on_close = None
+
+    def __init__(self) -> None:
+        self.answers: list[Any] = []
+        self.reply = self.answers.append
+
+
+def posted(
+    release: int = 0, *, index: int = FIRST_INDEX, unguarded: bool = False, **status: Any
+) -> tuple[Backend, Post]:
+    """Return what became of a POST in a cluster known to be of a release."""
+    tree = SimpleNamespace(index=lambda: index)
+    view = SimpleNamespace(release=lambda: release, v2=lambda: tree)
+    backend, post = Backend(view, SimpleNamespace(**READY | status)), Post()
+    nobody: Any = None
+    service = KeysService(backend, nobody, nobody, 1, nobody, unguarded=unguarded)  # type: ignore[arg-type]
+    service.handle(post, b"/a")  # type: ignore[arg-type]
+    return backend, post
+
+
+def test_a_change_goes_to_the_log() -> None:
+    backend, post = posted()
+
+    assert [op for op, *_ in backend.proposed] == [Op.V2]
+    assert post.answers == []
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "text"),
+    [
+        ({"lowest_release": 2}, 500, b"a member of an older release could not carry this out"),
+        ({"no_space": True}, 500, b"mvcc: database space exceeded"),
+        ({"asks_for_users": True}, 401, b"Insufficient credentials"),
+    ],
+)
+def test_what_can_t_be_done_is_refused_before(
+    status: dict[str, Any], code: int, text: bytes
+) -> None:
+    backend, post = posted(**status)
+
+    assert backend.proposed == []
+    assert post.answers[0].status == code
+    assert text in post.answers[0].body
+
+
+def test_who_serves_everybody_asks_no_user() -> None:
+    backend, _ = posted(unguarded=True, asks_for_users=True)
+
+    assert len(backend.proposed) == 1
+
+
+def test_a_value_too_large_for_an_event_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keys, "VALUE_BYTES_MAX", 3)
+    monkeypatch.setattr(Post, "headers", {"content-type": "application/x-www-form-urlencoded"})
+    monkeypatch.setattr(Post, "body", b"value=four")
+
+    backend, post = posted()
+
+    assert backend.proposed == []
+    assert b'"cause":"etcdserver: request is too large"' in post.answers[0].body
+
+
+@pytest.mark.parametrize(("release", "proposed"), [(1, 0), (2, 1)])
+def test_while_a_member_is_silent_what_the_cluster_agreed_on_decides(
+    release: int, proposed: int
+) -> None:
+    backend, post = posted(release, lowest_release=0)
+    backend.serve()
+
+    assert (len(backend.proposed), len(post.answers)) == (proposed, 1 - proposed)
+
+
+def test_a_silent_member_holds_up_nothing_once_there_was_a_change() -> None:
+    backend, _ = posted(index=FIRST_INDEX + 1, lowest_release=0)
+    backend.serve()
+
+    assert len(backend.proposed) == 1
+
+
+def test_a_change_waits_for_members_that_nobody_has_heard_of_yet() -> None:
+    backend, post = posted(lowest_release=0)
+    backend.serve()
+    assert (backend.proposed, post.answers) == ([], [])
+
+    backend.member_status.lowest_release = 3
+    backend.later_calls.pop()()
+
+    assert [op for op, *_ in backend.proposed] == [Op.V2]
+
+
+def test_a_change_is_refused_once_an_older_member_was_heard() -> None:
+    backend, post = posted(lowest_release=0)
+    backend.serve()
+
+    backend.member_status.lowest_release = 2
+    backend.later_calls.pop()()
+
+    assert backend.proposed == []
+    assert b"older release" in post.answers[0].body
+
+
+class LargeFiles:
+    """A directory `/d` of 300 files of a megabyte; counts those that were read."""
+
+    value = b"v" * 1_000_000
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def index(self) -> int:
+        return 4
+
+    def node(self, path: bytes) -> Node:
+        is_dir = path == b"/d"
+        return Node(path, is_dir, b"" if is_dir else self.value, 4, 4)
+
+    def children(self, path: bytes, after: bytes, limit: int) -> list[Node]:
+        first = int(after or b"-1") + 1
+        names = [b"%b/%03d" % (path, number) for number in range(first, min(300, first + limit))]
+        self.count += len(names)
+        return [self.node(name) for name in names]
+
+
+def test_gets_of_one_turn_are_answered_as_each_alone(tmp_path: Path) -> None:
+    tree = TreeDriver("sqlite", tmp_path)
+    for name in ("a", "b"):
+        tree.set(f"/d/{name}", value=name)
+    tree.set("/d/large", value=b"v" * (LOOK_UP_BYTES + 1))
+    paths = [b"/d/a", b"/d/none", b"/d", b"/d/large", b"/d/b", b"/d/a", b"/none/a", b""]
+
+    def bodies(*turns: list[bytes]) -> list[bytes]:
+        backend = Backend(None, SimpleNamespace(asks_for_users=False, committed_index=9, term=1))
+        nobody: Any = None
+        service = KeysService(backend, nobody, nobody, 1, lambda *_: None, unguarded=False)  # type: ignore[arg-type]
+        gets = []
+        for turn in turns:
+            with tree.driver.reader.view() as backend.view:  # type: ignore[attr-defined]
+                for path in turn:
+                    get = Post()
+                    get.method = "GET"  # type: ignore[misc]
+                    gets.append(get)
+                    service.handle(get, path)  # type: ignore[arg-type]
+                backend.serve()
+        return [get.answers[0].body for get in gets]
+
+    assert bodies(paths) == bodies(*([path] for path in paths))
+    tree.driver.close()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("path", "listed"), [(b"/d/007", 0), (b"/d", 1)])
+def test_a_directory_of_large_files_is_no_answer_for_one_turn(path: bytes, listed: int) -> None:
+    """140 of them took 6 s, for which the gateway stood still."""
+    reads = LargeFiles()
+    view = SimpleNamespace(v2=lambda: reads, applied_index=9)
+    backend, get = Backend(view, SimpleNamespace(asks_for_users=False)), Post()
+    backend.member_status.committed_index = backend.member_status.term = 1
+    get.method = "GET"  # type: ignore[misc]
+    writes: list[Any] = []
+    listings: Any = SimpleNamespace(start=lambda request, floor, write, *done: writes.append(write))
+    nobody: Any = None
+    service = KeysService(backend, nobody, listings, 1, lambda *_: None, unguarded=False)  # type: ignore[arg-type]
+
+    service.handle(get, path)  # type: ignore[arg-type]
+    backend.serve()
+
+    assert (len(writes), len(get.answers)) == (listed, 1 - listed)
+    assert reads.count <= 20
+    for write in writes:
+        assert sum(text.count('"key"') for text in write(reads)) == 301

@@ -1,0 +1,63 @@
+"""Who asks for the members of a cluster that was just founded hears where they serve."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from tests.support.api.backend import Backend
+from trouped.api.v2.members import MembersService
+from trouped.kv.cluster import Member
+from trouped.net.http.http1 import Request, Response
+
+
+class Get(Request):
+    """A request that keeps its answer."""
+
+    said: Response | None = None
+
+    def __init__(self) -> None:
+        super().__init__(cast("Any", None), "GET", b"/v2/machines", {})
+
+    def reply(self, response: Response) -> None:
+        self.said = response
+
+
+def test_machines_are_told_once_one_has_said_where_it_serves() -> None:
+    members = [Member(1), Member(2)]
+    backend = Backend(SimpleNamespace(members=lambda: members))
+    get = Get()
+    MembersService(cast("Any", backend), 1).machines(get)
+    backend.serve()
+    assert get.said is None
+
+    members[1] = Member(2, client_urls=("http://a:1",))
+    backend.later_calls.pop()()
+    backend.serve()
+
+    assert get.said is not None
+    assert get.said.body == b"http://a:1"
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        (b'["http://a:1"%b]' % (b',"http://a:1"' * 1000), b"a member has 1000 URLs at most"),
+        (b'["\\ud800"]', b"\xef\xbf\xbd"),
+        (b'["\xed\xa0\x80"]', b"\xef\xbf\xbd" * 3),
+        (b"\x0ctrue", b"looking for beginning of value"),
+        (b"[\xed\xa0\x80]", "invalid character 'í' looking for beginning of value".encode()),
+    ],
+)
+def test_a_body_that_could_end_or_hold_up_a_gateway_is_refused(body: bytes, message: bytes) -> None:
+    get = Get()
+    get.method, get.headers = "POST", {"content-type": "application/json"}
+    get.body = b'{"peerURLs":%b}' % body
+
+    MembersService(cast("Any", Backend()), 1).add(get)
+
+    assert get.said is not None
+    assert get.said.status == 400
+    assert message in get.said.body

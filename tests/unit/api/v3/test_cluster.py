@@ -1,0 +1,36 @@
+"""What the Cluster service refuses before anybody is asked."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+
+from tests.support.api.backend import Backend, Caller
+from trouped.api.v3.cluster import ClusterService
+from trouped.etcdpb.rpc_pb2 import MemberAddRequest, MemberUpdateRequest
+from trouped.kv.errors import MEMBER_BAD_URLS
+
+
+@pytest.mark.parametrize(("count", "taken"), [(0, False), (1000, True), (1001, False)])
+def test_a_member_has_urls_but_no_more_than_can_be_read_at_once(count: int, taken: bool) -> None:
+    backend, call = Backend(), Caller()
+    request = MemberAddRequest(peerURLs=[f"http://a:{port}" for port in range(count)])
+
+    service = ClusterService(cast("Any", backend))
+    service.member_add(cast("Any", call), request.SerializeToString())
+
+    refused = [] if taken else [(MEMBER_BAD_URLS.code, MEMBER_BAD_URLS.text)]
+    assert (len(backend.changes), call.outcomes) == (int(taken), refused)
+
+
+@pytest.mark.parametrize(("count", "taken"), [(1000, True), (1001, False)])
+def test_member_update_has_the_same_limit_on_urls(count: int, taken: bool) -> None:
+    backend, call = Backend(), Caller()
+    request = MemberUpdateRequest(ID=1, peerURLs=["x"] * count)
+
+    service = ClusterService(cast("Any", backend))
+    service.member_update(cast("Any", call), request.SerializeToString())
+
+    refused = [] if taken else [(MEMBER_BAD_URLS.code, MEMBER_BAD_URLS.text)]
+    assert (len(backend.changes), call.outcomes) == (int(taken), refused)

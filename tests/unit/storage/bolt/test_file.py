@@ -1,0 +1,153 @@
+"""bbolt files: bytes as etcd has them, trees of every shape, and damage."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.storage.bolt_file import Buckets, rows, written
+from trouped.pytest_trouped.member import distro_binary
+from trouped.storage.bolt.pages import BRANCH_PAGE, HEADER, BoltError
+from trouped.storage.bolt.reader import BoltFile
+from trouped.storage.bolt.records import encode_change
+from trouped.storage.bolt.status import status_of
+from trouped.storage.bolt.writer import PAGE_BYTES
+
+pytestmark = pytest.mark.thorough
+
+ETCDUTL = distro_binary("etcdutl")
+
+
+def read(path: Path) -> Buckets:
+    with BoltFile(path) as file:
+        file.check_sha()
+        return [(name, list(file.entries(name))) for name in file.buckets]
+
+
+def pages(path: Path) -> Iterator[tuple[int, int, int]]:
+    """Yield (number, kind, elements) of each page."""
+    data = path.read_bytes()
+    place = 0
+    while place + PAGE_BYTES <= len(data):
+        number, kind, count, overflow = HEADER.unpack_from(data, place)
+        assert number * PAGE_BYTES == place
+        yield number, kind, count
+        place += (overflow + 1) * PAGE_BYTES
+
+
+def test_pages_are_bytes_for_byte_what_bbolt_writes(tmp_path: Path) -> None:
+    path = written(tmp_path / "db", [(b"key", []), (b"meta", [(b"a", b"xy"), (b"bc", b"")])])
+
+    data = path.read_bytes()
+    assert len(data) == 5 * PAGE_BYTES + 32
+    assert data[72:80].hex() == "46c0965654f94ffd"
+    leaf = data[4 * PAGE_BYTES :]
+    assert leaf[:16].hex() == "04000000000000000200020000000000"
+    assert leaf[16:48] == b"".join(
+        number.to_bytes(4, "little") for number in (0, 32, 1, 2, 0, 19, 2, 0)
+    )
+    assert leaf[48:56] == b"axybc\0\0\0"
+
+
+def test_a_change_is_byte_for_byte_what_etcd_writes() -> None:
+    revision, sub = 3, 1
+
+    put = encode_change((revision << 24 | sub, b"a", 2, 2, 300, b"x"))
+    deleted = encode_change((revision << 24 | sub, b"a", 0, 0, 0, b""))
+
+    assert put[1].hex() == "0a01611002180320022a017830ac02"
+    assert deleted == (bytes.fromhex("00000000000000035f000000000000000174"), b"\n\x01a")
+
+
+def test_the_hash_of_an_empty_store_is_etcds(tmp_path: Path) -> None:
+    with BoltFile(written(tmp_path / "db", [(b"key", []), (b"meta", [])])) as file:
+        assert status_of(file).hash == 0xD102F6EC
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize(
+    "buckets",
+    [
+        [(b"key", []), (b"meta", [])],
+        [(b"key", rows(1, 3 * PAGE_BYTES)), (b"meta", [(b"a", b"")])],
+        [(b"key", rows(1, PAGE_BYTES - 16 - 16 - 17 - 15)), (b"meta", [])],
+        [(b"key", rows(5000)), (b"lease", rows(3)), (b"meta", [])],
+        [(b"key", rows(250, 3000)), (b"meta", [])],
+    ],
+    ids=["empty", "overflow", "full page", "one level of branches", "two levels"],
+)
+def test_what_is_written_is_read_again(buckets: Buckets, tmp_path: Path) -> None:
+    path = written(tmp_path / "db", buckets)
+
+    assert read(path) == buckets
+    assert all(count > 1 for _, kind, count in pages(path) if kind == BRANCH_PAGE)
+    if ETCDUTL is not None:
+        status = subprocess.run(
+            [ETCDUTL, "snapshot", "status", path], capture_output=True, text=True, check=True
+        )
+        with BoltFile(path) as file:
+            assert status.stdout.startswith(f"{status_of(file).hash:x}, ")
+
+
+@pytest.mark.long
+def test_no_branch_has_a_single_child_however_many_leaves_there_are(tmp_path: Path) -> None:
+    for count in range(118, 245):  # around one and two full branches
+        path = written(tmp_path / "db", [(b"key", rows(count, 3000))])
+
+        assert all(count > 1 for _, kind, count in pages(path) if kind == BRANCH_PAGE)
+    assert len(read(path)[0][1]) == 244
+
+
+def test_large_keys_share_a_branch_that_outgrows_its_page(tmp_path: Path) -> None:
+    buckets = [(b"users", [(b"%05d" % number + b"k" * 5000, b"") for number in range(7)])]
+
+    path = written(tmp_path / "db", buckets)
+
+    assert read(path) == buckets
+    assert all(count > 1 for _, kind, count in pages(path) if kind == BRANCH_PAGE)
+
+
+def test_damage_is_an_error_of_one_line_or_told_by_the_sha(tmp_path: Path) -> None:
+    path = written(tmp_path / "db", [(b"key", rows(300)), (b"meta", [(b"a", b"b")])])
+    whole = path.read_bytes()
+    chance = random.Random(7)
+
+    for _ in range(300):
+        damaged = bytearray(whole)
+        damaged[chance.randrange(len(whole))] ^= 1 << chance.randrange(8)
+        path.write_bytes(damaged)
+
+        with pytest.raises(BoltError, match=r"^[^\n]+$"):
+            read(path)
+
+
+@pytest.mark.parametrize("size", [0, 1, 31, 4095, 4096, 8192, 12_288, 20_000])
+def test_a_cut_file_is_an_error_of_one_line(size: int, tmp_path: Path) -> None:
+    path = written(tmp_path / "db", [(b"key", rows(300))])
+    path.write_bytes(path.read_bytes()[:size])
+
+    with pytest.raises(BoltError, match=r"^(not a snapshot|snapshot file corrupted): [^\n]+$"):
+        read(path)
+
+
+def test_a_tree_that_leads_back_to_itself_is_an_error(tmp_path: Path) -> None:
+    path = written(tmp_path / "db", [(b"key", rows(300))])
+    data = bytearray(path.read_bytes())
+    (branch,) = (number for number, kind, _ in pages(path) if kind == BRANCH_PAGE)
+    data[branch * PAGE_BYTES + 16 + 8] = branch
+    path.write_bytes(data)
+
+    with BoltFile(path) as file, pytest.raises(BoltError, match="used twice"):
+        list(file.entries(b"key"))
+
+
+def test_the_second_meta_page_will_do(tmp_path: Path) -> None:
+    path = written(tmp_path / "db", [(b"key", rows(3))])
+    path.write_bytes(bytes(PAGE_BYTES) + path.read_bytes()[PAGE_BYTES:])
+
+    with BoltFile(path) as file:
+        assert list(file.entries(b"key")) == rows(3)

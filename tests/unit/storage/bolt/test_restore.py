@@ -1,0 +1,231 @@
+"""Backups of real servers become databases, and backups again."""
+
+from __future__ import annotations
+
+import json
+import os
+from base64 import b64decode
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.storage.bolt_file import rows, written
+from trouped.kv.auth.state import USERS_AND_ROLES, AuthState
+from trouped.storage.bolt.dump import dump
+from trouped.storage.bolt.hashkv import KeysHash, hash_keys
+from trouped.storage.bolt.load import check
+from trouped.storage.bolt.pages import BoltError
+from trouped.storage.bolt.reader import BoltFile
+from trouped.storage.bolt.records import (
+    AUTH_USERS,
+    FINISHED_COMPACT,
+    KEY,
+    META,
+    SCHEDULED_COMPACT,
+    compact_revision,
+)
+from trouped.storage.bolt.restore import Founding, restore
+from trouped.storage.db.database import open_writer
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.files import OsFiles
+from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.read.reader import Reader
+from trouped.storage.wal.log import Wal
+
+HASH_FIELDS = ("hash", "revision", "compact_revision")
+SHARED = Path(__file__).parents[4].parent / "shared" / "etcd-snapshots"
+SAMPLES = Path(os.environ.get("TROUPED_ETCD_SNAPSHOTS", SHARED))
+FOUNDING = Founding("default", {"default": ("http://localhost:2380",)}, "etcd-cluster")
+
+
+def sample(name: str) -> tuple[Path, dict[str, Any]]:
+    """Return a real server's file and what it holds; skips where there is none."""
+    path = SAMPLES / f"{name}.db"
+    if not path.exists():
+        pytest.skip("no sample files of etcd here")
+    return path, json.loads(path.with_suffix(".json").read_text())
+
+
+def restored(path: Path, data_dir: Path, bump: int = 0) -> Path:
+    """Restore a file; return the database's directory."""
+    with BoltFile(path) as file:
+        file.check_sha()
+        check(file)
+        restore(file, data_dir, FOUNDING, wal_dir=None, bump=bump)
+    return data_dir / "member" / "db"
+
+
+def saved(directory: Path, path: Path) -> Path:
+    with path.open("w+b") as file:
+        dump(directory, file)
+    return path
+
+
+def keys(directory: Path, revision: int = 0) -> list[tuple[bytes, bytes, int, int, int, int]]:
+    reader = Reader(directory)
+    try:
+        with reader.view() as view:
+            return list(view._queries.scan(b"", None, revision))
+    finally:
+        reader.close()
+
+
+def expected(found: list[dict[str, Any]]) -> list[tuple[bytes, bytes, int, int, int, int]]:
+    return [
+        (
+            b64decode(kv["key"]),
+            b64decode(kv["value"]),
+            kv["create_revision"],
+            kv["mod_revision"],
+            kv["version"],
+            kv["lease"],
+        )
+        for kv in found
+    ]
+
+
+@pytest.mark.parametrize("name", ["etcd-3.4", "etcd-3.5", "etcd-3.7", "etcd-3.7-bumped"])
+def test_a_servers_backup_becomes_exactly_what_it_held(name: str, tmp_path: Path) -> None:
+    path, content = sample(name)
+
+    directory = restored(path, tmp_path / "data")
+
+    assert keys(directory) == expected(content["keys"])
+    for revision, found in content.get("keys_at", {}).items():
+        assert keys(directory, int(revision)) == expected(found)
+    reader = Reader(directory)
+    with reader.view() as view:
+        assert view.revision == content["revision"]
+        assert view.compact_revision == content["compact_revision"]
+        for lease in content.get("leases", ()):
+            kept = view.lease(lease["id"])
+            assert kept is not None
+            assert kept.ttl == lease["ttl"]
+            assert view.lease_keys(lease["id"]) == [b64decode(key) for key in lease["keys"]]
+        alarms = [(int(one["member"], 16), 1) for one in content.get("alarms", ())]
+        assert view.alarms() == alarms
+        assert [member.id for member in view.members()] == [0x8E9E05C52164694D]
+        if "users" not in content:
+            return
+        auth = AuthState(view.auth or 0, view.auth_rows(USERS_AND_ROLES))
+        assert (auth.enabled, auth.revision) == (content["auth_enabled"], content["auth_revision"])
+        assert {user["name"]: user["roles"] for user in content["users"]} == {
+            name: list(user.roles) for name, user in auth.users.items()
+        }
+        assert {role["name"]: len(role["permissions"]) for role in content["roles"]} == {
+            name: len(role.keyPermission) for name, role in auth.roles.items()
+        }
+    reader.close()
+
+
+@pytest.mark.parametrize("name", ["etcd-3.4", "etcd-3.5", "etcd-3.7", "etcd-3.7-bumped"])
+def test_the_hash_of_the_history_is_the_servers_own(name: str, tmp_path: Path) -> None:
+    path, content = sample(name)
+    reader = Reader(restored(path, tmp_path / "data"))
+
+    scan = reader.hash_kv()
+    while not scan.step():
+        pass
+
+    known = content["hashkv"]
+    with BoltFile(path) as file:
+        assert hash_keys(file) == KeysHash(*(known[k] for k in HASH_FIELDS))
+    assert (scan.hash, scan.compact_revision) == (known["hash"], known["compact_revision"])
+    reader.close()
+
+
+@pytest.mark.parametrize("name", ["etcd-3.4", "etcd-3.5", "etcd-3.7", "etcd-3.7-bumped"])
+def test_a_backup_of_what_was_restored_is_the_same(name: str, tmp_path: Path) -> None:
+    path, _ = sample(name)
+    directory = restored(path, tmp_path / "data")
+
+    again = saved(directory, tmp_path / "again")
+
+    with BoltFile(path) as before, BoltFile(again) as after:
+        after.check_sha()
+        for bucket in b"alarm", b"auth", b"authRoles", b"authUsers", b"key", b"lease":
+            assert list(after.entries(bucket)) == list(before.entries(bucket)), bucket
+        assert compact_revision(after) == compact_revision(before)
+        assert dict(after.entries(META)).keys() == {SCHEDULED_COMPACT}
+
+
+def test_pruning_goes_on_after_a_restore(tmp_path: Path) -> None:
+    path, content = sample("etcd-3.4")
+    directory = restored(path, tmp_path / "data")
+    store = SqliteStore(open_writer(directory))
+
+    assert prune_slice(store, 10_000).finished
+
+    store.close()
+    assert keys(directory) == expected(content["keys"])
+    assert keys(directory, 120) == expected(content["keys_at"]["120"])
+
+
+def test_the_revision_can_be_raised_and_all_before_it_compacted(tmp_path: Path) -> None:
+    path = written(tmp_path / "db", [(KEY, rows(10)), (META, [])])
+
+    directory = restored(path, tmp_path / "data", bump=1000)
+
+    reader = Reader(directory)
+    with reader.view() as view:
+        assert (view.revision, view.compact_revision) == (1011, 1011)
+    reader.close()
+    with BoltFile(saved(directory, tmp_path / "again")) as again:
+        assert list(again.entries(KEY))[-1][1] == b""
+        assert compact_revision(again) == 1011
+
+
+def test_a_compaction_that_had_not_ended_counts(tmp_path: Path) -> None:
+    changes = rows(10)
+    compactions = [(FINISHED_COMPACT, changes[1][0]), (SCHEDULED_COMPACT, changes[5][0])]
+    path = written(tmp_path / "db", [(KEY, changes), (META, compactions)])
+
+    reader = Reader(restored(path, tmp_path / "data"))
+
+    with reader.view() as view:
+        assert (view.revision, view.compact_revision) == (11, 7)
+    reader.close()
+
+
+def test_the_log_begins_behind_the_data(tmp_path: Path) -> None:
+    """Or a member without it would be brought up to date without it."""
+    path = written(tmp_path / "db", [(KEY, []), (META, [])])
+    restored(path, tmp_path / "data")
+
+    wal, replay = Wal.open(tmp_path / "data" / "member" / "wal", OsFiles())
+
+    wal.close()
+    assert (replay.snapshot.index, replay.snapshot.term) == (1, 1)
+    assert replay.snapshot.conf_state.voters == (0x8E9E05C52164694D,)
+    assert (wal.first_index, replay.hard_state.commit, replay.entries) == (2, 1, [])
+
+
+def test_nothing_is_left_of_a_restore_that_fails(tmp_path: Path) -> None:
+    changes = [*rows(2000), (b"\xff" * 17, b"no change")]
+    path = written(tmp_path / "db", [(KEY, changes), (META, [])])
+
+    for folder in tmp_path / "new" / "data", tmp_path / "empty":
+        (tmp_path / "empty").mkdir(exist_ok=True)
+        with pytest.raises(BoltError):
+            restored(path, folder)
+
+        assert not folder.exists() or not list(folder.iterdir())
+
+
+@pytest.mark.parametrize("user", [(b"anna", b"no user"), (b"\xff", b"")])
+def test_a_damaged_user_is_found_before_a_member_starts_with_it(
+    user: tuple[bytes, bytes], tmp_path: Path
+) -> None:
+    path = written(tmp_path / "db", [(AUTH_USERS, [user]), (KEY, []), (META, [])])
+
+    with pytest.raises(BoltError, match=r"^snapshot file corrupted"):
+        restored(path, tmp_path / "data")
+
+
+@pytest.mark.parametrize("missing", [KEY, META])
+def test_a_database_of_somebody_else_is_refused(missing: bytes, tmp_path: Path) -> None:
+    buckets = [(name, []) for name in (KEY, META) if name != missing]
+
+    with pytest.raises(BoltError, match=r"^not a snapshot of etcd"):
+        restored(written(tmp_path / "db", buckets), tmp_path / "data")

@@ -1,0 +1,66 @@
+"""Keys are counted by what has changed since the last look, and anew where that can't be told."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.storage.database_driver import Filled, filled
+from trouped.storage.read import key_count
+from trouped.storage.read.key_count import KeyCount
+
+
+@pytest.fixture
+def driver(tmp_path: Path) -> Filled:
+    return filled(tmp_path)
+
+
+def test_keys_created_and_deleted_since_the_last_look_are_counted(
+    driver: Filled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count = KeyCount(driver.directory)
+    driver.put("a", "b", "c", "d")
+    count.look()
+    seen = [count.keys]
+    monkeypatch.setattr(key_count, "_ALL", "not to be used again")
+
+    for change in (
+        lambda: driver.put("a", "e"),
+        lambda: driver.delete("b", "d"),
+        lambda: driver.put("b"),
+        lambda: None,
+    ):
+        change()
+        count.look()
+        seen.append(count.keys)
+
+    assert seen == [4, 5, 3, 4, 4]
+
+
+def test_what_compaction_may_have_pruned_is_counted_anew(driver: Filled) -> None:
+    count = KeyCount(driver.directory)
+    driver.put("a", "b", "c", "d")
+    count.look()
+    driver.put("e")
+    driver.put("e")
+    driver.delete("a")
+
+    driver.compact(driver.machine.revision)
+    driver.prune()
+    driver.put("f")
+    count.look()
+
+    assert count.keys == 5
+
+
+def test_where_nothing_can_be_read_the_last_count_stands(driver: Filled, tmp_path: Path) -> None:
+    count = KeyCount(driver.directory)
+    driver.put("a")
+    count.look()
+    (driver.directory / "CURRENT").rename(tmp_path / "away")
+    driver.put("b")
+
+    count.look()
+
+    assert count.keys == 1

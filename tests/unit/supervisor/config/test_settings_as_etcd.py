@@ -1,0 +1,145 @@
+"""Flags, variables and files mean to us what they mean to etcd 3.7.1.
+
+The answers in testdata/settings were given by etcd's own parser, so no process is needed here. What
+follows from a setting later (`complete`) is left out on both sides.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import fields
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from tests.support.supervisor.config_settings_as_etcd import DATA, cases
+from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
+from trouped.supervisor.config.file_keys import FILE
+from trouped.supervisor.config.flags import FLAGS, Kind
+from trouped.supervisor.config.go_json import Struct
+
+NOT_SETTINGS: Final = {"config_file", "explicit", "warnings", "notes"}
+NOT_IN_THE_ANSWERS: Final = {
+    "raft_read_timeout_seconds",
+    "raft_write_timeout_seconds",
+    "enable_v2",  # a flag of older ones
+}
+KINDS: Final = {
+    Kind.STRING: {"string"},
+    Kind.CHOICE: {"SelectiveString"},
+    Kind.CHOICES: {"SelectiveStrings"},
+    Kind.BOOL: {"bool"},
+    Kind.INT: {"int", "int64"},
+    Kind.UINT: {"uint", "uint64"},
+    Kind.UINT32: {"uint32"},
+    Kind.DURATION: {"duration"},
+    Kind.URLS: {"UniqueURLs"},
+    Kind.ORIGINS: {"UniqueURLs"},
+    Kind.STRINGS: {"Strings"},
+    Kind.UNIQUE_STRINGS: {"UniqueStrings"},
+    Kind.GATES: {"featureGate"},
+    Kind.IGNORED: {"IgnoredFlag"},
+}
+
+
+@pytest.fixture(autouse=True)
+def _nothing_follows(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trouped.supervisor.config.config.complete", lambda config: config)
+
+
+def plain(config: Config) -> dict[str, Any]:
+    """Return the settings of a configuration as JSON has them."""
+    left_out = NOT_SETTINGS | NOT_IN_THE_ANSWERS
+    found = config.to_dict()
+    return {field.name: found[field.name] for field in fields(config) if field.name not in left_out}
+
+
+def answer(argv: Sequence[str], environ: Mapping[str, str], default: Config) -> dict[str, Any]:
+    """Return our answer in the form of etcd's: what is no longer the default, or the refusal."""
+    try:
+        found = plain(parse(argv, environ))
+    except (HelpRequested, VersionRequested):
+        return {"prints": "help"}
+    except ConfigError as error:
+        if error.msg == "discovery failed":
+            return {"is": "refused when it starts"}
+        text = str(error.fields.get("environment-variable") or str(error).partition("\n")[0])
+        return {"exit": error.exit_code, "error": text}
+    usual = plain(default)
+    changed = {key: value for key, value in found.items() if value != usual[key]}
+    if "feature_gates" in changed:
+        gates = changed["feature_gates"].items() - usual["feature_gates"].items()
+        changed["feature_gates"] = dict(gates)
+    return {"is": changed}
+
+
+def agree(theirs: Mapping[str, Any], ours: Mapping[str, Any]) -> bool:
+    """Whether two answers are the same; ours may go on where etcd's text ends.
+
+    A whole number in the place of a text is taken, since the first release took it.
+    """
+    if "error" in theirs:
+        if re.search("unmarshal number into .* of type string$", theirs["error"]) and "is" in ours:
+            return all(str(value).isdecimal() for value in ours["is"].values())
+        text = str(ours.get("error"))
+        rest = text.removeprefix(theirs["error"])
+        return theirs["exit"] == ours.get("exit") and (rest == "" or rest.startswith(" (line "))
+    return ours.get("is") == "refused when it starts" or all(
+        ours.get(key) == theirs[key] for key in ("is", "prints") if key in theirs
+    )
+
+
+@pytest.mark.thorough
+def test_a_file_says_what_it_says_to_etcd(tmp_path: Path) -> None:
+    file = tmp_path / "etcd.conf.yml"
+    argv = [f"--config-file={file}"]
+    file.write_text("")
+    default = parse(argv, {})
+    wrong = []
+
+    for case in cases("files.jsonl"):
+        file.write_bytes(case["file"].encode(case.get("encoding", "utf-8")))
+        ours = answer(argv, {}, default)
+        if not agree(case, ours):
+            wrong.append((case, ours))
+
+    assert wrong == []
+
+
+@pytest.mark.thorough
+def test_a_command_line_and_variables_say_what_they_say_to_etcd() -> None:
+    default = parse([], {})
+    wrong = []
+
+    for case in cases("command-lines.jsonl"):
+        ours = answer(case["argv"], case.get("environ", {}), default)
+        if not agree(case, ours):
+            wrong.append((case, ours))
+
+    assert wrong == []
+
+
+def test_every_flag_of_etcd_is_known_with_its_kind_and_default() -> None:
+    for line in (DATA / "flags.tsv").read_text().splitlines():
+        name, kind, default, *_ = [*line.split("\t"), ""]
+
+        assert kind in KINDS[FLAGS[name].kind], name
+        assert FLAGS[name].default == default, name
+
+
+def types(struct: Struct, prefix: str = "") -> Iterator[tuple[str, str]]:
+    for name, wanted in struct.keys.items():
+        yield prefix + name, wanted.name if isinstance(wanted, Struct) else wanted
+        if isinstance(wanted, Struct):
+            yield from types(wanted, f"{prefix}{name}.")
+
+
+def test_every_key_of_etcd_s_file_is_known_with_its_type() -> None:
+    ours = dict(types(FILE))
+
+    for line in (DATA / "file-keys.tsv").read_text().splitlines():
+        key, wanted = line.split("\t")
+        assert ours[key] == wanted, key

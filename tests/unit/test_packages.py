@@ -1,0 +1,107 @@
+"""The distribution as installed: its names are its own, its programs exist and are typed."""
+
+from __future__ import annotations
+
+import configparser
+import importlib
+import subprocess
+import sys
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+
+from trouped import __version__
+
+ROOT = Path(__file__).parents[2]
+SETUP = configparser.ConfigParser()
+SETUP.read(ROOT / "setup.cfg")
+FOLDERS = sorted(
+    {path.parent.name for path in ROOT.glob("*/__init__.py")} - {"tests", "benchmarks"}
+)
+MADE = SETUP["options.entry_points"]["console_scripts"].strip().splitlines()
+PROGRAMS = [
+    *(Path(file).name for file in SETUP["options"]["scripts"].split()),
+    *(line.partition("=")[0].strip() for line in MADE),
+]
+
+
+def test_readmes_test_command_is_what_ci_runs() -> None:
+    """Editable, or the programs and the pytest plugin under test would be an installed copy."""
+    readme = (ROOT / "README.md").read_text()
+    command = readme.partition("## Test it\n\n")[2].partition("\n")[0].strip()
+
+    assert command == "pip install -e '.[test]' && pytest"
+    assert f"({command})" in (ROOT / ".ci" / "run").read_text()
+
+
+def test_one_import_name_is_installed() -> None:
+    """Nobody's environment gets a package called `api` or `storage`."""
+    owners = metadata.packages_distributions()
+
+    assert set(owners["trouped"]) == {"trouped"}
+    assert [name for name, found in owners.items() if "trouped" in found] == ["trouped"]
+
+
+def test_every_folder_with_code_is_mapped_linked_and_typed() -> None:
+    mapped = SETUP["options"]["package_dir"].strip().splitlines()
+
+    assert mapped == ["= src", *(f"trouped.{folder} = {folder}" for folder in FOLDERS)]
+    for folder in FOLDERS:
+        link = ROOT / "src" / "trouped" / folder
+        # A checkout without links has a plain file that holds the target.
+        target = str(link.readlink()) if link.is_symlink() else link.read_text()
+        assert target == f"../../{folder}"
+        assert (ROOT / folder / "py.typed").exists(), folder
+
+
+def test_setup_cfg_lists_every_sub_package() -> None:
+    """An editable install finds an unlisted sub-package, but every other install lacks it."""
+    modules = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")]
+    found = {".".join(("trouped", *path.parent.relative_to(ROOT).parts)) for path in modules}
+
+    assert set(SETUP["options"]["packages"].split()) == {"trouped", *found}
+
+
+def test_no_script_is_a_link() -> None:
+    assert not [path for path in (ROOT / "bin").iterdir() if path.is_symlink()]
+
+
+def test_types_of_generated_modules_are_installed_with_them() -> None:
+    """To a type checker what is marked as typed is empty otherwise."""
+    everywhere = SETUP["options.package_data"]["*"].replace(",", " ").split()
+
+    assert list((ROOT / "etcdpb").glob("*.pyi"))
+    assert "*.pyi" in everywhere
+
+
+@pytest.mark.parametrize("folder", FOLDERS)
+def test_packages_come_from_this_tree(folder: str) -> None:
+    """An installed copy must not win."""
+    module = importlib.import_module(f"trouped.{folder}")
+
+    assert module.__file__ is not None
+    assert Path(module.__file__).resolve().parent.parent == ROOT
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_console_scripts_exist_and_explain_themselves(program: str) -> None:
+    script = Path(sys.executable).parent / program
+
+    shown = subprocess.run(
+        [str(script), "--help"], capture_output=True, text=True, timeout=30, check=False
+    )
+
+    assert shown.returncode == 0, shown.stderr
+    assert program in shown.stdout
+
+
+@pytest.mark.e2e
+@pytest.mark.parametrize("program", ["trouped", "troupectl"])
+def test_both_programs_show_the_version(program: str) -> None:
+    script = Path(sys.executable).parent / program
+
+    shown = subprocess.check_output([script, "--version"], text=True, timeout=30)
+
+    assert f"{program} version: {__version__}" in shown.lower().splitlines()

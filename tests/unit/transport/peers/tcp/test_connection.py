@@ -1,0 +1,187 @@
+"""Connections between raft nodes: what they carry, and what ends them."""
+
+from __future__ import annotations
+
+import select
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.support.certificates import Authority
+from trouped.transport.peers.frame import encode_frame
+from trouped.transport.peers.lanes import Lane
+from trouped.transport.peers.tcp.connection import TAKEN, Inbound, Outbound
+
+ROUTE = (0xC1, 1, 2, 77)
+LONG = bytes(range(256)) * 20_000
+
+
+def admits(cluster_id: int, sender: int, receiver: int) -> bool:
+    return (cluster_id, sender, receiver) == (0xC1, 1, 2)
+
+
+@pytest.fixture
+def ends() -> Iterator[tuple[socket.socket, socket.socket]]:
+    near, far = socket.socketpair()
+    for end in (near, far):
+        end.settimeout(60)
+    with closing(near), closing(far):
+        yield near, far
+
+
+def joined(near: socket.socket, far: socket.socket) -> tuple[Outbound, Inbound]:
+    """Return both ends of a connection that was taken."""
+    outbound = Outbound(near, Lane.APPEND, ROUTE, patience=60.0)
+    thread = threading.Thread(target=outbound.begin)
+    thread.start()
+    far.setblocking(False)
+    inbound = Inbound(far)
+    until = time.monotonic() + 60
+    while not inbound.sender and time.monotonic() < until:
+        assert inbound.read(admits)[2]
+    thread.join()
+    return outbound, inbound
+
+
+def framed(frame: bytes) -> bytes:
+    return len(frame).to_bytes(4, "little") + frame
+
+
+def test_payloads_of_all_sizes_arrive_in_order(ends: tuple[socket.socket, socket.socket]) -> None:
+    outbound, inbound = joined(*ends)
+    sent = [b"", b"a", LONG, b"b", LONG, b"c"]
+    got: list[bytes] = []
+
+    for payload in sent:
+        outbound.send(time.monotonic(), [payload])
+    assert outbound.is_full  # a socket holds less
+    while len(got) < len(sent):
+        payloads, _, goes_on = inbound.read(admits)
+        assert goes_on
+        got += payloads
+        outbound.go_on(time.monotonic())
+
+    assert got == sent
+    assert (inbound.sender, inbound.lane) == (1, Lane.APPEND)
+    assert not outbound.is_full
+
+
+def test_what_tls_has_not_given_yet_keeps_the_socket_readable(
+    ends: tuple[socket.socket, socket.socket], tmp_path: Path
+) -> None:
+    pair = Authority(tmp_path).issue("member")
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(pair.cert, pair.key)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    near = client.wrap_socket(ends[0], do_handshake_on_connect=False)
+    thread = threading.Thread(target=near.do_handshake)
+    thread.start()
+    with near, server.wrap_socket(ends[1], server_side=True) as far:
+        thread.join()
+        outbound, inbound = joined(near, far)
+        sent = [b"a", b"b", bytes(40_000), b"c"]
+        for payload in sent:
+            outbound.send(time.monotonic(), [payload])
+
+        got: list[bytes] = []
+        while select.select([far], [], [], 0)[0]:
+            got += inbound.read(admits)[0]
+
+    assert got == sent
+
+
+def test_what_waits_too_long_is_dropped(ends: tuple[socket.socket, socket.socket]) -> None:
+    outbound, _ = joined(*ends)
+    now = time.monotonic()
+    outbound.send(now, [LONG])
+
+    assert outbound.send(now, [b"late", b"later"]) == (0, 0)
+    assert outbound.expire(now + 30.0) == 0
+    assert outbound.expire(now + 90.0) == 2
+
+
+def test_an_end_is_seen_by_the_other_side(ends: tuple[socket.socket, socket.socket]) -> None:
+    outbound, inbound = joined(*ends)
+    assert not outbound.is_over()
+
+    ends[1].close()
+
+    assert outbound.is_over()
+    with pytest.raises(OSError, match="Broken pipe"):
+        outbound.send(time.monotonic(), [b"lost"])
+    assert inbound.sender == 1
+
+
+def test_who_is_not_taken_is_told_at_once(ends: tuple[socket.socket, socket.socket]) -> None:
+    near, far = ends
+    far.close()
+
+    with pytest.raises(OSError):  # noqa: PT011 - whichever the kernel finds first
+        Outbound(near, Lane.CONTROL, ROUTE, patience=60.0).begin()
+
+
+@pytest.mark.parametrize(
+    ("first", "why"),
+    [
+        (framed(encode_frame(0, (0xC2, 1, 2, 77), 1, [])), "another cluster"),
+        (framed(encode_frame(0, (0xC1, 3, 2, 77), 1, [])), "no member"),
+        (framed(encode_frame(0, (0xC1, 1, 3, 77), 1, [])), "for another member"),
+        (framed(encode_frame(2, ROUTE, 1, [])), "not raft's lane"),
+        (framed(encode_frame(0, ROUTE, 2, [])), "not the first"),
+        (framed(encode_frame(0, ROUTE, 1, [b"at once"])), "more than a word of who speaks"),
+        (framed(b"tp\x02" + encode_frame(0, ROUTE, 1, [])[3:]), "another protocol"),
+        ((1 << 30).to_bytes(4, "little"), "too long"),
+        (framed(b"GET / HTTP/1.1\r\n\r\n" + bytes(30)), "no frame"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_stranger_is_turned_away(
+    first: bytes, why: str, ends: tuple[socket.socket, socket.socket]
+) -> None:
+    near, far = ends
+    far.setblocking(False)
+    inbound = Inbound(far)
+    near.sendall(first)
+
+    payloads, _, goes_on = inbound.read(admits)
+
+    assert (payloads, goes_on) == ([], False), why
+    well_formed = ("another cluster", "no member", "for another member")
+    assert inbound.is_malformed == (why not in well_formed)
+
+
+@pytest.mark.parametrize(
+    ("route", "lane", "counter"),
+    [
+        ((0xC1, 3, 2, 77), 0, 2),
+        ((0xC1, 1, 2, 78), 0, 2),
+        (ROUTE, 1, 2),
+        (ROUTE, 0, 1),
+        (ROUTE, 0, 3),
+    ],
+)
+def test_a_frame_that_does_not_belong_ends_the_connection(
+    route: tuple[int, int, int, int],
+    lane: int,
+    counter: int,
+    ends: tuple[socket.socket, socket.socket],
+) -> None:
+    near, far = ends
+    far.setblocking(False)
+    inbound = Inbound(far)
+    near.sendall(framed(encode_frame(0, ROUTE, 1, [])))
+    assert inbound.read(admits)[2]
+    assert near.recv(1) == TAKEN
+
+    near.sendall(framed(encode_frame(lane, route, counter, [b"forged"])))
+
+    payloads, _, goes_on = inbound.read(admits)
+    assert (payloads, goes_on) == ([], False)
+    assert inbound.is_malformed

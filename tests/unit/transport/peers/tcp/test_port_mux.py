@@ -1,0 +1,165 @@
+"""One peer port for raft nodes, for ZeroMQ, and for who is neither."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.descriptors import few_descriptors
+from tests.support.transport.peers_world import World
+from trouped.transport.peers.frame import Reason
+from trouped.transport.peers.lanes import Lane
+from trouped.transport.peers.tcp.connection import GREETING, inbox_path
+from trouped.transport.peers.tcp.port_mux import HEAD_BYTES_MAX
+
+pytestmark = pytest.mark.thorough
+
+
+@pytest.fixture
+def kept() -> Iterator[socket.socket]:
+    """A listening socket such as root keeps."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield listener
+
+
+@pytest.fixture
+def world(tmp_path: Path, kept: socket.socket) -> Iterator[World]:
+    """Two members, of which the second has an usher at its port."""
+    with World(tmp_path, start=[]) as world:
+        url = f"http://127.0.0.1:{kept.getsockname()[1]}"
+        world.members[1] = type(world.members[1])(2, "m2", (url,))
+        world.start(1)
+        world.start(
+            2,
+            descriptors=(os.dup(kept.fileno()),),
+            run_dir=tmp_path,
+            page=lambda head: b"HTTP/1.1 200 OK\r\n\r\n" + head.split()[1],
+        )
+        yield world
+
+
+def test_members_that_speak_zeromq_are_heard(world: World) -> None:
+    world.connect()
+    long = os.urandom(3 << 20)
+
+    world[1].send([2, 2], [Lane.CONTROL, Lane.SNAPSHOT], [b"short", long])
+
+    assert set(world.take(2, 2).payloads) == {b"short", long}
+
+
+def test_a_raft_node_gets_the_connection_unread(
+    world: World, kept: socket.socket, tmp_path: Path
+) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as inbox:
+        inbox.bind(str(inbox_path(tmp_path)))
+        inbox.setblocking(False)
+        with socket.create_connection(kept.getsockname(), timeout=5) as dialled:
+            dialled.sendall(GREETING + b"and more")
+            got: list[int] = []
+
+            def is_handed_over() -> bool:
+                try:
+                    got.extend(socket.recv_fds(inbox, 1, 1)[1])
+                except BlockingIOError:
+                    return False
+                return True
+
+            world.run(is_handed_over)
+            with socket.socket(fileno=got[0]) as handed:
+                assert handed.recv(100) == GREETING + b"and more"
+                handed.sendall(b"heard")
+            assert dialled.recv(100) == b"heard"
+            assert dialled.recv(100) == b""  # nobody else has kept it
+
+
+def test_without_a_raft_node_the_connection_ends(world: World, kept: socket.socket) -> None:
+    with socket.create_connection(kept.getsockname(), timeout=0.01) as dialled:
+        dialled.sendall(GREETING)
+
+        def has_ended() -> bool:
+            try:
+                return dialled.recv(1) == b""
+            except TimeoutError:
+                return False
+            except ConnectionResetError:
+                return True
+
+        world.run(has_ended)
+
+
+def test_who_says_nothing_is_greeted_by_zeromq(world: World, kept: socket.socket) -> None:
+    with socket.create_connection(kept.getsockname(), timeout=0.01) as dialled:
+        began = time.monotonic()
+
+        def is_greeted() -> bool:
+            try:
+                return dialled.recv(1) == b"\xff"
+            except TimeoutError:
+                return False
+
+        world.run(is_greeted)
+        assert time.monotonic() - began > 0.04
+
+
+@pytest.mark.parametrize(
+    "pieces", [[b"GET /version HTTP/1.1\r\n\r\n"], [b"G", b"ET /version\r\n\r\n"]]
+)
+def test_who_asks_for_a_page_is_answered(
+    world: World, kept: socket.socket, pieces: list[bytes]
+) -> None:
+    with socket.create_connection(kept.getsockname(), timeout=0.01) as asking:
+        for piece in pieces:
+            asking.sendall(piece)
+            world.run_for(0.1)
+        answer = asking.recv(1000)
+
+        assert answer.endswith(b"\r\n\r\n/version")
+        assert asking.recv(1) == b""
+    assert world[2].rejected[Reason.HANDSHAKE] == 0
+
+
+def test_who_asks_for_too_much_is_hung_up_on(world: World, kept: socket.socket) -> None:
+    with socket.create_connection(kept.getsockname(), timeout=5) as asking:
+        asking.sendall(b"GET /" + b"x" * HEAD_BYTES_MAX)
+        world.run_for(0.2)
+
+        with suppress(ConnectionResetError):
+            assert asking.recv(1) == b""
+    world.connect()
+
+
+def test_who_hangs_up_before_he_is_through_is_counted(world: World, kept: socket.socket) -> None:
+    with socket.create_connection(kept.getsockname(), timeout=5) as dialled:
+        dialled.sendall(b"\xff" + bytes(8) + b"\x7f")
+    world.run(lambda: world[2].rejected[Reason.HANDSHAKE] == 1)
+
+
+@pytest.mark.parametrize("left", [0, 1])
+@pytest.mark.parametrize("said", [GREETING, b"\xff"])
+def test_who_comes_while_there_is_no_descriptor_for_him_ends_nobody(
+    world: World, kept: socket.socket, said: bytes, left: int
+) -> None:
+    world.connect()
+    with socket.socket() as guest, few_descriptors(left):
+        guest.connect(kept.getsockname())
+        guest.sendall(said)
+        for _ in range(20):
+            world.turn()
+
+    world[1].send([2], [Lane.CONTROL], [b"hello"])
+    assert world.take(2, 1).payloads == [b"hello"]
+    with socket.create_connection(kept.getsockname(), timeout=0.01) as later:
+
+        def is_greeted() -> bool:
+            try:
+                return later.recv(1) == b"\xff"
+            except TimeoutError:
+                return False
+
+        world.run(is_greeted)

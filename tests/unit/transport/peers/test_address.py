@@ -1,0 +1,122 @@
+"""Addresses of peers: look-ups in the background, and sockets somebody else has opened."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from pathlib import Path
+
+import pytest
+import zmq
+
+from tests.support.supervisor.toys import eventually
+from trouped.transport.peers import address as peer_address
+from trouped.transport.peers.address import (
+    RETRY_LOOKUP_SECONDS,
+    PeerUrlError,
+    Resolver,
+    adopt,
+    split_url,
+)
+
+pytestmark = pytest.mark.thorough
+
+
+def test_a_slow_look_up_holds_up_others_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    gate = threading.Event()
+    asked: list[str] = []
+
+    def look_up(host: str) -> tuple[str, ...]:
+        asked.append(host)
+        if host == "slow":
+            assert gate.wait(10)
+        return ("10.0.0.1",)
+
+    monkeypatch.setattr(peer_address, "look_up", look_up)
+    resolver = Resolver()
+    for second in range(100):
+        resolver.refresh("slow", second * RETRY_LOOKUP_SECONDS)
+    resolver.refresh("quick", 0.0)
+    gate.set()
+
+    eventually(lambda: resolver.find("quick", 0.0) != (), "the quick one is found")
+    assert asked == ["slow", "quick"]
+
+
+def test_a_host_is_looked_up_again_when_it_was_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    addresses = iter(["10.0.0.1", "10.0.0.2"])
+    monkeypatch.setattr(peer_address, "look_up", lambda host: (next(addresses),))
+    resolver = Resolver()
+
+    resolver.refresh("moved", 0.0)
+    eventually(lambda: resolver.find("moved", 0.0) == ("10.0.0.1",), "it is found")
+
+    def moved() -> bool:
+        resolver.refresh("moved", 100.0)
+        return resolver.find("moved", 100.0) == ("10.0.0.2",)
+
+    eventually(moved, "it is found where it is now")
+
+
+def test_who_names_many_hosts_takes_no_more_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    gate = threading.Event()
+    asked: list[str] = []
+
+    def look_up(host: str) -> tuple[str, ...]:
+        asked.append(host)
+        assert gate.wait(10)
+        return ("10.0.0.1",)
+
+    monkeypatch.setattr(peer_address, "HOSTS_MAX", 8)
+    monkeypatch.setattr(peer_address, "look_up", look_up)
+    resolver = Resolver()
+    for number in range(100):
+        resolver.refresh(f"host{number}", 0.0)
+    gate.set()
+    eventually(lambda: resolver.find("last", 0.0) != (), "there is room again")
+    assert len(asked) <= peer_address.THREADS_MAX + 8 + 1  # in flight, queued, and the last
+
+    for number in range(8):
+        eventually(lambda host=f"new{number}": resolver.find(host, 0.0) != (), "it is found")
+
+    assert resolver.find("last", 0.0) == ()
+
+
+@pytest.mark.parametrize(
+    ("url", "host"),
+    [
+        ("http://[fe80::1%25eth0]:2380", "fe80::1%eth0"),
+        ("http://[fe80::1%eth0]:2380", "fe80::1%eth0"),
+        ("https://[fe80::1%25Br-0.7_x]:2380", "fe80::1%Br-0.7_x"),
+        (f"http://{'a' * 253}:2380", "a" * 253),
+    ],
+)
+def test_a_host_is_read_with_its_network_interface(url: str, host: str) -> None:
+    assert split_url(url) == (host, 2380)
+
+
+@pytest.mark.parametrize(
+    "host", ["[::1%é]", "[::1%25br+0]", "[::1%25]", f"[::1%25{'x' * 16}]", "[::1%25\0]", "a" * 254]
+)
+def test_a_host_that_nobody_can_dial_is_refused(host: str) -> None:
+    with pytest.raises(PeerUrlError):
+        split_url(f"http://{host}:2380")
+
+
+def test_a_socket_by_path_is_listened_at(tmp_path: Path) -> None:
+    path = tmp_path / "peer"
+    with (
+        zmq.Context() as context,
+        context.socket(zmq.PULL) as puller,
+        context.socket(zmq.PUSH) as pusher,
+        socket.socket(socket.AF_UNIX) as opened,
+    ):
+        opened.bind(str(path))
+        opened.listen()
+        adopt(puller, [opened.detach()])
+
+        pusher.connect(f"ipc://{path}")
+        pusher.send(b"hello")
+
+        assert puller.poll(5000)
+        assert puller.recv() == b"hello"

@@ -1,1 +1,0 @@
-"""What a released version wrote, and clusters of two versions."""
