@@ -29,6 +29,7 @@ import pykka
 
 from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
+from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.supervisor.faults.injection import RootFaults
 from trouped.supervisor.logs.crash_report import CrashReporter, Ended, in_words
@@ -94,7 +95,7 @@ class Surroundings:
     run_dir: Path
     data_dir: Path
     member_name: str
-    config: Mapping[str, Any]
+    config: ActorConfig
     sockets: Mapping[str, Sequence[int]] = field(default_factory=dict)
     lock_fd: int = -1
     log_read_fd: int = -1
@@ -134,11 +135,9 @@ class RootActor(pykka.ThreadingActor):
         if around.lock_fd >= 0:
             descriptors.add(around.lock_fd)
         modules = sorted({spec.module for spec in specs})
-        if len(around.config.get("initial_cluster", ())) > 1:
+        if len(around.config.initial_cluster) > 1:
             modules.append(DIRECT_LINKS)
-        self._faults = RootFaults(
-            around.run_dir, self._pid_of, enabled=bool(around.config.get("enable_faults"))
-        )
+        self._faults = RootFaults(around.run_dir, self._pid_of, enabled=around.config.enable_faults)
         self._nursery = Nursery(
             member_name=around.member_name,
             modules=modules,
@@ -228,7 +227,7 @@ class RootActor(pykka.ThreadingActor):
                 "run_dir": str(around.run_dir),
                 "data_dir": str(around.data_dir),
                 "member_name": around.member_name,
-                "config": dict(around.config),
+                "config": around.config.to_dict(),
                 "sockets": sockets,
                 "lock_fd": around.lock_fd if spec.keeps_lock else -1,
                 "log_fd": around.log_write_fd,

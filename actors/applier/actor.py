@@ -127,7 +127,7 @@ class Applier(Actor):
         self._log_restarts = LogRestarts(self._shared, self._ask_for_checkpoint)
         self._retry_at = 0.0
         self._retry_pause = 0.05
-        self._slow_ns = int(float(context.config.get("warning_apply_duration_seconds", 0.1)) * 1e9)
+        self._slow_ns = int(context.config.warning_apply_duration_seconds * 1e9)
 
     def on_start(self) -> None:
         """Open the database, or make it. Runs on the actor's thread."""

@@ -55,15 +55,13 @@ class Compactor(Actor):
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
         config = context.config
-        self._policy = policy(
-            float(config["auto_compaction_seconds"]), int(config["auto_compaction_revisions"])
-        )
+        self._policy = policy(config.auto_compaction_seconds, config.auto_compaction_revisions)
         self._notes = self.board.block(context.name) + Cell.METRICS + CompactorMetric.NOTES
         if self._policy is not None and (count := self.board.words[self._notes]):
             first = self._notes + 1
             self._policy.resume(self.board.words[first : first + count].tolist())
-        self._rows = int(config["compaction_batch_limit"])
-        self._sleep = float(config["compaction_sleep_interval_seconds"])
+        self._rows = config.compaction_batch_limit
+        self._sleep = config.compaction_sleep_interval_seconds
         self._grant = Grant(term=0, first_index=0, deadline_ns=0)
         self._raft = RaftState(self.board)
         self._applier = ApplierState(self.board)
@@ -83,7 +81,7 @@ class Compactor(Actor):
         self._started = 0.0
         self._pruned = 0
         self._corruption: CorruptionChecks | None = None
-        if config["corrupt_check_time_seconds"] or config["feature_gates"]["CompactHashCheck"]:
+        if config.corrupt_check_time_seconds or config.has_feature("CompactHashCheck"):
             self._corruption = self._checks()
 
     @handles(Grant)

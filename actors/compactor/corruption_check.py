@@ -9,26 +9,21 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from trouped.actors.compactor.hash_comparison import Verdict, judge_compacted, judge_newest
 from trouped.actors.compactor.hash_exchange import Answers, Round
 from trouped.actors.compactor.hash_messages import Asked, HashWordError, Outcome, Told, decode
 from trouped.actors.compactor.hasher import REST_SECONDS, Hasher
+from trouped.base.actor_config import ActorConfig
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger
 
 LOOK_SECONDS: Final = 0.1
-REQUEST_SECONDS: Final = 5.0
 Steps = Generator[None, None, None]
-
-
-def request_timeout(config: Mapping[str, Any]) -> float:
-    """Return how long etcd gives a request."""
-    return REQUEST_SECONDS + 2 * int(config["election_timeout_ms"]) / 1000
 
 
 class CorruptionChecks:
@@ -36,7 +31,7 @@ class CorruptionChecks:
 
     def __init__(
         self,
-        config: Mapping[str, Any],
+        config: ActorConfig,
         directory: Path,
         member_id: Callable[[], int],
         send: Callable[[int, bytes], None],
@@ -49,7 +44,7 @@ class CorruptionChecks:
         self._send = send
         self._accuse = accuse
         self._log = log
-        self._patience = request_timeout(config)
+        self._patience = config.request_timeout_seconds
         self._hasher = Hasher(directory)
         self._answers = Answers(self._hasher, send)
         self._round: Round | None = None
@@ -58,12 +53,12 @@ class CorruptionChecks:
         self._numbers = time.time_ns()
         now = time.monotonic()
         self._plans: list[tuple[Callable[[], Steps], float]] = []
-        if newest := float(config["corrupt_check_time_seconds"]):
+        if newest := config.corrupt_check_time_seconds:
             self._plans.append((self._check_newest, newest))
             interval = format_duration(round(newest * SECOND))
             log.info("enabled corruption checking", interval=interval)
-        if config["feature_gates"]["CompactHashCheck"]:
-            compacted = float(config["compact_hash_check_time_seconds"])
+        if config.has_feature("CompactHashCheck"):
+            compacted = config.compact_hash_check_time_seconds
             self._plans.append((self._check_compacted, compacted))
         self._due = [now + seconds for _, seconds in self._plans]
 

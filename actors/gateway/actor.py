@@ -16,7 +16,7 @@ from __future__ import annotations
 import os
 import random
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import cache, partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
@@ -76,6 +76,7 @@ from trouped.api.v3.health import HealthService
 from trouped.api.v3.kv import KvService
 from trouped.api.v3.lease import LeaseService, min_ttl_seconds
 from trouped.api.v3.maintenance import MaintenanceService
+from trouped.base.actor_config import ActorConfig
 from trouped.kv.errors import STOPPED
 from trouped.net.grpc.connection import Call
 from trouped.net.grpc.interceptors import Interceptor
@@ -107,17 +108,17 @@ class Gateway(BackendActor):
         config = context.config
         self._session = random.SystemRandom().getrandbits(63) | 1
         self._slot = int(context.name.rpartition("-")[2])
-        election = int(config["election_timeout_ms"]) / 1000
+        election = config.election_timeout_ms / 1000
         super().__init__(context)
-        self._timeout = 5.0 + 2 * election
+        self._timeout = config.request_timeout_seconds
         self._shared = GatewayStateWriter(self.board, self.name)
         self._applier_process = ProcessState(self.board, "applier")
-        self._status = MemberWords(self.board, int(config["quota_backend_bytes"]))
+        self._status = MemberWords(self.board, config.quota_backend_bytes)
         self._directory = context.data_dir / "member" / "db"
         self._timeouts = Timeouts(self._status, election)
         self.guard = Guard(
-            tokens_of(config["auth_token"], int(config["auth_token_ttl_seconds"])),
-            by_certificate=bool(config["client_cert_auth"]),
+            tokens_of(config.auth_token, config.auth_token_ttl_seconds),
+            by_certificate=config.client_cert_auth,
         )
         self._token_upkeep: TokenUpkeep | None = None
         self._proposals = Proposals(
@@ -267,9 +268,9 @@ class Gateway(BackendActor):
         self._scans = Scans(self._reader, self.header, turns(self, self._reader))
         self._backups = Backups(self._directory, self.loop, self.log, self._cpu)
         self._health = HealthService(self._is_healthy)
-        if config["feature_gates"]["StopGRPCServiceOnDefrag"]:
+        if config.has_feature("StopGRPCServiceOnDefrag"):
             self._rests = RestsOnDefrag(self.board, self.log, self._health.changed)
-        self._passwords = Passwords(int(config["bcrypt_cost"]), self.loop, self.log)
+        self._passwords = Passwords(config.bcrypt_cost, self.loop, self.log)
         self._start_watch(config)
         self._following = Following(self._shared, self._reads, self._hub)
         self._start_leases(config)
@@ -277,8 +278,8 @@ class Gateway(BackendActor):
         self._start_tokens()
         kv = KvService(
             self,
-            max_txn_ops=int(config["max_txn_ops"]),
-            max_request_bytes=int(config["max_request_bytes"]),
+            max_txn_ops=config.max_txn_ops,
+            max_request_bytes=config.max_request_bytes,
         )
         router = kv.methods() | ClusterService(self).methods() | self._health.methods()
         auth = AuthService(self, self._passwords)
@@ -294,7 +295,7 @@ class Gateway(BackendActor):
             self.name,
             router,
             lambda: self._proposals.txns,
-            extensive=config["metrics"] == EXTENSIVE,
+            extensive=config.metrics == EXTENSIVE,
         )
         self._slow.answered = self._times.answered
         self._scans.took = self._times.scanned
@@ -306,7 +307,7 @@ class Gateway(BackendActor):
         self._serving = True
         self._open_session(time.monotonic())
 
-    def _make_pages(self, config: Mapping[str, Any]) -> MemberPages:
+    def _make_pages(self, config: ActorConfig) -> MemberPages:
         keys = KeyCount(self._directory)
         memory = ActorMemory(self.board, self.loop, keys.look)
 
@@ -320,8 +321,8 @@ class Gateway(BackendActor):
                 self._calls.total,
                 memory.pss_bytes,
                 keys=lambda: keys.keys,
-                gates=config["feature_gates"],
-                extensive=config["metrics"] == EXTENSIVE,
+                gates=config.feature_gates,
+                extensive=config.metrics == EXTENSIVE,
             )
 
         def debug() -> ActorPages:
@@ -343,8 +344,8 @@ class Gateway(BackendActor):
                 config, self.guard, self._passwords, self._reader, self._probe, self.loop
             ),
         )
-        if config.get("enable_v2"):
-            self._open_v2(pages, unguarded=bool(config["unsafe_v2_without_users"]))
+        if config.enable_v2:
+            self._open_v2(pages, unguarded=config.unsafe_v2_without_users)
         return pages
 
     def _open_v2(self, pages: MemberPages, *, unguarded: bool) -> None:
@@ -362,7 +363,7 @@ class Gateway(BackendActor):
         self._status.refresh(self._reader)
         self._times.count()
 
-    def _start_member(self, config: Mapping[str, Any]) -> None:
+    def _start_member(self, config: ActorConfig) -> None:
         status, reader, proposals = self._status, self._reader, self._proposals
         status.refresh(reader)
         self._publisher = Publisher(
@@ -370,7 +371,7 @@ class Gateway(BackendActor):
             reader,
             member_id=status.member_id,
             name=self.context.member_name,
-            client_urls=config["advertise_client_urls"],
+            client_urls=config.advertise_client_urls,
             ready=self._ready,
             lowest_release=lambda: status.lowest_release,
         )
@@ -392,8 +393,8 @@ class Gateway(BackendActor):
             status,
             self._timeouts.of_proposal,
             timeout=self._timeout,
-            strict=bool(config.get("strict_reconfig_check", True)),
-            learners_max=int(config.get("max_learners", 1)),
+            strict=config.strict_reconfig_check,
+            learners_max=config.max_learners,
         )
         self._transfers = Transfers(
             status, partial(self.send, "raft-node"), self.header, self.log, self._timeout
@@ -409,7 +410,7 @@ class Gateway(BackendActor):
             self._token_upkeep.restore(boottime_ns() / 1e9, has_run=self._publisher.is_known())
         self._look_at_tokens()
 
-    def _start_leases(self, config: Mapping[str, Any]) -> None:
+    def _start_leases(self, config: ActorConfig) -> None:
         self._lease_calls = LeaseCalls(
             self.name,
             self._send_lessor,
@@ -420,12 +421,10 @@ class Gateway(BackendActor):
         )
         self._leases = LeaseService(
             self,
-            min_ttl=min_ttl_seconds(
-                int(config["heartbeat_interval_ms"]), int(config["election_timeout_ms"])
-            ),
+            min_ttl=min_ttl_seconds(config.heartbeat_interval_ms, config.election_timeout_ms),
         )
 
-    def _start_watch(self, config: Mapping[str, Any]) -> None:
+    def _start_watch(self, config: ActorConfig) -> None:
         self._watching = Watching(
             self,
             self._status,

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from time import monotonic
 from typing import Any, Final
 
+from trouped.base.actor_config import ActorConfig
 from trouped.net.http.http2 import Bucket
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.net.tls.certificates import Certificates, TlsSettings
@@ -20,7 +21,7 @@ REFUSALS_LOGGED: Final = (50, 5)
 
 def ways_to_speak(
     loop: asyncio.AbstractEventLoop,
-    config: Mapping[str, Any],
+    config: ActorConfig,
     log: Logger,
     servers: Iterable[ClientServer],
 ) -> dict[str, Callable[[ClientServer], ClientProtocol]]:

@@ -24,7 +24,7 @@ from trouped.api.auth.authenticator import Guard
 from trouped.net import containment
 from trouped.net.grpc.connection import Kind, Limits, Method
 from trouped.net.grpc.interceptors import Interceptor
-from trouped.net.http.http1 import ANY_HOST, HttpRoutes
+from trouped.net.http.http1 import HttpRoutes
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
@@ -49,10 +49,10 @@ class Front:
         self._shared = GatewayStateWriter(board, context.name)
         self._metric = metric
         self._log = log
-        first = int(context.config["gateways"])
-        standbys = int(context.config["standby_gateways"])
+        first = context.config.gateways
+        standbys = context.config.standby_gateways
         names = [f"gateway-{slot}" for slot in range(first, first + standbys)]
-        shares = int(context.config["cores"]) > 1
+        shares = context.config.cores > 1
         self._balance = Balance(board, context.name, names, shares=shares)
         words = board.block(context.name) + Cell.METRICS
         self._received_before = board.words[words + GatewayMetric.RECEIVED_BYTES]
@@ -82,8 +82,8 @@ class Front:
         few = limits.within(descriptors, sixteenths=1)
         named, routes = pages.routes(), HttpRoutes()
         config = self._context.config
-        named.hosts = routes.hosts = frozenset(config.get("host_whitelist", ANY_HOST))
-        named.origins = routes.origins = frozenset(config.get("cors", ANY_HOST))
+        named.hosts = routes.hosts = frozenset(config.host_whitelist)
+        named.origins = routes.origins = frozenset(config.cors)
         if not sockets.get("http"):
             routes = named
         clients = ClientServer(loop, router, routes, limits.within(descriptors, sixteenths=14))
@@ -100,11 +100,11 @@ class Front:
             clients.intercept,
             guard.identify,
             limits.message_bytes_max,
-            int(config["max_txn_ops"]),
+            config.max_txn_ops,
             lambda: clients.holds,
             lambda: guard.on,
         )
-        if config.get("enable_grpc_gateway", True):
+        if config.enable_grpc_gateway:
             self._json.add_to(named)
         self._pages = {
             "http": ClientServer(loop, {}, named, few),
@@ -113,7 +113,7 @@ class Front:
         for server in self._pages.values():
             server.may_accept = lambda _: self._balance.may_take_pages()
         self._balance.look(time.monotonic())
-        speaks = {what: how for what, how in config.get("speaks", {}).items() if what != "peer"}
+        speaks = {what: how for what, how in config.speaks.items() if what != "peer"}
         how: dict[str, Callable[[ClientServer], ClientProtocol]] = {"plaintext": ClientProtocol}
         if any(word != "plaintext" for words in speaks.values() for word in words):
             from trouped.actors.gateway.client_tls import ways_to_speak

@@ -68,12 +68,10 @@ class LessorActor(Actor):
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
         config = context.config
-        self._extend = int(config["election_timeout_ms"]) * (NANOSECONDS // 1000)
-        gates = config.get("feature_gates", {})
+        self._extend = config.election_timeout_ms * (NANOSECONDS // 1000)
+        checkpoints = config.has_feature("LeaseCheckpoint")
         self._file = ClockFile(context.run_dir / "leases")
-        self._core = Lessor(
-            self._file, checkpoint_ns=CHECKPOINT_NS if gates.get("LeaseCheckpoint") else 0
-        )
+        self._core = Lessor(self._file, checkpoint_ns=CHECKPOINT_NS if checkpoints else 0)
         self._grant = Grant(term=0, first_index=0, deadline_ns=0)
         self._term = 0  # the one it is primary in, 0 for none
         self._synced = 0  # index up to which it has everything

@@ -44,4 +44,4 @@ def forget_invitation(data_dir: Path) -> None:
 
 def log_directory(context: ActorContext) -> Path:
     """Return where a member keeps its log."""
-    return Path(context.config["wal_dir"] or context.data_dir / "member" / "wal")
+    return Path(context.config.wal_dir or context.data_dir / "member" / "wal")

@@ -10,13 +10,13 @@ import os
 import socket
 import ssl
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 from trouped.actors.peering.address_check import AddressCheck
 from trouped.actors.peering.http import PeerPages
 from trouped.actors.peering.plaintext_fallback import is_marked, may_fall_back
+from trouped.base.actor_config import ActorConfig
 from trouped.net.go_syntax import quote
 from trouped.net.tls.certificates import (
     WRONG_NAME,
@@ -50,18 +50,18 @@ def sort_listeners(
     return tuple(plain), tuple(secure)
 
 
-def settings_of(config: Mapping[str, Any]) -> tuple[TlsSettings, TlsSettings]:
+def settings_of(config: ActorConfig) -> tuple[TlsSettings, TlsSettings]:
     """Return what guests are shown and have to show, and the same for who is dialled.
 
     With --peer-auto-tls everybody has made a certificate himself: none is checked, as in etcd.
     """
-    if config["peer_auto_tls"]:
+    if config.peer_auto_tls:
         made = TlsSettings(
-            cert_file=config["peer_cert_file"],
-            key_file=config["peer_key_file"],
-            cipher_suites=tuple(config["cipher_suites"]),
-            tls_min_version=config["tls_min_version"],
-            tls_max_version=config["tls_max_version"],
+            cert_file=config.peer_cert_file,
+            key_file=config.peer_key_file,
+            cipher_suites=config.cipher_suites,
+            tls_min_version=config.tls_min_version,
+            tls_max_version=config.tls_max_version,
         )
         return made, made
 
@@ -69,32 +69,32 @@ def settings_of(config: Mapping[str, Any]) -> tuple[TlsSettings, TlsSettings]:
         return TlsSettings(
             cert_file=cert_file,
             key_file=key_file,
-            trusted_ca_file=config["peer_trusted_ca_file"],
+            trusted_ca_file=config.peer_trusted_ca_file,
             client_cert_auth=client_cert_auth,
-            client_crl_file=config["peer_crl_file"],
-            client_cert_allowed_hostname=tuple(config["peer_cert_allowed_hostname"]),
-            cipher_suites=tuple(config["cipher_suites"]),
-            tls_min_version=config["tls_min_version"],
-            tls_max_version=config["tls_max_version"],
+            client_crl_file=config.peer_crl_file,
+            client_cert_allowed_hostname=config.peer_cert_allowed_hostname,
+            cipher_suites=config.cipher_suites,
+            tls_min_version=config.tls_min_version,
+            tls_max_version=config.tls_max_version,
         )
 
-    own = config["peer_cert_file"], config["peer_key_file"]
-    shown = (config["peer_client_cert_file"], config["peer_client_key_file"])
+    own = config.peer_cert_file, config.peer_key_file
+    shown = (config.peer_client_cert_file, config.peer_client_key_file)
     return (
-        with_pair(*own, client_cert_auth=config["peer_client_cert_auth"]),
+        with_pair(*own, client_cert_auth=config.peer_client_cert_auth),
         with_pair(*(shown if shown[0] else own), client_cert_auth=True),
     )
 
 
-def _required_server_name(config: Mapping[str, Any]) -> str:
+def _required_server_name(config: ActorConfig) -> str:
     """Return the name that a dialled peer's certificate needs instead of its host's, or "".
 
     Without a CA file every public CA is trusted, so forged SRV records could name any host that has
     a certificate. Like etcd, a member that has found its cluster in DNS at this start therefore
     requires the domain. Only such a member has both --discovery-srv and an initial cluster.
     """
-    is_found_in_dns = config["discovery_srv"] and "https://" in config["initial_cluster_text"]
-    return config["discovery_srv"] if is_found_in_dns and not config["peer_trusted_ca_file"] else ""
+    is_found_in_dns = config.discovery_srv and "https://" in config.initial_cluster_text
+    return config.discovery_srv if is_found_in_dns and not config.peer_trusted_ca_file else ""
 
 
 def _context_for_guests(settings: TlsSettings) -> ssl.SSLContext:
@@ -106,12 +106,12 @@ def _context_for_guests(settings: TlsSettings) -> ssl.SSLContext:
 class PeerTls:
     """Implements transport.peers.zeromq.tls_tunnel.Security. Any thread may ask."""
 
-    def __init__(self, config: Mapping[str, Any], log: Logger) -> None:
+    def __init__(self, config: ActorConfig, log: Logger) -> None:
         self.pages = PeerPages()
         self._log = log
         self._said = ""
-        self._common_names = () if config["peer_auto_tls"] else config["peer_cert_allowed_cn"]
-        self._checks_address = not config["peer_skip_client_san_verification"]
+        self._common_names = () if config.peer_auto_tls else config.peer_cert_allowed_cn
+        self._checks_address = not config.peer_skip_client_san_verification
         self._addresses = AddressCheck()
         self._server_name = _required_server_name(config)
         for_guests, for_dialling = settings_of(config)
@@ -167,10 +167,10 @@ class PeerTls:
 
 
 def door_settings(
-    tls: PeerTls, config: Mapping[str, Any], data_dir: Path, folder: Path, secure: tuple[int, ...]
+    tls: PeerTls, config: ActorConfig, data_dir: Path, folder: Path, secure: tuple[int, ...]
 ) -> DoorSettings:
     """Return how a member speaks TLS; `secure` are the sockets on which it listens for it."""
-    is_unsafe = config["unsafe_peer_plaintext"]
+    is_unsafe = config.unsafe_peer_plaintext
     return DoorSettings(
         folder=folder,
         security=tls,

@@ -17,7 +17,6 @@ Here is what comes in by the mailbox, and time; ready.py carries out what the co
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -46,6 +45,7 @@ from trouped.actors.raft_node.roles import describe
 from trouped.actors.runtime.base import handles, run
 from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
+from trouped.base.actor_config import ActorConfig
 from trouped.raft.conf_change import decode, removes
 from trouped.raft.messages import (
     MsgProp,
@@ -381,7 +381,7 @@ class RaftNode(ReadyActor):
         }
 
 
-def _security(config: Mapping[str, Any], log: Logger) -> Security:
+def _security(config: ActorConfig, log: Logger) -> Security:
     """Return what members show each other by TLS; runs on threads that make connections."""
     from trouped.actors.peering.tls import PeerTls
 

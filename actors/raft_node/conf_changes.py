@@ -28,7 +28,7 @@ class ChangesTaken:
     def __init__(self, node: RawNode, context: ActorContext, peers: PeerWords) -> None:
         self._node = node
         self._directory = context.data_dir / "member" / "db"
-        self._learners_max = int(context.config.get("max_learners", 1))
+        self._learners_max = context.config.max_learners
         self._peers = peers
 
     def __call__(self, entry: Entry) -> bool:

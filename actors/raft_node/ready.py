@@ -71,8 +71,8 @@ class ReadyActor(Actor):
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
         config = context.config
-        self._tick_length = int(config["heartbeat_interval_ms"]) / 1000
-        self._election_timeout = int(config["election_timeout_ms"]) / 1000
+        self._tick_length = config.heartbeat_interval_ms / 1000
+        self._election_timeout = config.election_timeout_ms / 1000
         self._next_tick = time.monotonic() + self._tick_length
         self._shared = RaftStateWriter(self.board)
         self._applier = ApplierState(self.board)
@@ -105,9 +105,9 @@ class ReadyActor(Actor):
         self._conf_state = recovered.conf_state
         self._log = RaftLog(
             recovered,
-            snapshot_count=int(config["snapshot_count"]),
-            catchup=int(config["snapshot_catchup_entries"]),
-            max_wals=int(config["max_wals"]),
+            snapshot_count=config.snapshot_count,
+            catchup=config.snapshot_catchup_entries,
+            max_wals=config.max_wals,
             out_of_space=LogSpace(self._shared, self.note_progress, self.log),
             watch=lambda descriptor: self.actor_inbox.watch(descriptor, self._synced),
             syncs=Fsyncs(self.board, self.name, self.observer),
@@ -120,7 +120,7 @@ class ReadyActor(Actor):
         self._admission = Admission(
             self._id,
             lambda: self._transport.standing,
-            asks=asks and not config.get("unsafe_rejoin"),
+            asks=asks and not config.unsafe_rejoin,
         )
         self._feed = Feed(self._storage, partial(self.send, "applier"), self._applier_open)
         self._term = self._storage.initial_state()[0].term
@@ -130,7 +130,7 @@ class ReadyActor(Actor):
             self._storage,
             recovered.applied_index,
             election_ticks=round(self._election_timeout / self._tick_length),
-            pre_vote=bool(config["pre_vote"]),
+            pre_vote=config.pre_vote,
             rng=self._chance.randrange,
         )
         self._transfers = Transfers(node, self._send_snapshot, self.log)
@@ -143,7 +143,7 @@ class ReadyActor(Actor):
         self._elections = Elections(
             self._node,
             licence_seconds=self._words_of_role.take_licence(self._term),
-            fast_forward=bool(config.get("initial_election_tick_advance", True)),
+            fast_forward=config.initial_election_tick_advance,
             heartbeat_interval=self._tick_length,
             election_timeout=self._election_timeout,
             round_trip=lambda: self._peers.longest_round_trip() + self._log.sync_ns / 1e9,

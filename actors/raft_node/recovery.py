@@ -12,15 +12,16 @@ Rules:
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgpack
 
 from trouped.actors.peering.admission import MemberRemovedError
 from trouped.actors.peering.joining import forget_invitation, log_directory, read_invitation
+from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.kv.identity import cluster_id as cluster_id_of
@@ -136,7 +137,7 @@ def _check_snapshot(database: Path, replay: Replay, first_index: int, applied_in
 
 def _begin(context: ActorContext, directory: Path, files: Files) -> None:
     """Make the log of a member that has none."""
-    if context.config.get("initial_cluster_state") == "existing":
+    if context.config.initial_cluster_state == "existing":
         invitation = read_invitation(context.data_dir)
         _create(directory, (invitation.member_id, invitation.cluster_id), [], files)
     else:
@@ -144,21 +145,21 @@ def _begin(context: ActorContext, directory: Path, files: Files) -> None:
         _found(directory, context.config, files)
 
 
-def _found(directory: Path, config: Mapping[str, Any], files: Files) -> None:
+def _found(directory: Path, config: ActorConfig, files: Files) -> None:
     """Make the log of a new cluster's member: it begins with the configuration.
 
     The same for all: those found in DNS know each other's names only later.
     """
-    token = config["initial_cluster_token"]
+    token = config.initial_cluster_token
     members = {
-        member_id_of(urls, token): (name, urls) for name, urls in config["initial_cluster"].items()
+        member_id_of(urls, token): (name, urls) for name, urls in config.initial_cluster.items()
     }
     cluster_id = cluster_id_of(members)
-    own = config["initial_cluster"][config["name"]]
+    own = config.initial_cluster[config.name]
     entries = []
     for index, member_id in enumerate(sorted(members), start=1):
         name, urls = members[member_id]
-        name = "" if config.get("discovery_srv") else name
+        name = "" if config.discovery_srv else name
         context = encode_member_change(MemberChange("add", Member(member_id, name, tuple(urls))))
         kind, data = encode(ConfChange(ConfChangeType.ADD_NODE, member_id, context))
         entries.append(Entry(term=1, index=index, data=data, type=kind))

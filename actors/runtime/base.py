@@ -101,7 +101,7 @@ class Actor(pykka.ThreadingActor):
         self.observer = Observer(self.links, self.board, context.name)
         self.troubled = False
         failpoints.arm(context.run_dir, self.note_progress)
-        self.faults = ActorFaults(self, enabled=bool(context.config.get("enable_faults")))
+        self.faults = ActorFaults(self, enabled=context.config.enable_faults)
         super().__init__()
         self._bound = {
             cls: (getattr(self, name), _tag_of(cls)) for cls, name in self._handlers.items()

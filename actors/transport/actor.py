@@ -97,7 +97,7 @@ class Transport(Actor):
     def __init__(self, context: ActorContext) -> None:
         config = context.config
         self._timing = Timing(
-            int(config["heartbeat_interval_ms"]) / 1000, int(config["election_timeout_ms"]) / 1000
+            config.heartbeat_interval_ms / 1000, config.election_timeout_ms / 1000
         )
         self.tick_seconds = self._timing.heartbeat_seconds  # type: ignore[misc]  # per member
         super().__init__(context)
@@ -324,7 +324,7 @@ class Transport(Actor):
     def _limit_plaintext(self, release: int) -> None:
         """End each use of plaintext for good once no member needs it; see plaintext_fallback.py."""
         assert self._peers is not None
-        if self.context.config.get("unsafe_peer_plaintext"):
+        if self.context.config.unsafe_peer_plaintext:
             return
         if release:
             self._peers.end_fallback()
@@ -350,7 +350,7 @@ class Transport(Actor):
         if member_id and cluster_id:
             sockets = self.context.sockets.get("peer", ())
             settings = self._settings(member_id, cluster_id, sockets)
-            if self.context.config.get("speaks_peer_tls"):
+            if self.context.config.speaks_peer_tls:
                 settings = self._with_tls(settings)
             self._peers = Peers(settings, self.actor_inbox, self.log)
             self._peers.heard_directly = self._raft.heard_seconds
@@ -361,12 +361,12 @@ class Transport(Actor):
         self, member_id: int, cluster_id: int, descriptors: tuple[int, ...]
     ) -> PeerSettings:
         config = self.context.config
-        secret, allowed = config.get("peer_curve_secret_file"), config.get("peer_curve_allow_dir")
-        is_direct = config.get("experimental_direct_peer_links") and descriptors and not secret
+        secret, allowed = config.peer_curve_secret_file, config.peer_curve_allow_dir
+        is_direct = config.experimental_direct_peer_links and descriptors and not secret
         return PeerSettings(
             member_id=member_id,
             cluster_id=cluster_id,
-            urls=tuple(config.get("listen_peer_urls") or ()),
+            urls=config.listen_peer_urls,
             descriptors=descriptors,
             timing=self._timing,
             keys=Keys(Path(secret), Path(allowed)) if secret and allowed else None,
@@ -387,7 +387,7 @@ class Transport(Actor):
         from trouped.actors.peering.tls import PeerTls, door_settings, sort_listeners
 
         own, config = self.context, self.context.config
-        plain, secure = sort_listeners(settings.descriptors, config["speaks"]["peer"])
+        plain, secure = sort_listeners(settings.descriptors, config.speaks["peer"])
         self._tls = tls = PeerTls(config, self.log)
         door = door_settings(tls, config, own.data_dir, own.run_dir, secure)
         if door.plaintext and not door.keeps_plaintext:
@@ -483,7 +483,7 @@ class Transport(Actor):
         """
 
         def handle(request: dict[str, Any]) -> dict[str, Any]:
-            if not self.context.config.get("enable_faults"):
+            if not self.context.config.enable_faults:
                 raise FaultsDisabledError("start the member with --enable-faults")
             peers = self._peers
             now = time.monotonic()

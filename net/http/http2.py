@@ -17,9 +17,8 @@ Received data is acknowledged only when its reader says so: this is the back-pre
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from ngh2 import Configuration, Connection, Role
 from ngh2.enums import ErrorCode, Setting
@@ -37,6 +36,7 @@ from ngh2.events import (
 from ngh2.exceptions import DenialOfServiceError
 from ngh2.exceptions import NGH2Error as Http2Error
 
+from trouped.base.actor_config import ActorConfig
 from trouped.base.records import frozen, replaced
 from trouped.net.http.header_sanitizer import AuthorityScreen
 
@@ -115,28 +115,20 @@ class Limits:
     connections_max: int = 50_000
 
     @classmethod
-    def of(cls, config: Mapping[str, Any]) -> Limits:
-        """Take the bounds that etcd has flags for from a configuration's fields, if they are there.
+    def of(cls, config: ActorConfig) -> Limits:
+        """Return the limits that a member's flags set.
 
-        A keep-alive interval or time-out of 0 means never, as for etcd.
+        A keep-alive interval or timeout of 0 means never, as for etcd.
         """
-        given: dict[str, Any] = {}
-        if "max_request_bytes" in config:
-            biggest = int(config["max_request_bytes"]) + GRPC_OVERHEAD_BYTES
-            given["message_bytes_max"] = biggest
-            given["http1_body_bytes_max"] = 2 * biggest
-        if "max_concurrent_streams" in config:
-            given["concurrent_streams"] = (
-                int(config["max_concurrent_streams"]) or _STREAMS_UNLIMITED
-            )
-        for name in ("keepalive_min_time", "keepalive_interval", "keepalive_timeout"):
-            seconds = config.get(f"grpc_{name}_seconds")
-            if seconds is not None:
-                given[name] = float(seconds)
-        usual = cls()
-        for name in ("keepalive_interval", "keepalive_timeout"):
-            given[name] = given.get(name, getattr(usual, name)) or NEVER
-        return cls(**given)
+        biggest = config.max_request_bytes + GRPC_OVERHEAD_BYTES
+        return cls(
+            message_bytes_max=biggest,
+            http1_body_bytes_max=2 * biggest,
+            concurrent_streams=config.max_concurrent_streams or _STREAMS_UNLIMITED,
+            keepalive_min_time=config.grpc_keepalive_min_time_seconds,
+            keepalive_interval=config.grpc_keepalive_interval_seconds or NEVER,
+            keepalive_timeout=config.grpc_keepalive_timeout_seconds or NEVER,
+        )
 
     def within(self, descriptors: int, *, sixteenths: int) -> Limits:
         """Return bounds for a server with a share of what clients get of a process's descriptors.

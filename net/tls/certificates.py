@@ -12,11 +12,12 @@ from __future__ import annotations
 import ctypes
 import os
 import ssl
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
-from trouped.base.records import field_names, frozen
+from trouped.base.actor_config import ActorConfig
+from trouped.base.records import frozen
 from trouped.net.go_syntax import quote
 from trouped.net.tls import pem
 from trouped.net.tls.cipher_suites import openssl_ciphers
@@ -69,12 +70,19 @@ class TlsSettings:
     tls_max_version: str = ""
 
     @classmethod
-    def of(cls, config: Mapping[str, Any]) -> TlsSettings:
-        """Take them from a configuration's fields."""
-        fields = {name: config[name] for name in field_names(cls)}
-        for name in ("client_cert_allowed_hostname", "cipher_suites"):
-            fields[name] = tuple(fields[name])
-        return cls(**fields)
+    def of(cls, config: ActorConfig) -> TlsSettings:
+        """Return the settings of a member's client listeners."""
+        return cls(
+            cert_file=config.cert_file,
+            key_file=config.key_file,
+            trusted_ca_file=config.trusted_ca_file,
+            client_cert_auth=config.client_cert_auth,
+            client_crl_file=config.client_crl_file,
+            client_cert_allowed_hostname=config.client_cert_allowed_hostname,
+            cipher_suites=config.cipher_suites,
+            tls_min_version=config.tls_min_version,
+            tls_max_version=config.tls_max_version,
+        )
 
     @property
     def wants_certificate(self) -> bool:

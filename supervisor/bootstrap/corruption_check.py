@@ -13,7 +13,6 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.compactor.corruption_check import request_timeout
 from trouped.actors.compactor.hash_comparison import judge_at_start
 from trouped.actors.compactor.hash_exchange import Round
 from trouped.actors.compactor.hash_messages import Asked, HashWordError, Outcome, Told, decode
@@ -46,7 +45,7 @@ def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: Log
         return
     member, cluster = identity(config.wal_directory)
     local = {"local-member-id": f"{member:x}"}
-    patience = request_timeout(config.to_dict())
+    patience = config.for_actors().request_timeout_seconds
     timeout = format_duration(round(patience * SECOND))
     sink.log("info", "starting initial corruption check", **local, timeout=timeout)
     own = _own_hash(database)

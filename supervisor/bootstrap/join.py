@@ -149,7 +149,7 @@ def peer_settings(
 
     with temporary_folder(config.run_dir, os.environ) as folder:
         plain, secure = sort_listeners(settings.descriptors, [one.speaks for one in listeners])
-        told = config.to_dict()
+        told = config.for_actors()
         door = door_settings(PeerTls(told, log), told, Path(config.data_dir), folder, secure)
         yield replaced(settings, descriptors=plain, tls=door)
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
+from trouped.base.actor_config import ActorConfig
 from trouped.base.records import field_names, frozen
 from trouped.net.go_syntax import SECOND
 from trouped.net.urls import Url
@@ -23,10 +24,6 @@ from trouped.supervisor.config.validation import validate
 
 Entries = tuple[tuple[str, dict[str, object]], ...]
 """Lines for the log: (msg, fields)."""
-ROOTS_OWN: Final = frozenset(
-    {"discovery_password", "discovery_token", "discovery_user", "notes", "warnings"}
-)
-"""Fields that no child has a use for: secrets, and what root has logged."""
 
 
 @frozen(kw_only=True)
@@ -216,6 +213,15 @@ class Config:
         given = self.peer_cert_file or self.peer_key_file or self.peer_trusted_ca_file
         listens = any(url.scheme == "https" for url in self.listen_peer_urls)
         return listens or bool(given) or self.peer_auto_tls
+
+    def for_actors(self, speaks: Mapping[str, Sequence[str]] | None = None) -> ActorConfig:
+        """Return what actors receive; `speaks` is what each listening socket speaks."""
+        derived = {
+            "speaks": speaks or {},
+            "speaks_peer_tls": self.speaks_peer_tls,
+            "requires_client_certificates": self.requires_client_certificates,
+        }
+        return ActorConfig.from_dict(self.to_dict() | derived)
 
     def to_dict(self) -> dict[str, Any]:
         """Return all settings in JSON's types."""

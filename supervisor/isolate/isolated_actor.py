@@ -35,7 +35,7 @@ from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.data_directory import lock_data_dir
 from trouped.supervisor.startup.listen import BoundSocket, bind_urls
-from trouped.supervisor.startup.member import served_urls, told_config, write_info
+from trouped.supervisor.startup.member import actor_config, served_urls, write_info
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
 from trouped.supervisor.tree import children
 from trouped.transport.local.control import ControlClient, ControlServer, ControlTimeoutError
@@ -209,7 +209,7 @@ class IsolatedActor(Running):
             "run_dir": str(self.run_dir),
             "data_dir": str(self.data_dir.absolute()),
             "member_name": self._config.name,
-            "config": told_config(self._config, self._bound),
+            "config": actor_config(self._config, self._bound).to_dict(),
             "sockets": sockets,
             "lock_fd": self._lock_fd if self._spec.keeps_lock else -1,
             "log_fd": self._log.fileno(),

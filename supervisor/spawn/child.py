@@ -23,6 +23,7 @@ from typing import Any, Final
 import setproctitle
 
 from trouped.actors.runtime.faults import InjectedFaultError
+from trouped.base.actor_config import ActorConfig
 from trouped.base.redaction import redact_bytes
 from trouped.net.http.http2 import RESERVED_DESCRIPTORS
 from trouped.storage.fs.files import ACTOR_VARIABLE
@@ -83,7 +84,7 @@ def context_of(order: Mapping[str, Any]) -> ActorContext:
         run_dir=Path(order["run_dir"]),
         data_dir=Path(order["data_dir"]),
         member_name=order["member_name"],
-        config=order["config"],
+        config=ActorConfig.from_dict(order["config"]),
         sockets={purpose: tuple(fds) for purpose, fds in order["sockets"].items()},
         lock_fd=order["lock_fd"],
         log_fd=order["log_fd"],

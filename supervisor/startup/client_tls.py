@@ -67,7 +67,7 @@ def with_certificates(config: Config, sink: LogSink) -> Config:
     )
     suites = {"cipher-suites": list(config.cipher_suites)}
     sink.log("info", "starting with client TLS", **{"tls-info": described}, **suites)
-    warn_about_certificates(TlsSettings.of(config.to_dict()), sink)
+    warn_about_certificates(TlsSettings.of(config.for_actors()), sink)
     return config
 
 
@@ -78,7 +78,7 @@ def warn_about_certificates(settings: TlsSettings, sink: LogSink) -> None:
 
 
 def _check(config: Config) -> None:
-    make_context(TlsSettings.of(config.to_dict()))
+    make_context(TlsSettings.of(config.for_actors()))
     cert, key = config.client_cert_file, config.client_key_file
     if bool(cert) != bool(key):
         text = "ClientKeyFile and ClientCertFile must both be present or both absent"

@@ -20,13 +20,14 @@ from trouped.actors.shared.layout import (
     TransportMetric,
 )
 from trouped.actors.shared.raft_state import RaftState
+from trouped.base.actor_config import ActorConfig
 from trouped.base.page_address import page_url
 from trouped.base.redaction import HIDDEN, redact_arguments
 from trouped.kv.version import VERSION
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.net.urls import Url
 from trouped.storage.fs.files import FAULT_VARIABLE
-from trouped.supervisor.config.config import ROOTS_OWN, Config
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.usage import operating_system
 from trouped.supervisor.faults.injection import DISK_FILE
 from trouped.supervisor.logs.sink import LogSink
@@ -63,7 +64,7 @@ def serve(
         run_dir=run_dir,
         data_dir=data_dir,
         member_name=config.name,
-        config=told_config(config, bound),
+        config=actor_config(config, bound),
         sockets={
             purpose: [entry.socket.fileno() for entry in entries]
             for purpose, entries in bound.items()
@@ -125,15 +126,10 @@ def _log_page(config: Config, sink: LogSink, page: str) -> None:
         sink.log("warn", text, **{"listen-metrics-urls": _texts(config.listen_metrics_urls)})
 
 
-def told_config(config: Config, bound: Mapping[str, list[BoundSocket]]) -> dict[str, Any]:
-    """Return what children are told: the settings, and what is spoken on which socket."""
+def actor_config(config: Config, bound: Mapping[str, list[BoundSocket]]) -> ActorConfig:
+    """Return the settings for actors, with what is spoken on each socket."""
     speaks = {purpose: [entry.speaks for entry in entries] for purpose, entries in bound.items()}
-    told = {name: value for name, value in config.to_dict().items() if name not in ROOTS_OWN}
-    return told | {
-        "speaks": speaks,
-        "speaks_peer_tls": config.speaks_peer_tls,
-        "requires_client_certificates": config.requires_client_certificates,
-    }
+    return config.for_actors(speaks)
 
 
 def own_certificate(config: Config) -> tuple[str, str] | None:

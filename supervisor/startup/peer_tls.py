@@ -50,7 +50,7 @@ def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) 
         _check(config)
     except CertificateError as error:
         raise ConfigError.at_start(str(error)) from None
-    warn_about_certificates(settings_of(config.to_dict())[0], sink)
+    warn_about_certificates(settings_of(config.for_actors())[0], sink)
     _remember(config, sink, initialized=initialized)
     return config
 
@@ -65,7 +65,7 @@ def _check(config: Config) -> None:
         shown = (" ".join(map(quote, each)) for each in (names, hosts))
         text = "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{}], hostnames=[{}])"
         raise CertificateError(text.format(*shown))
-    for_guests, for_dialling = settings_of(config.to_dict())
+    for_guests, for_dialling = settings_of(config.for_actors())
     if config.peer_cert_file or config.peer_key_file:
         make_context(for_guests)
     make_dialling_context(for_dialling)

@@ -41,6 +41,7 @@ from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.cpu_pressure import SPACING_MAX
 from trouped.actors.shared.peer_status import PeerWords
 from trouped.actors.shared.slots import Slot, cell_of
+from trouped.base.actor_config import ActorConfig
 from trouped.kv import machine
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange, Past, check_member_change, remember
@@ -489,7 +490,7 @@ def context_of(process: Process, config: dict[str, Any]) -> SimpleNamespace:
     return SimpleNamespace(
         process=process,
         name=process.name,
-        config=config,
+        config=ActorConfig(**config),
         data_dir=Path("/sim"),
         run_dir=Path("/sim/run"),
         member_name="m",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
+from trouped.base.actor_config import ActorConfig
 from trouped.base.records import frozen
 
 
@@ -24,7 +24,7 @@ class ActorContext:
     run_dir: Path
     data_dir: Path
     member_name: str
-    config: Mapping[str, Any]
+    config: ActorConfig
     sockets: Mapping[str, tuple[int, ...]]
     lock_fd: int
     log_fd: int

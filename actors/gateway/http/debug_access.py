@@ -16,13 +16,14 @@ from __future__ import annotations
 import asyncio
 import json
 from base64 import b64decode
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from trouped.api.auth.authenticator import Guard
 from trouped.api.auth.tokens import Source
 from trouped.api.v3.auth import Hasher
+from trouped.base.actor_config import ActorConfig
 from trouped.kv.errors import (
     AUTH_FAILED,
     INVALID_AUTH_TOKEN,
@@ -92,7 +93,7 @@ class DebugAccess:
 
     def __init__(
         self,
-        config: Mapping[str, Any],
+        config: ActorConfig,
         guard: Guard,
         passwords: Hasher,
         reader: Reader,
@@ -100,8 +101,8 @@ class DebugAccess:
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """`read(call, serve, serializable=...)` queues a read of the database."""
-        self._needs_certificate = bool(config.get("requires_client_certificates"))
-        self._metrics_are_exempt = bool(config.get("unsafe_debug_on_metrics_urls"))
+        self._needs_certificate = config.requires_client_certificates
+        self._metrics_are_exempt = config.unsafe_debug_on_metrics_urls
         self._guard = guard
         self._passwords = passwords
         self._reader = reader

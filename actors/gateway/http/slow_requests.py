@@ -54,7 +54,7 @@ class SlowRequests:
         self._board = board
         self._log = log
         self._name = name = context.name
-        threshold = float(context.config["warning_unary_request_duration_seconds"])
+        threshold = context.config.warning_unary_request_duration_seconds
         self._threshold_ns = round(threshold * 1e9)
         self._seen = board.words[board.recorder(name)]
         self._open: dict[tuple[int, int], Record] = {}
@@ -65,10 +65,10 @@ class SlowRequests:
         """Is told what was answered since the last turn, as far as the recorder still knows."""
         self._slow: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         self._samples: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
-        rate = int(context.config.get("distributed_tracing_sampling_rate") or 0)
+        rate = context.config.distributed_tracing_sampling_rate
         self._sampler = Sampler(rate, random.random)
         self._traces: TraceExporter | None = None
-        if context.config.get("enable_distributed_tracing"):
+        if context.config.enable_distributed_tracing:
             self._traces = TraceExporter(context.config, name, log)
 
     def look(self, now: float) -> list[dict[str, Any]]:

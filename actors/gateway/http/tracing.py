@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from queue import Full, Queue
 from typing import Any, Final
 
+from trouped.base.actor_config import ActorConfig
 from trouped.kv.version import VERSION
 from trouped.transport.local.log import Logger
 
@@ -50,11 +51,11 @@ class Sampler:
 class TraceExporter:
     """Sends explanations. `send` never waits and may be called by any one thread."""
 
-    def __init__(self, config: Mapping[str, Any], name: str, log: Logger) -> None:
+    def __init__(self, config: ActorConfig, name: str, log: Logger) -> None:
         """`name` is the gateway's; the flags are etcd's --distributed-tracing-*."""
-        self._address = str(config["distributed_tracing_address"])
-        self._service = str(config["distributed_tracing_service_name"])
-        self._instance = str(config["distributed_tracing_instance_id"])
+        self._address = config.distributed_tracing_address
+        self._service = config.distributed_tracing_service_name
+        self._instance = config.distributed_tracing_instance_id
         self._name = name
         self._log = log
         self._waiting: Queue[Explained] = Queue(WAITING_MAX)

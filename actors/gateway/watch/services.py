@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ from trouped.api.backend import Backend
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService
 from trouped.api.v3.watch import WatchService
+from trouped.base.actor_config import ActorConfig
 from trouped.net.grpc.connection import Method
 from trouped.storage.read.events import EventReader
 
@@ -31,7 +32,7 @@ class Watching:
         directory: Path,
         call_soon: Callable[[Callable[[], None]], Any],
         call_later: Callable[[float, Callable[[], None]], Any],
-        config: Mapping[str, Any],
+        config: ActorConfig,
         events_before: int,
     ) -> None:
         self._status = status
@@ -42,8 +43,8 @@ class Watching:
         self._watch = WatchService(
             backend,
             hub,
-            max_request_bytes=int(config["max_request_bytes"]),
-            progress_seconds=float(config["watch_progress_notify_interval_seconds"]),
+            max_request_bytes=config.max_request_bytes,
+            progress_seconds=config.watch_progress_notify_interval_seconds,
         )
         self._lock = LockService(backend, hub)
         self._election = ElectionService(backend, hub)

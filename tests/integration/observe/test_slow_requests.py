@@ -13,6 +13,7 @@ from tests.support.observe.explain import Story, put
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.messages import Applied, Propose
+from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe import explain, fault_client
 from trouped.observe.member_view import MemberView
@@ -37,7 +38,7 @@ def slow(story: Story, threshold: float) -> SlowRequests:
         run_dir=story.paper.run_dir,
         data_dir=story.paper.run_dir,
         member_name="paper",
-        config={"warning_unary_request_duration_seconds": threshold},
+        config=ActorConfig(warning_unary_request_duration_seconds=threshold),
         sockets={},
         lock_fd=-1,
         log_fd=-1,

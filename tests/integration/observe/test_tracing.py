@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.tracing import MILLION, WAITING_MAX, Sampler, TraceExporter
+from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
@@ -100,7 +101,9 @@ def explained(began_ns: int) -> dict[str, Any]:
 @pytest.mark.thorough
 def test_an_explanation_arrives_as_a_trace(collector: Collector) -> None:
     exporter = TraceExporter(
-        CONFIG | {"distributed_tracing_address": collector.address}, "gateway-0", logger()
+        ActorConfig(**CONFIG | {"distributed_tracing_address": collector.address}),
+        "gateway-0",
+        logger(),
     )
     exporter.send(explained(time.monotonic_ns()))
 
@@ -121,7 +124,9 @@ def test_an_explanation_arrives_as_a_trace(collector: Collector) -> None:
 
 def test_what_nobody_takes_is_dropped_and_nobody_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TraceExporter, "_run", lambda self: threading.Event().wait(0.01))
-    exporter = TraceExporter(CONFIG | {"distributed_tracing_address": "x:1"}, "g", logger())
+    exporter = TraceExporter(
+        ActorConfig(**CONFIG | {"distributed_tracing_address": "x:1"}), "g", logger()
+    )
 
     for _ in range(WAITING_MAX + 5):
         exporter.send({})

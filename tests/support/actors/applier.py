@@ -12,6 +12,7 @@ from trouped.actors.messages import (
     Apply,
 )
 from trouped.actors.shared.slots import Slot, cell_of
+from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb.rpc_pb2 import (
     PutRequest,
     RangeRequest,
@@ -46,7 +47,7 @@ class Bench:
                 run_dir=folder / "run",
                 data_dir=folder / "data",
                 member_name="m1",
-                config=config,
+                config=ActorConfig(**config),
                 sockets={},
                 lock_fd=-1,
                 log_fd=os.open(self.log, os.O_WRONLY | os.O_CREAT),

@@ -7,6 +7,7 @@ from typing import Any
 
 from trouped.actors.shared.layout import PEER_SLOTS, PeerMetric, TransportMetric
 from trouped.actors.shared.transport_state import PEER_ROWS, PeerStatus
+from trouped.base.actor_config import ActorConfig
 from trouped.transport.local.context import ActorContext
 from trouped.transport.shm.table import Board, Cell, State
 
@@ -46,7 +47,7 @@ def context(folder: Path, name: str, config: dict[str, Any], incarnation: int = 
         run_dir=folder,
         data_dir=folder,
         member_name="m1",
-        config=config,
+        config=ActorConfig(**config),
         sockets={},
         lock_fd=-1,
         log_fd=2,

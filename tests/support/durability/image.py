@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias
 
 from tests.support.durability.recorded import belongs
 from trouped.actors.raft_node.recovery import Recovered, recover
+from trouped.base.actor_config import ActorConfig
 from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine
 from trouped.kv.store import SUB_BITS
@@ -129,7 +130,7 @@ def _recovered(data_dir: Path) -> Iterator[Recovered]:
             run_dir=data_dir,
             data_dir=data_dir,
             member_name="m1",
-            config=CONFIG,
+            config=ActorConfig(**CONFIG),
             sockets={},
             lock_fd=-1,
             log_fd=nowhere,

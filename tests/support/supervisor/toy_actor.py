@@ -1,6 +1,6 @@
 """A child with no work: shows the life cycle, misbehaves as its configuration tells it to.
 
-`context.config["behaviour"][name]` is one of: "" (turns its loop), "crash" (raises at once),
+Its entry in `behaviour.json` is one of: "" (turns its loop), "crash" (raises at once),
 "crash-once" (raises in incarnation 1), "return" (ends at once), "stuck" (turns no loop in
 incarnation 1), "long" (one message for ever in incarnation 1), "chatty" (logs LINES lines),
 "deaf" (does not stop when asked), "answers" (stops ANSWER_NS after it was, and says so).
@@ -32,7 +32,7 @@ class ToyError(Exception):
 
 def main(context: ActorContext) -> None:
     """Turn until asked to stop."""
-    behaviour = context.config["behaviour"].get(context.name, "")
+    behaviour = json.loads((context.run_dir / "behaviour.json").read_text()).get(context.name, "")
     first = context.incarnation == 1
     if behaviour == "crash" or (behaviour == "crash-once" and first):
         raise ToyError("as told")

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import trouped.supervisor.spawn.pid1  # noqa: F401 - as a member does
+from trouped.base.actor_config import ActorConfig
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.root import RootActor, Surroundings
 from trouped.supervisor.spawn.child import become_subreaper
@@ -45,12 +46,13 @@ def main() -> None:
     os.set_blocking(log_write_fd, False)
     url = f"http://127.0.0.1:{listener.getsockname()[1]}"
     write_info(run_dir, specs, name="toys", data_dir=run_dir, urls={"client": [url]})
+    (run_dir / "behaviour.json").write_text(json.dumps(told.get("behaviour", {})))
     (run_dir / "root.json").write_text("{}")
     around = Surroundings(
         run_dir=run_dir,
         data_dir=run_dir,
         member_name="toys",
-        config={"behaviour": told.get("behaviour", {})},
+        config=ActorConfig(),
         sockets={"client": [listener.fileno()]},
         lock_fd=lock_fd,
         log_read_fd=log_read_fd,

@@ -11,6 +11,7 @@ import pytest
 from tests.support.kv.driver import SqliteDriver
 from trouped.actors.compactor import hasher
 from trouped.actors.compactor.corruption_check import CorruptionChecks
+from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.cluster import Member
 
@@ -54,7 +55,9 @@ class Three:
             self.checks[to].hear([number], [payload])
 
         directory, log = self.drivers[number].directory, self.log if number == 1 else Log()
-        return CorruptionChecks(CONFIG, directory, lambda: number, send, self.accused.append, log)
+        return CorruptionChecks(
+            ActorConfig(**CONFIG), directory, lambda: number, send, self.accused.append, log
+        )
 
     def apply(self, *requests: Any, to: tuple[int, ...] = (1, 2, 3)) -> None:
         for number in to:

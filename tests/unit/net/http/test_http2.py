@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.api.http2 import last_goaway
 from tests.support.api.wire import ECHO, LATER, STREAM, Clock, Wire, http2_frame
+from trouped.base.actor_config import ActorConfig
 from trouped.net.grpc.connection import GrpcConnection, Limits
 from trouped.net.http.http2 import DRAIN_NOTICE_TIMEOUT, PREFACE, Bucket, Http2Connection
 
@@ -48,13 +49,12 @@ def test_streams_are_unlimited_unless_configured() -> None:
 
 def test_limits_come_from_etcds_flags() -> None:
     limits = Limits.of(
-        {
-            "max_request_bytes": 1000,
-            "max_concurrent_streams": 5,
-            "grpc_keepalive_min_time_seconds": 1.5,
-            "grpc_keepalive_interval_seconds": 0,
-            "name": "m1",
-        }
+        ActorConfig(
+            max_request_bytes=1000,
+            max_concurrent_streams=5,
+            grpc_keepalive_min_time_seconds=1.5,
+            grpc_keepalive_interval_seconds=0,
+        )
     )
 
     assert limits.message_bytes_max == 1000 + 512 * 1024

@@ -12,12 +12,13 @@ import pytest
 
 import trouped.supervisor
 from tests.support.supervisor.config_config import refusal
+from trouped.base.actor_config import ActorConfig
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.defaults import WITHOUT_EFFECT
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
-from trouped.supervisor.config.flags import FLAGS, IGNORED, SECTIONS, SETTINGS, Flag, Kind
+from trouped.supervisor.config.flags import FLAGS, IGNORED, SECTIONS, SETTINGS, Kind
 from trouped.supervisor.config.validation import check_bootstrap
-from trouped.supervisor.startup.member import told_config
+from trouped.supervisor.startup.member import actor_config
 
 
 def read(*argv: str, **environ: str) -> Config:
@@ -64,14 +65,9 @@ def test_every_flag_is_used_or_said_to_change_nothing() -> None:
     )
     derived = "quota-backend-bytes auto-compaction-mode auto-compaction-retention initial-cluster"
     always = "socket-reuse-address"
-    limits = (root / "net" / "http" / "http2.py").read_text()
     words = set(re.findall(r"\w+", sources))
 
-    def is_used(flag: Flag) -> bool:
-        name = flag.field.removeprefix("grpc_").removesuffix("_seconds")
-        return flag.field in words or f'"{name}"' in limits
-
-    unused = {flag.name for flag in SETTINGS if not is_used(flag)}
+    unused = {flag.name for flag in SETTINGS if flag.field not in words}
 
     assert unused - {*derived.split(), always} == WITHOUT_EFFECT
 
@@ -436,12 +432,22 @@ def test_actors_are_told_the_settings_as_json_and_no_secret() -> None:
         ETCD_X="seen",
     )
 
-    told = told_config(config, {})
+    settings = actor_config(config, {})
+    sent = json.dumps(settings.to_dict())
 
-    assert json.loads(json.dumps(told)) == told
-    assert (told["name"], told["host_whitelist"]) == ("m1", ["a", "b"])
-    assert told["listen_client_urls"] == ["http://127.0.0.1:1"]
-    assert not {"hidden", "seen"} & set(json.dumps(told).replace("=", '"').split('"'))
+    assert ActorConfig.from_dict(json.loads(sent)) == settings
+    assert (settings.name, settings.host_whitelist) == ("m1", ("a", "b"))
+    assert settings.advertise_client_urls == ("http://a:1",)
+    assert settings.has_feature("LeaseCheckpoint")
+    assert not {"hidden", "seen"} & set(sent.replace("=", '"').split('"'))
+
+
+def test_the_defaults_of_actors_are_those_of_the_flags() -> None:
+    of_flags, own = parse([], {}).for_actors().to_dict(), ActorConfig().to_dict()
+    computed = {"cores", "gateways", "standby_gateways", "feature_gates", "initial_cluster"}
+    computed |= {"initial_cluster_text", "listen_peer_urls", "advertise_client_urls"}
+
+    assert {name for name in own if own[name] != of_flags[name]} <= computed
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ class SecureWorld(World):
             self.listeners[number] = socket.create_server(("127.0.0.1", port))
         place = self.folder / str(number)
         place.mkdir(exist_ok=True)
-        config = parse(["--data-dir=d", *self.flags[number]], {}).to_dict()
+        config = parse(["--data-dir=d", *self.flags[number]], {}).for_actors()
         tls = DoorSettings(
             folder=place,
             security=PeerTls(config, Logger(self._log_fd, "transport")),

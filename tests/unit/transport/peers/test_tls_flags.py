@@ -41,7 +41,7 @@ def shake_hands(flags: Sequence[str], connection: socket.socket, host: str) -> S
         config = found_in_dns(
             config, lambda *_, **__: None, lambda host: host, lambda *_: [SrvRecord(HOST, 2380)]
         )
-    security = PeerTls(config.to_dict(), Logger(sys.stderr.fileno(), "transport"))
+    security = PeerTls(config.for_actors(), Logger(sys.stderr.fileno(), "transport"))
     connection.settimeout(PATIENCE_SECONDS)
     with security.wrap(connection, host) as tls:
         try:

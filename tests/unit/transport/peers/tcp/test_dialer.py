@@ -70,7 +70,9 @@ def test_who_is_dialled_and_shows_a_wrong_certificate_is_told_of_once(
     )
     revoked = ours.revoke(tmp_path / "crl", *[shown] * (matter == "revoked"))
     checks = f"--peer-crl-file={revoked}", "--peer-cert-allowed-cn=member"
-    config = parse(["--data-dir=d", *flags_of(ours.issue("member"), ours, *checks)], {}).to_dict()
+    config = parse(
+        ["--data-dir=d", *flags_of(ours.issue("member"), ours, *checks)], {}
+    ).for_actors()
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(shown.cert, shown.key)
     with (tmp_path / "log").open("w") as file, socket.create_server(("127.0.0.1", 0)) as listener:
