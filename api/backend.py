@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.api.header import HeaderWriter
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.cluster import Kind, Member, Past
@@ -97,7 +97,7 @@ class Backend(Protocol):
     """The gateway, as its services see it."""
 
     header: HeaderWriter
-    guard: Guard
+    guard: Authenticator
 
     def soon(self, callback: Callable[[], None]) -> None:
         """Call back after this turn: from within a view nobody may open another."""

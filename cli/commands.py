@@ -28,7 +28,7 @@ from trouped.observe import (
     top,
     tree,
 )
-from trouped.observe.member_view import BOARD_FILE, MemberView, ObserveError
+from trouped.observe.member_view import SHM_FILE, MemberView, ObserveError
 from trouped.transport.local.control import ControlTimeoutError
 from trouped.transport.peers.zeromq.keygen import generate_keys
 
@@ -111,7 +111,7 @@ def _events(view: MemberView, arguments: argparse.Namespace) -> int:
 def _follow_events(view: MemberView, arguments: argparse.Namespace) -> int:
     """Print events, a line each, until the member has ended."""
     with events.EventReader(view) as reader:
-        while (view.run_dir / BOARD_FILE).exists():
+        while (view.run_dir / SHM_FILE).exists():
             for event in reader.read() or ():
                 if not _told(arguments, event):
                     print(printable(events.line(event)))
@@ -137,7 +137,7 @@ def _page(view: MemberView, arguments: argparse.Namespace) -> int:
 def _actor(view: MemberView, arguments: argparse.Namespace) -> str:
     """Return the actor that was named. Raises ObserveError if there is none."""
     name: str = arguments.actor
-    if name not in view.board.names:
+    if name not in view.shm.names:
         known = ", ".join(view.actors())
         raise ObserveError(f"no actor {name!r}; there are {known}")
     return name

@@ -31,7 +31,7 @@ from typing import Final, Protocol, cast
 
 from trouped.net.containment import contain
 from trouped.net.grpc.connection import GrpcConnection, Identify, Intercept, Method, is_grpc
-from trouped.net.http.header_sanitizer import Caution
+from trouped.net.http.header_sanitizer import SanitizerState
 from trouped.net.http.http1 import Http1Connection, HttpRoutes
 from trouped.net.http.http2 import NEVER, PREFACE, Http2Connection, Limits, RequestReceived
 
@@ -243,7 +243,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         assert self.transport is not None
         peer = peer_name(self.transport.get_extra_info("peername"))
         self.wake_at = NEVER
-        routes = server.http_routes.by_any_name() if self.is_secure else server.http_routes
+        routes = server.http_routes.for_tls() if self.is_secure else server.http_routes
         if is_http2:
             self.connection = GrpcConnection(
                 server.router,
@@ -267,7 +267,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 peer=peer,
                 on_dirty=self.mark,
                 date=server.date,
-                shown_name=self.certificate_name,
+                peer_common_name=self.certificate_name,
             )
         if server.draining:
             self.connection.drain()
@@ -442,7 +442,7 @@ class ClientServer:
         self.intercept: Intercept | None = None
         self.identify: Identify | None = None
         self.is_congested: Callable[[], bool] = bool
-        self.caution = Caution()
+        self.caution = SanitizerState()
         self.bytes_received = 0
         self.bytes_sent = 0
         self.draining = False

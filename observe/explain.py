@@ -80,8 +80,8 @@ class Explainer:
         self._view = view
         self._asks = asks
         self._now = time.monotonic_ns()
-        self._trails: Trails = {name: view.records(name) for name in view.board.names}
-        self._positions = {name: view.board.position(name) for name in view.board.names}
+        self._trails: Trails = {name: view.records(name) for name in view.shm.names}
+        self._positions = {name: view.shm.position(name) for name in view.shm.names}
         self._types = {view.type_name(tag): tag for tag in range(256)}
         self._doing: dict[str, Sample] = {}
         self._edges: dict[tuple[str, int, int], list[Record]] = {}
@@ -97,7 +97,7 @@ class Explainer:
         """Return what can be explained, slowest first."""
         found = [
             explained
-            for name in self._view.board.names
+            for name in self._view.shm.names
             if name.startswith("gateway-")
             for record in _first_asked(self._trails[name])
             if (explained := self.request(name, record)) is not None

@@ -32,7 +32,7 @@ def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[s
     known = {key: value for key, value in arguments.items() if value is not None}
     if verb == "heal":
         return _healed(view)
-    is_peer = target and ":" not in target and target not in view.board.names
+    is_peer = target and ":" not in target and target not in view.shm.names
     if verb in PEERS or (verb in LINKS and is_peer):
         if "ms" in known:
             known["seconds"] = known.pop("ms") / 1000
@@ -42,7 +42,7 @@ def inject(view: MemberView, verb: str, target: str, **arguments: Any) -> dict[s
         return _asked(view, sender, verb, known | {"to": receiver})
     if verb in DISK:
         return _asked(view, "root", verb, known | ({"actor": target} if target else {}))
-    if target not in (*view.board.names, "zygote"):
+    if target not in (*view.shm.names, "zygote"):
         raise _nobody(view, target)
     if verb == "resume":  # of a freeze, then of a suspension or a hang
         _asked(view, "root", verb, known | {"actor": target})
@@ -88,7 +88,7 @@ def _linked(view: MemberView, verb: str, **known: Any) -> dict[str, Any]:
 
 
 def _asked(view: MemberView, name: str, verb: str, known: dict[str, Any]) -> dict[str, Any]:
-    if name not in view.board.names:
+    if name not in view.shm.names:
         raise _nobody(view, name)
     return _answer(ask_actor(view, name, "fault", ANSWER_SECONDS, verb=verb, **known), name)
 

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped.base.records import frozen
-from trouped.transport.local.run_directory import BOARD_FILE as BOARD_FILE
 from trouped.transport.local.run_directory import INFO_FILE as INFO_FILE
+from trouped.transport.local.run_directory import SHM_FILE as SHM_FILE
 from trouped.transport.shm import latency
 from trouped.transport.shm.latency import Durations, Latency
 from trouped.transport.shm.recorder import Kind, Record, records
-from trouped.transport.shm.table import Board, Cell, Edge, State
+from trouped.transport.shm.table import Cell, Edge, SharedTable, State
 
 FROZEN: Final = "frozen"
 """The state of an actor whose process is stopped by a signal or a debugger."""
@@ -101,11 +101,11 @@ class EdgeSample:
 class MemberView:
     """A member's run directory, opened; or a copy of its board. Raises ObserveError."""
 
-    def __init__(self, run_dir: Path, board: Board | None = None) -> None:
+    def __init__(self, run_dir: Path, shm: SharedTable | None = None) -> None:
         self.run_dir = run_dir
         try:
             self.info: dict[str, Any] = json.loads((run_dir / INFO_FILE).read_text())
-            self.board = Board(run_dir / BOARD_FILE) if board is None else board
+            self.shm = SharedTable(run_dir / SHM_FILE) if shm is None else shm
         except (OSError, ValueError) as error:
             raise ObserveError(f"cannot read the member's state in {run_dir}: {error}") from None
         self._expired: dict[str, int] = self.info.get("expired", {})
@@ -114,51 +114,51 @@ class MemberView:
 
     def actors(self) -> Iterator[str]:
         """Return the names of the children, in start order."""
-        return (name for name in self.board.names if name != "root")
+        return (name for name in self.shm.names if name != "root")
 
     def sample(self, name: str, *, memory: bool = False) -> Sample:
         """Look at one actor; `memory` asks the kernel for its PSS, which takes a millisecond."""
-        board = self.board
-        pid = board.get(name, Cell.PID)
-        tag = board.get(name, Cell.TAG)
-        edges = [self.edge(sender, name) for sender in board.names]
+        shm = self.shm
+        pid = shm.get(name, Cell.PID)
+        tag = shm.get(name, Cell.TAG)
+        edges = [self.edge(sender, name) for sender in shm.names]
         return Sample(
             name=name,
-            state=FROZEN if is_stopped(pid) else State(board.get(name, Cell.STATE)).name.lower(),
+            state=FROZEN if is_stopped(pid) else State(shm.get(name, Cell.STATE)).name.lower(),
             pid=pid,
-            incarnation=board.get(name, Cell.INCARNATION),
-            restarts=board.get(name, Cell.RESTARTS),
-            last_exit=board.get(name, Cell.LAST_EXIT),
+            incarnation=shm.get(name, Cell.INCARNATION),
+            restarts=shm.get(name, Cell.RESTARTS),
+            last_exit=shm.get(name, Cell.LAST_EXIT),
             depth=sum(edge.depth for edge in edges),
             doing=self._tags.get(str(tag), f"message {tag}") if tag else "",
-            doing_seconds=doing_seconds(board, name),
+            doing_seconds=doing_seconds(shm, name),
             handled=sum(edge.handled for edge in edges),
             handled_items=sum(edge.handled_items for edge in edges),
-            batches=board.get(name, Cell.BATCHES),
+            batches=shm.get(name, Cell.BATCHES),
             cpu_seconds=cpu_seconds(pid),
             pss_bytes=pss_bytes(pid) if memory else -1,
-            sent=sum(self.edge(name, peer).sent for peer in board.names),
+            sent=sum(self.edge(name, peer).sent for peer in shm.names),
             dropped=sum(edge.dropped for edge in edges),
             lost=sum(edge.lost for edge in edges),
-            expired=board.get(name, self._expired[name]) if name in self._expired else 0,
-            busy_ns=latency.busy_ns(board, name),
+            expired=shm.get(name, self._expired[name]) if name in self._expired else 0,
+            busy_ns=latency.busy_ns(shm, name),
             oldest_seconds=max((found.age_seconds for found in self.waiting(name)), default=0.0),
-            wait=latency.read(board, name, Latency.WAIT),
-            work=latency.read(board, name, Latency.WORK),
-            flush=latency.read(board, name, Latency.FLUSH),
+            wait=latency.read(shm, name, Latency.WAIT),
+            work=latency.read(shm, name, Latency.WORK),
+            flush=latency.read(shm, name, Latency.FLUSH),
         )
 
     def raft(self, word: str) -> int:
         """Return a word of the raft node, of those in supervisor.startup.member; 0 if it has none."""
-        return self.board.get("raft-node", self._raft[word]) if word in self._raft else 0
+        return self.shm.get("raft-node", self._raft[word]) if word in self._raft else 0
 
     def doing_operations(self, name: str) -> int:
         """Return which operations of clients an actor carries out now (kv.operations)."""
-        return self.board.get(name, Cell.OPERATIONS)
+        return self.shm.get(name, Cell.OPERATIONS)
 
     def records(self, name: str) -> list[Record]:
         """Return what an actor's flight recorder holds, oldest first."""
-        return records(self.board, name)
+        return records(self.shm, name)
 
     def type_name(self, tag: int) -> str:
         """Return the name of a message type."""
@@ -183,21 +183,21 @@ class MemberView:
                 bytes=record.size,
                 age_seconds=max(0.0, (now - record.time_ns) / 1e9),
             )
-            for sender, record in undelivered(self.board, name)
+            for sender, record in undelivered(self.shm, name)
         ]
         return sorted(found, key=lambda waiting: -waiting.age_seconds)
 
     def edge(self, sender: str, receiver: str) -> EdgeSample:
         """Look at one edge."""
-        words, first = self.board.words, self.board.edge(sender, receiver)
+        words, first = self.shm.slots, self.shm.edge(sender, receiver)
         return EdgeSample(
             sender=sender,
             receiver=receiver,
             sent=words[first + Edge.SENT],
             handled=words[first + Edge.HANDLED],
-            depth=self.board.edge_depth(sender, receiver),
+            depth=self.shm.edge_depth(sender, receiver),
             dropped=words[first + Edge.DROPPED],
-            lost=self.board.lost(sender, receiver),
+            lost=self.shm.lost(sender, receiver),
             gaps=words[first + Edge.GAPS],
             sent_bytes=words[first + Edge.SENT_BYTES],
             sent_items=words[first + Edge.SENT_ITEMS],
@@ -207,7 +207,7 @@ class MemberView:
 
     def edges(self) -> list[EdgeSample]:
         """Return the edges that were ever used."""
-        names = self.board.names
+        names = self.shm.names
         found = [self.edge(sender, receiver) for sender in names for receiver in names]
         return [edge for edge in found if edge.stream or edge.dropped] + self._direct_edges()
 
@@ -217,14 +217,13 @@ class MemberView:
         `peers` are the transport's words of each, `direct` the raft node's of its own connections.
         """
         told = self.info.get(kind)
-        if told is None or told["actor"] not in self.board.names:
+        if told is None or told["actor"] not in self.shm.names:
             return {}
         found, names = {}, told["words"]
         for slot in range(told["slots"]):
             first = told["first"] + slot * len(names)
             words = {
-                name: self.board.get(told["actor"], first + place)
-                for place, name in enumerate(names)
+                name: self.shm.get(told["actor"], first + place) for place, name in enumerate(names)
             }
             if words["id"]:
                 found[words["id"]] = words | {"slot": slot}
@@ -257,16 +256,16 @@ class MemberView:
         return found
 
 
-def undelivered(board: Board, receiver: str) -> Iterator[tuple[str, Record]]:
+def undelivered(shm: SharedTable, receiver: str) -> Iterator[tuple[str, Record]]:
     """Yield (sender, its record) of what an actor was sent and has not handled, newest first."""
-    position = board.position(receiver)
-    for sender in board.names:
-        depth = board.edge_depth(sender, receiver)
+    position = shm.position(receiver)
+    for sender in shm.names:
+        depth = shm.edge_depth(sender, receiver)
         if not depth:
             continue
-        sent = board.words[board.edge(sender, receiver) + Edge.SENT]
+        sent = shm.slots[shm.edge(sender, receiver) + Edge.SENT]
         expected = sent - 1
-        for record in reversed(records(board, sender)):
+        for record in reversed(records(shm, sender)):
             if record.kind != Kind.OUT or record.peer != position:
                 continue
             if record.sequence != expected or expected < sent - depth:
@@ -275,11 +274,11 @@ def undelivered(board: Board, receiver: str) -> Iterator[tuple[str, Record]]:
             yield sender, record
 
 
-def doing_seconds(board: Board, name: str) -> float:
+def doing_seconds(shm: SharedTable, name: str) -> float:
     """Return for how long an actor has been at its message, 0 when it is at none."""
-    if not board.get(name, Cell.TAG):
+    if not shm.get(name, Cell.TAG):
         return 0.0
-    return max(0.0, (time.monotonic_ns() - board.get(name, Cell.SINCE_NS)) / 1e9)
+    return max(0.0, (time.monotonic_ns() - shm.get(name, Cell.SINCE_NS)) / 1e9)
 
 
 def exit_words(status: int) -> str:

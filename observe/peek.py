@@ -25,7 +25,7 @@ def peek(view: MemberView, name: str) -> dict[str, Any]:
     `messages` are what waits, oldest first, as its senders remember it (at most WAITING_SHOWN).
     """
     sample = asdict(view.sample(name, memory=True))
-    edges = (view.edge(sender, name) for sender in view.board.names)
+    edges = (view.edge(sender, name) for sender in view.shm.names)
     queued = ask_actor(view, name, "peek")
     return {
         "actor": {key: value for key, value in sample.items() if key not in _HISTOGRAMS},
@@ -44,10 +44,10 @@ def ask_actor(
     That is `within` seconds whatever becomes of it; or TIMEOUT_SECONDS, and then nobody waits for a
     process that is stopped, or that ends or is replaced meanwhile.
     """
-    pid = view.board.get(name, Cell.PID)
+    pid = view.shm.get(name, Cell.PID)
 
     def may_answer() -> bool:
-        return within is not None or (view.board.get(name, Cell.PID) == pid and can_run(pid))
+        return within is not None or (view.shm.get(name, Cell.PID) == pid and can_run(pid))
 
     if not may_answer():
         return None

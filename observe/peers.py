@@ -53,7 +53,7 @@ def samples(view: MemberView) -> dict[str, PeerSample]:
 def _name(view: MemberView, slot: int) -> str:
     told = view.info["peer_names"]
     first = told["first"] + slot * told["words"]
-    return text_of(view.board.get("transport", first + place) for place in range(told["words"]))
+    return text_of(view.shm.get("transport", first + place) for place in range(told["words"]))
 
 
 class PeerRates:

@@ -24,7 +24,7 @@ def recorder(view: MemberView, name: str, last: int = 0) -> list[dict[str, Any]]
 def row(view: MemberView, record: Record, epoch: float) -> dict[str, Any]:
     """Return one record in words; `epoch` turns CLOCK_MONOTONIC into time."""
     handled = record.kind in (Kind.IN, Kind.LOCAL)
-    names = view.board.names
+    names = view.shm.names
     return {
         "number": record.number,
         "ts": round(epoch + record.time_ns / 1e9, 6),

@@ -109,7 +109,7 @@ def _check(view: MemberView, types: Sequence[str], peers: Sequence[str]) -> None
     """Raise ObserveError for a type or an actor that does not exist: nothing would ever come."""
     for kind, asked, known in (
         ("type of messages", types, view.type_names()),
-        ("actor", peers, view.board.names),
+        ("actor", peers, view.shm.names),
     ):
         for name in asked:
             if name not in known:

@@ -53,7 +53,7 @@ def tree(view: MemberView) -> dict[str, Any]:
                 "reason": spec.get("reason", ""),
             }
         )
-    state = State(view.board.get("root", Cell.STATE)).name.lower()
+    state = State(view.shm.get("root", Cell.STATE)).name.lower()
     return {
         "member": view.info["name"],
         "data_dir": view.info["data_dir"],

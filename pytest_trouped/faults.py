@@ -156,7 +156,7 @@ class Faults:
 
     def incarnation(self, actor: str) -> int:
         """Return which incarnation of an actor lives; it grows with every restart."""
-        return self._view.board.get(actor, Cell.INCARNATION)
+        return self._view.shm.get(actor, Cell.INCARNATION)
 
     def wait_restarted(self, actor: str, after: int, timeout: float = AGAIN_SECONDS) -> float:
         """Wait until a later incarnation than `after` runs; return the seconds it took.

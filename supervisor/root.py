@@ -42,9 +42,9 @@ from trouped.supervisor.root_inbox import (
     RootInbox,
     StopRequested,
 )
-from trouped.supervisor.runnable_time import OwnTime
+from trouped.supervisor.runnable_time import RunnableClock
 from trouped.supervisor.spawn import quick_imports
-from trouped.supervisor.spawn.zygote_client import Nursery
+from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.listen import stop_listening
 from trouped.supervisor.startup.sd_notify import InitDaemon
@@ -54,7 +54,7 @@ from trouped.supervisor.watchdog import StuckDetector
 from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.control import ControlClient, ControlServer
 from trouped.transport.local.mailbox import Tick
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 STOP_SECONDS: Final = 1.3
 STOP_SECONDS_MAX: Final = 8.0
@@ -81,7 +81,7 @@ class Child:
     start_at: float | None = None
     last_reason: str = ""
     control: ControlClient | None = None
-    stopping: OwnTime | None = None
+    stopping: RunnableClock | None = None
     """Its own time since it was asked to stop."""
     killed: bool = False
     kill_at: float | None = None
@@ -89,7 +89,7 @@ class Child:
 
 
 @slotted(kw_only=True)
-class Surroundings:
+class SupervisorEnvironment:
     """What every start order says, and what root was given."""
 
     run_dir: Path
@@ -117,10 +117,14 @@ class RootActor(pykka.ThreadingActor):
     """See the module docstring. Runs on the main thread of its process."""
 
     def __init__(
-        self, specs: Sequence[ChildSpec], around: Surroundings, board: Board, sink: LogSink
+        self,
+        specs: Sequence[ChildSpec],
+        around: SupervisorEnvironment,
+        shm: SharedTable,
+        sink: LogSink,
     ) -> None:
         self._around = around
-        self._board = board
+        self._shm = shm
         self._sink = sink
         self._children = {spec.name: Child(spec=spec, history=History(spec)) for spec in specs}
         self._pids: dict[int, Child] = {}
@@ -130,7 +134,7 @@ class RootActor(pykka.ThreadingActor):
         self._looked_at_stop = 0.0
         self._chance = random.SystemRandom()
         self._zygote = History(ZYGOTE)
-        self._zygote_owes: OwnTime | None = None
+        self._zygote_owes: RunnableClock | None = None
         descriptors = {around.log_write_fd, *(fd for fds in around.sockets.values() for fd in fds)}
         if around.lock_fd >= 0:
             descriptors.add(around.lock_fd)
@@ -138,7 +142,7 @@ class RootActor(pykka.ThreadingActor):
         if len(around.config.initial_cluster) > 1:
             modules.append(DIRECT_LINKS)
         self._faults = RootFaults(around.run_dir, self._pid_of, enabled=around.config.enable_faults)
-        self._nursery = Nursery(
+        self._nursery = ZygoteClient(
             member_name=around.member_name,
             modules=modules,
             descriptors=descriptors,
@@ -146,8 +150,8 @@ class RootActor(pykka.ThreadingActor):
             broken=lambda: self._faults.crashes_at_start(ZYGOTE.name),
             failed=self._without_zygote,
         )
-        self._stuck = StuckDetector(board)
-        self._init_daemon = InitDaemon(around.notify_socket, board, sink)
+        self._stuck = StuckDetector(shm)
+        self._init_daemon = InitDaemon(around.notify_socket, shm, sink)
         self._crashes = CrashReporter(around.run_dir, around.data_dir)
         self.exit_code = 0
         self.failure: BaseException | None = None
@@ -173,9 +177,9 @@ class RootActor(pykka.ThreadingActor):
             },
         )
         control.start()
-        self._board.set("root", Cell.PID, os.getpid())
-        self._board.set("root", Cell.INCARNATION, 1)
-        self._board.set("root", Cell.STATE, State.RUNNING)
+        self._shm.set("root", Cell.PID, os.getpid())
+        self._shm.set("root", Cell.INCARNATION, 1)
+        self._shm.set("root", Cell.STATE, State.RUNNING)
         for child in self._children.values():
             self._start(child)
         quick_imports.end()
@@ -214,7 +218,7 @@ class RootActor(pykka.ThreadingActor):
             (Cell.STARTED_NS, time.clock_gettime_ns(time.CLOCK_BOOTTIME)),
             (Cell.TAG, 0),
         ):
-            self._board.set(spec.name, cell, value)
+            self._shm.set(spec.name, cell, value)
         sockets = {k: list(v) for k, v in around.sockets.items() if k in spec.listens}
         close = [fd for k, fds in around.sockets.items() if k not in spec.listens for fd in fds]
         if around.lock_fd >= 0 and not spec.keeps_lock:
@@ -247,7 +251,7 @@ class RootActor(pykka.ThreadingActor):
         self._stuck.started(message.name, time.monotonic())
         self._pids[message.pid] = child
         self._note("started", message.name, incarnation=child.incarnation)
-        self._board.set(message.name, Cell.PID, message.pid)  # who sees it finds the event
+        self._shm.set(message.name, Cell.PID, message.pid)  # who sees it finds the event
         early = self._early_exits.pop(message.pid, None)
         if early is not None:
             self._ended(child, early)
@@ -284,14 +288,14 @@ class RootActor(pykka.ThreadingActor):
         name, pid = child.spec.name, child.pid
         child.last_reason = _reason(status)
         child.pid = 0
-        self._board.set(name, Cell.PID, 0)
-        self._board.set(name, Cell.LAST_EXIT, status)
+        self._shm.set(name, Cell.PID, 0)
+        self._shm.set(name, Cell.LAST_EXIT, status)
         mailbox = mailbox_address(self._around.run_dir, name, child.incarnation)
         with suppress(OSError):  # it may have ended before it had one
             os.unlink(mailbox.removeprefix("ipc://"))
         self._note("exited", name, incarnation=child.incarnation, reason=child.last_reason)
         if self._stopping_since is not None:
-            self._board.set(name, Cell.STATE, State.STOPPED)
+            self._shm.set(name, Cell.STATE, State.STOPPED)
             self._stop_next()
             return
         now, failed_to_start = time.monotonic(), self._failed_to_start(child, status)
@@ -301,19 +305,19 @@ class RootActor(pykka.ThreadingActor):
         if os.WIFEXITED(status) and os.WEXITSTATUS(status) in child.spec.final_exit_codes:
             decision = Escalate(os.WEXITSTATUS(status))
         if decision == Escalate(REMOVED_EXIT_CODE):  # not a crash: no report, and exit code 0
-            self._board.set(name, Cell.STATE, State.STOPPED)
+            self._shm.set(name, Cell.STATE, State.STOPPED)
             self._sink.log("info", "this member was removed from its cluster, stopping")
             self._begin_stop()
             return
-        board = self._board.copy()  # it still says what the child was doing
+        shm = self._shm.copy()  # it still says what the child was doing
         ended = self._ended_child(child, pid, decision, now)
         if isinstance(decision, Escalate):
-            self._board.set(name, Cell.STATE, State.FAILED)
-            self._report(ended, board)
+            self._shm.set(name, Cell.STATE, State.FAILED)
+            self._report(ended, shm)
             self._escalate(child.history, decision, now, child.last_reason)
             return
-        restarts = self._board.get(name, Cell.RESTARTS) + 1
-        self._board.set(name, Cell.RESTARTS, restarts)
+        restarts = self._shm.get(name, Cell.RESTARTS) + 1
+        self._shm.set(name, Cell.RESTARTS, restarts)
         self._sink.log(
             "warn",
             "actor ended, restarting",
@@ -323,20 +327,20 @@ class RootActor(pykka.ThreadingActor):
             delay_ms=round(decision.delay * 1000),
         )
         if decision.delay:
-            self._board.set(name, Cell.STATE, State.BACKOFF)
+            self._shm.set(name, Cell.STATE, State.BACKOFF)
             child.start_at = now + decision.delay
             self.actor_inbox.wake_at(child.start_at)
-            self._report(ended, board)
+            self._report(ended, shm)
         else:
             self._start(child)
-            self._report(ended, board)
+            self._report(ended, shm)
 
     def _failed_to_start(self, child: Child, status: int) -> bool:
         """Tell whether a gateway ended by its own fault before any client could reach it.
 
         A SIGKILL from outside is not its fault, unless no gateway has ever got that far.
         """
-        accepted = {name: GatewayState(self._board, name).accepted for name in self._children}
+        accepted = {name: GatewayState(self._shm, name).accepted for name in self._children}
         if not child.spec.serves_clients or accepted[child.spec.name] == child.incarnation:
             return False
         sigkill = os.WIFSIGNALED(status) and os.WTERMSIG(status) == signal.SIGKILL
@@ -355,9 +359,9 @@ class RootActor(pykka.ThreadingActor):
             stuck_seconds=child.stuck_seconds,
         )
 
-    def _report(self, ended: Ended, board: Board) -> None:
+    def _report(self, ended: Ended, shm: SharedTable) -> None:
         """Have it written down, now that the next incarnation is under way."""
-        report = self._crashes.report(ended, board)
+        report = self._crashes.report(ended, shm)
         self._events[-1] |= {"decision": in_words(ended.decision), "report": report}
 
     def _escalate(self, history: History, decision: Escalate, now: float, reason: str) -> None:
@@ -385,7 +389,7 @@ class RootActor(pykka.ThreadingActor):
     # --- time -------------------------------------------------------------------------------------
 
     def _tick(self, now: float) -> None:
-        self._board.set("root", Cell.LOOPS, self._board.get("root", Cell.LOOPS) + 1)
+        self._shm.set("root", Cell.LOOPS, self._shm.get("root", Cell.LOOPS) + 1)
         self._sink.flush()
         self._nursery.retry()
         if not self._nursery.awaits_answers:  # and none waits to be handled: a Tick comes last
@@ -414,7 +418,7 @@ class RootActor(pykka.ThreadingActor):
         if not (self._nursery.awaits_answers and self._nursery.pid):
             self._zygote_owes = None
         elif owes is None or owes.pid != self._nursery.pid or self._stuck.awake_since == now:
-            self._zygote_owes = OwnTime(self._nursery.pid, now)
+            self._zygote_owes = RunnableClock(self._nursery.pid, now)
         elif owes.look(now) > self._around.zygote_within:
             self._zygote_owes = None
             self._sink.log("error", "zygote is stuck, killing it", pid=self._nursery.pid)
@@ -497,7 +501,7 @@ class RootActor(pykka.ThreadingActor):
         self.actor_inbox.wake_at(now + 0.02)
 
     def _is_answering(self, child: Child) -> bool:
-        until = GatewayState(self._board, child.spec.name).answers_until
+        until = GatewayState(self._shm, child.spec.name).answers_until
         return time.monotonic_ns() < until
 
     @staticmethod
@@ -505,11 +509,11 @@ class RootActor(pykka.ThreadingActor):
         return child.stopping is None or child.stopping.look(now) > child.spec.shutdown
 
     def _ask_to_stop(self, child: Child) -> None:
-        self._board.set(child.spec.name, Cell.STATE, State.STOPPING)
+        self._shm.set(child.spec.name, Cell.STATE, State.STOPPING)
         # Kept: what a socket has not sent yet is lost when it is closed.
         child.control = ControlClient(self._around.run_dir / f"{child.spec.name}.ctl")
         child.control.tell("stop")
-        child.stopping = OwnTime(child.pid, time.monotonic())
+        child.stopping = RunnableClock(child.pid, time.monotonic())
 
     def _kill(self, child: Child) -> None:
         child.killed = True
@@ -519,7 +523,7 @@ class RootActor(pykka.ThreadingActor):
     def _finish(self) -> None:
         for descriptor in self._around.sockets.get("peer", ()):
             stop_listening(descriptor)
-        self._board.set("root", Cell.STATE, State.STOPPED)
+        self._shm.set("root", Cell.STATE, State.STOPPED)
         self._drain_log()
         self._crashes.settle()
         self._sink.log("info", "stopped", exit_code=self.exit_code)
@@ -560,8 +564,8 @@ class RootActor(pykka.ThreadingActor):
                     "name": child.spec.name,
                     "pid": child.pid,
                     "incarnation": child.incarnation,
-                    "state": State(self._board.get(child.spec.name, Cell.STATE)).name.lower(),
-                    "restarts": self._board.get(child.spec.name, Cell.RESTARTS),
+                    "state": State(self._shm.get(child.spec.name, Cell.STATE)).name.lower(),
+                    "restarts": self._shm.get(child.spec.name, Cell.RESTARTS),
                     "restart": child.spec.restart,
                     "used": _used(child.history, now),
                     "allowed": child.spec.restarts,

@@ -13,7 +13,7 @@ from typing import Any, Final
 from pykka._envelope import Envelope
 
 from trouped.base.records import message
-from trouped.supervisor.spawn.zygote_client import Nursery
+from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.transport.local.mailbox import Tick
 
 LOG_BYTES: Final = 1 << 18
@@ -54,7 +54,7 @@ class StopRequested:
 class RootInbox:
     """Implements pykka's ActorInbox for root. Root's own thread polls everything."""
 
-    def __init__(self, nursery: Nursery, log_fd: int) -> None:
+    def __init__(self, nursery: ZygoteClient, log_fd: int) -> None:
         self._nursery = nursery
         self._log_fd = log_fd
         self._messages: deque[Any] = deque()

@@ -56,7 +56,7 @@ def _read(path: str) -> str:
         os.close(descriptor)
 
 
-class OwnTime:
+class RunnableClock:
     """Adds up one process's own time, from look to look. Times are CLOCK_MONOTONIC, and given."""
 
     def __init__(

@@ -20,9 +20,9 @@ from typing import Final
 
 from trouped.actors.shared.process_state import ProcessState
 from trouped.base.records import frozen, slotted
-from trouped.supervisor.runnable_time import OwnTime, Thread, threads
+from trouped.supervisor.runnable_time import RunnableClock, Thread, threads
 from trouped.supervisor.spec import ChildSpec
-from trouped.transport.shm.table import Board, State
+from trouped.transport.shm.table import SharedTable, State
 
 ROOT_PAUSE_SECONDS: Final = 1.0
 NANOSECONDS: Final = 1_000_000_000
@@ -48,7 +48,7 @@ class _Watched:
     """Since when it has shown nothing, if its own time is being counted."""
     credit: float = 0.0
     """What had passed of that when the counting began."""
-    own: OwnTime | None = None
+    own: RunnableClock | None = None
     tag: int = 0
     tag_after: float = 0.0  # the last poll that saw another tag
     polled: float = 0.0
@@ -57,8 +57,10 @@ class _Watched:
 class StuckDetector:
     """Judges children by the board. Times are CLOCK_MONOTONIC in seconds, and given."""
 
-    def __init__(self, board: Board, look: Callable[[int], Mapping[str, Thread]] = threads) -> None:
-        self._board = board
+    def __init__(
+        self, shm: SharedTable, look: Callable[[int], Mapping[str, Thread]] = threads
+    ) -> None:
+        self._shm = shm
         self._look = look
         self._watched: dict[str, _Watched] = {}
         self._looked = 0.0
@@ -77,7 +79,7 @@ class StuckDetector:
 
     def judge(self, spec: ChildSpec, now: float) -> Stuck | None:
         """Return what is wrong with a living child; None as long as it gets on."""
-        process, watched = ProcessState(self._board, spec.name), self._watched[spec.name]
+        process, watched = ProcessState(self._shm, spec.name), self._watched[spec.name]
         progress = process.loops + process.handled + process.batches
         if progress != watched.progress:
             watched.progress, watched.since = progress, now
@@ -105,12 +107,14 @@ class StuckDetector:
         stands = own.stopped and now - own.ran_at > spec.stuck_after
         return Stuck(seconds, tag) if seconds > allowed or stands else None
 
-    def _own_time(self, watched: _Watched, spec: ChildSpec, since: float, now: float) -> OwnTime:
+    def _own_time(
+        self, watched: _Watched, spec: ChildSpec, since: float, now: float
+    ) -> RunnableClock:
         """Return the clock of the time it could have used since it was first doubted."""
         own = watched.own
         if own is None or since != watched.doubted:
-            pid = ProcessState(self._board, spec.name).pid
-            own = watched.own = OwnTime(pid, now, self._look)
+            pid = ProcessState(self._shm, spec.name).pid
+            own = watched.own = RunnableClock(pid, now, self._look)
             own.ran_at = since
             watched.doubted, watched.credit = since, now - since
         return own

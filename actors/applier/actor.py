@@ -111,8 +111,8 @@ class Applier(Actor):
         self._held: _Held | None = None
         self._committed = 0
         self._contested = False  # what is not committed: then the board's word may be of others
-        self._shared = ApplierStateWriter(self.board)
-        self._raft = RaftState(self.board)
+        self._shared = ApplierStateWriter(self.shm)
+        self._raft = RaftState(self.shm)
         self._applied_index = 0
         self._told_index = 0
         self._uncounted = 0
@@ -138,10 +138,10 @@ class Applier(Actor):
         )
         self._note_generation()
         self.metric(ApplierMetric.INSTALLING, 0)
-        self._times = ApplyTimes(self.board)
+        self._times = ApplyTimes(self.shm)
         self._machine = self._make_machine()
-        self._commit_took = Histogram(self.board, self.name, ApplierMetric.COMMIT)
-        self._leases = LeaseCounts(self.board, self.name)
+        self._commit_took = Histogram(self.shm, self.name, ApplierMetric.COMMIT)
+        self._leases = LeaseCounts(self.shm, self.name)
         self._ballast.keep()
         self._keep_room()
         self._shared.no_space = not self._ballast.present
@@ -167,7 +167,7 @@ class Applier(Actor):
         if receiver.startswith("gateway-"):
             self._sessions = {s: name for s, name in self._sessions.items() if name != receiver}
             self._sessions[have] = receiver
-            self._gateways[receiver] = GatewayState(self.board, receiver)
+            self._gateways[receiver] = GatewayState(self.shm, receiver)
         elif receiver == "compactor":
             self._tell_compactor = True
         return [self._applied_index]
@@ -473,7 +473,7 @@ class Applier(Actor):
 
     def _note_operations(self, ops: bytes) -> None:
         """Tell on the board what is carried out; the Flush's end takes it into the recorder."""
-        self._words[self._block + Cell.OPERATIONS] |= operations_of(ops)
+        self._shm_slots[self._block + Cell.OPERATIONS] |= operations_of(ops)
         self._times.begins(ops)
 
     def _apply_conf_change(self, entry: Entry) -> None:
@@ -515,7 +515,7 @@ class Applier(Actor):
         self._machine.reload()
 
     def _prune_once(self, order: Prune) -> None:
-        self._words[self._block + Cell.OPERATIONS] |= int(Operation.COMPACT)
+        self._shm_slots[self._block + Cell.OPERATIONS] |= int(Operation.COMPACT)
         failpoints.hit("compactAfterAcquiredBatchTxLock")
         try:
             progress = prune_slice(self._store, order.rows, order.revision)

@@ -41,7 +41,7 @@ from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Tick
 from trouped.transport.local.streams import Welcome
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.shm.table import METRIC_WORDS, Cell
+from trouped.transport.shm.table import METRIC_SLOTS, Cell
 
 if TYPE_CHECKING:
     from trouped.actors.compactor.corruption_check import CorruptionChecks
@@ -56,28 +56,28 @@ class Compactor(Actor):
         super().__init__(context)
         config = context.config
         self._policy = policy(config.auto_compaction_seconds, config.auto_compaction_revisions)
-        self._notes = self.board.block(context.name) + Cell.METRICS + CompactorMetric.NOTES
-        if self._policy is not None and (count := self.board.words[self._notes]):
+        self._notes = self.shm.block(context.name) + Cell.METRICS + CompactorMetric.NOTES
+        if self._policy is not None and (count := self.shm.slots[self._notes]):
             first = self._notes + 1
-            self._policy.resume(self.board.words[first : first + count].tolist())
+            self._policy.resume(self.shm.slots[first : first + count].tolist())
         self._rows = config.compaction_batch_limit
         self._sleep = config.compaction_sleep_interval_seconds
         self._grant = Grant(term=0, first_index=0, deadline_ns=0)
-        self._raft = RaftState(self.board)
-        self._applier = ApplierState(self.board)
-        self._gateways = gateway_states(self.board)
+        self._raft = RaftState(self.shm)
+        self._applier = ApplierState(self.shm)
+        self._gateways = gateway_states(self.shm)
         self._compact_revision = 0  # from the applier, which repeats it whenever its stream opens
         # It rests half as long as pruning: its slices are short, and it has one for each megabyte.
         self._defragmentation = Defragmentation(
-            self.board, lambda order: self.send("applier", order), self.log, self._sleep / 2
+            self.shm, lambda order: self.send("applier", order), self.log, self._sleep / 2
         )
         self._work = False
         self._prunes = False  # and gets on with it
         self._in_flight = False
         self._next_slice = 0.0
         self._asked = 0.0
-        self._pauses = compaction_pause(self.board)
-        self._totals = compaction_total(self.board)
+        self._pauses = compaction_pause(self.shm)
+        self._totals = compaction_total(self.shm)
         self._started = 0.0
         self._pruned = 0
         self._corruption: CorruptionChecks | None = None
@@ -206,7 +206,7 @@ class Compactor(Actor):
             self.log.info(f"starting auto {policy.mode} compaction", revision=target)
 
     def _keep(self, notes: list[int]) -> None:
-        words, kept = self.board.words, notes[: METRIC_WORDS - CompactorMetric.NOTES - 1]
+        words, kept = self.shm.slots, notes[: METRIC_SLOTS - CompactorMetric.NOTES - 1]
         words[self._notes] = 0  # killed in between, it leaves none
         for place, note in enumerate(kept, self._notes + 1):
             words[place] = note

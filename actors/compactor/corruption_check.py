@@ -15,7 +15,13 @@ from typing import Final
 
 from trouped.actors.compactor.hash_comparison import Verdict, judge_compacted, judge_newest
 from trouped.actors.compactor.hash_exchange import Answers, Round
-from trouped.actors.compactor.hash_messages import Asked, HashWordError, Outcome, Told, decode
+from trouped.actors.compactor.hash_messages import (
+    HashWordError,
+    Outcome,
+    PeerHashRequest,
+    PeerHashResponse,
+    decode,
+)
 from trouped.actors.compactor.hasher import REST_SECONDS, Hasher
 from trouped.base.actor_config import ActorConfig
 from trouped.net.go_syntax import SECOND, format_duration
@@ -71,7 +77,7 @@ class CorruptionChecks:
             except HashWordError as error:
                 self._log.warning("passed over a peer's hash", peer=f"{sender:x}", error=str(error))
                 continue
-            if isinstance(word, Asked):
+            if isinstance(word, PeerHashRequest):
                 self._answers.asked(sender, word)
             elif self._round is not None:
                 self._round.hear(sender, word, now)
@@ -98,7 +104,7 @@ class CorruptionChecks:
     def _check_newest(self) -> Steps:
         peers = self._peers()
         if not peers:
-            self._conclude(judge_newest(Told(0, Outcome.HASHED), {}, 0, 0))
+            self._conclude(judge_newest(PeerHashResponse(0, Outcome.HASHED), {}, 0, 0))
             return
         own = yield from self._hash(0)
         if own.outcome != Outcome.HASHED:
@@ -137,7 +143,7 @@ class CorruptionChecks:
         text = "finished compaction hash check"
         self._log.info(text, **{"number-of-hashes-checked": checked})
 
-    def _hash(self, revision: int) -> Generator[None, None, Told]:
+    def _hash(self, revision: int) -> Generator[None, None, PeerHashResponse]:
         job = self._hasher.start(self._question(revision, 0))
         try:
             while job.told is None:
@@ -146,7 +152,9 @@ class CorruptionChecks:
         finally:
             job.end(Outcome.AWAY)
 
-    def _ask(self, peers: list[int], own: Told) -> Generator[None, None, dict[int, Told | None]]:
+    def _ask(
+        self, peers: list[int], own: PeerHashResponse
+    ) -> Generator[None, None, dict[int, PeerHashResponse | None]]:
         question = self._question(own.hash_revision, own.applied_index)
         now = time.monotonic()
         self._round = asking = Round(peers, question, self._send, self._patience, now)
@@ -154,9 +162,9 @@ class CorruptionChecks:
             yield
         return asking.answers
 
-    def _question(self, revision: int, floor: int) -> Asked:
+    def _question(self, revision: int, floor: int) -> PeerHashRequest:
         self._numbers += 1
-        return Asked(self._numbers, revision, floor)
+        return PeerHashRequest(self._numbers, revision, floor)
 
     def _conclude(self, verdict: Verdict) -> None:
         for finding in verdict.findings:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from trouped.actors.compactor.hash_messages import Outcome, Told
+from trouped.actors.compactor.hash_messages import Outcome, PeerHashResponse
 from trouped.base.records import frozen
 
-Answers = Mapping[int, Told | None]
+Answers = Mapping[int, PeerHashResponse | None]
 
 
 @frozen
@@ -33,7 +33,9 @@ class Verdict:
     settled: bool = True
 
 
-def judge_newest(own: Told, answers: Answers, revision: int, compact_revision: int) -> Verdict:
+def judge_newest(
+    own: PeerHashResponse, answers: Answers, revision: int, compact_revision: int
+) -> Verdict:
     """Compare hashes at the leader's `own` revision of a while ago: one member at most is accused.
 
     `revision` and `compact_revision` are what the leader has now, when it has applied all that
@@ -56,7 +58,7 @@ def judge_newest(own: Told, answers: Answers, revision: int, compact_revision: i
 
 
 def _against_leader(
-    own: Told, told: Told, revision: int, compact_revision: int
+    own: PeerHashResponse, told: PeerHashResponse, revision: int, compact_revision: int
 ) -> list[tuple[str, dict[str, Any]]]:
     found: list[tuple[str, dict[str, Any]]] = []
     if told.revision > revision:
@@ -75,7 +77,7 @@ def _against_leader(
     return found
 
 
-def judge_compacted(leader: int, own: Told, answers: Answers) -> Verdict:
+def judge_compacted(leader: int, own: PeerHashResponse, answers: Answers) -> Verdict:
     """Compare hashes at a compacted revision: who is not of the majority is accused."""
     findings: list[Finding] = []
     members = {own.hash: [leader]}
@@ -119,7 +121,7 @@ def judge_compacted(leader: int, own: Told, answers: Answers) -> Verdict:
     return Verdict(tuple(findings), tuple(accused))
 
 
-def _consistent(own: Told, checked: int, peers: int) -> tuple[Finding, bool]:
+def _consistent(own: PeerHashResponse, checked: int, peers: int) -> tuple[Finding, bool]:
     at = {"revision": own.hash_revision, "compactRevision": own.compact_revision}
     if checked == peers:
         text = "successfully checked hash on whole cluster"
@@ -130,7 +132,7 @@ def _consistent(own: Told, checked: int, peers: int) -> tuple[Finding, bool]:
 
 
 def judge_at_start(
-    member: int, own: Told, answers: Answers, urls: Mapping[int, tuple[str, ...]]
+    member: int, own: PeerHashResponse, answers: Answers, urls: Mapping[int, tuple[str, ...]]
 ) -> tuple[list[Finding], bool]:
     """Compare hashes before this member serves; True if it may, as far as peers tell."""
     local = {

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from trouped.actors.compactor.hash_messages import Asked, Outcome, Told
+from trouped.actors.compactor.hash_messages import Outcome, PeerHashRequest, PeerHashResponse
 from trouped.actors.compactor.hasher import Hasher, Job
 
 AGAIN_SECONDS: Final = 1.0
@@ -22,10 +22,15 @@ class Round:
     """One question to all peers. `answers` has None for who was passed over."""
 
     def __init__(
-        self, peers: Iterable[int], question: Asked, send: Send, patience: float, now: float
+        self,
+        peers: Iterable[int],
+        question: PeerHashRequest,
+        send: Send,
+        patience: float,
+        now: float,
     ) -> None:
         """`patience` in seconds of silence."""
-        self.answers: dict[int, Told | None] = {}
+        self.answers: dict[int, PeerHashResponse | None] = {}
         self._question = question
         self._payload = question.encode()
         self._send = send
@@ -38,7 +43,7 @@ class Round:
         """Who has not answered yet."""
         return list(self._heard)
 
-    def hear(self, sender: int, told: Told, now: float) -> None:
+    def hear(self, sender: int, told: PeerHashResponse, now: float) -> None:
         """Take an answer; one to another question is an old one."""
         if sender not in self._heard or told.number != self._question.number:
             return
@@ -74,11 +79,11 @@ class Answers:
         self._jobs: dict[int, Job] = {}
         self._working: set[int] = set()
 
-    def asked(self, sender: int, question: Asked) -> None:
+    def asked(self, sender: int, question: PeerHashRequest) -> None:
         """Begin, or say how far it is."""
         job = self._jobs.get(sender)
         if job is not None and job.question.number == question.number:
-            told = job.told or Told(question.number, Outcome.WORKS)
+            told = job.told or PeerHashResponse(question.number, Outcome.WORKS)
             self._send(sender, told.encode())
             return
         if job is not None:

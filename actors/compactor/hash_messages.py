@@ -33,7 +33,7 @@ class HashWordError(ValueError):
 
 
 @message
-class Asked:
+class PeerHashRequest:
     """The hash up to `revision`, 0 for the newest, of a state that has applied the index `floor`.
 
     `number` names the question, also when it is asked again.
@@ -50,7 +50,7 @@ class Asked:
 
 
 @message
-class Told:
+class PeerHashResponse:
     """The answer to a question. `revision` and `applied_index` are the member's own, then."""
 
     number: int
@@ -69,7 +69,7 @@ class Told:
         return data
 
 
-def decode(payload: bytes) -> Asked | Told:
+def decode(payload: bytes) -> PeerHashRequest | PeerHashResponse:
     """Return what a payload holds. Raises HashWordError."""
     try:
         kind, *columns = msgpack.unpackb(payload)
@@ -78,7 +78,7 @@ def decode(payload: bytes) -> Asked | Told:
     if not all(type(value) is int and -_LIMIT <= value < _LIMIT for value in columns[:7]):
         raise HashWordError("a column is no integer")
     if kind == _ASKED and len(columns) >= 3:
-        return Asked(*columns[:3])
+        return PeerHashRequest(*columns[:3])
     if kind == _TOLD and len(columns) >= 7:
-        return Told(*columns[:7])
+        return PeerHashResponse(*columns[:7])
     raise HashWordError(f"kind {kind!r} is unknown or incomplete")

@@ -11,7 +11,7 @@ from collections import deque
 from pathlib import Path
 from typing import Final
 
-from trouped.actors.compactor.hash_messages import Asked, Outcome, Told
+from trouped.actors.compactor.hash_messages import Outcome, PeerHashRequest, PeerHashResponse
 from trouped.base.records import replaced
 from trouped.kv.errors import COMPACTED, EtcdError
 from trouped.storage.db.database import exists
@@ -28,11 +28,11 @@ KEPT_MAX: Final = 10
 class Job:
     """One hash. `told` is the answer, None until there is one."""
 
-    def __init__(self, question: Asked, kept: dict[int, Told]) -> None:
+    def __init__(self, question: PeerHashRequest, kept: dict[int, PeerHashResponse]) -> None:
         """`kept` has the newest hashes at compacted revisions; it is added to."""
         self.question = question
         self._kept = kept
-        self.told: Told | None = None
+        self.told: PeerHashResponse | None = None
         self._scan: HistoryHash | None = None
         self._began = time.monotonic()
 
@@ -59,7 +59,7 @@ class Job:
         return True
 
     def _tell(self, scan: HistoryHash) -> None:
-        told = self.told = Told(
+        told = self.told = PeerHashResponse(
             self.question.number,
             Outcome.HASHED,
             scan.hash,
@@ -78,7 +78,7 @@ class Job:
         if self._scan is not None:
             self._scan.close()
         if self.told is None:
-            self.told = Told(self.question.number, outcome)
+            self.told = PeerHashResponse(self.question.number, outcome)
 
 
 class Hasher:
@@ -88,13 +88,13 @@ class Hasher:
         self._directory = directory
         self._reader: Reader | None = None
         self._jobs: deque[Job] = deque()
-        self._kept: dict[int, Told] = {}
+        self._kept: dict[int, PeerHashResponse] = {}
 
     def compacted(self, newest: int) -> list[int]:
         """Return at which compacted revisions there may be a hash, the newest first."""
         return sorted({newest, *self._kept}, reverse=True)
 
-    def start(self, question: Asked) -> Job:
+    def start(self, question: PeerHashRequest) -> Job:
         """Queue a hash."""
         job = Job(question, self._kept)
         self._jobs.append(job)

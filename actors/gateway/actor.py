@@ -40,12 +40,12 @@ from trouped.actors.gateway.kv.quota import SpaceQuota
 from trouped.actors.gateway.kv.reads import OPERATIONS, Reads
 from trouped.actors.gateway.kv.retry import applier_is_at_work, recover, retry_late
 from trouped.actors.gateway.kv.scans import Scans, turns
-from trouped.actors.gateway.listeners import Front
+from trouped.actors.gateway.listeners import Listeners
 from trouped.actors.gateway.publish import Publisher
 from trouped.actors.gateway.readiness import Readiness
 from trouped.actors.gateway.timeouts import Timeouts
-from trouped.actors.gateway.watch.commit_subscription import Following
-from trouped.actors.gateway.watch.services import Watching
+from trouped.actors.gateway.watch.commit_subscription import CommitSubscription
+from trouped.actors.gateway.watch.services import WatchServices
 from trouped.actors.messages import (
     Applied,
     LeaderIs,
@@ -62,12 +62,12 @@ from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.runtime.cpu_pressure import CpuWait
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.layout import GatewayMetric
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.api.auth.admin_only import guard_methods
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import SimpleTokens, tokens_of
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.auth import AuthService
@@ -86,7 +86,7 @@ from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
 from trouped.transport.local.streams import Welcome
-from trouped.transport.peers.frame import Standing
+from trouped.transport.peers.frame import MembershipStatus
 from trouped.transport.shm.table import Cell
 
 if TYPE_CHECKING:
@@ -111,12 +111,12 @@ class Gateway(BackendActor):
         election = config.election_timeout_ms / 1000
         super().__init__(context)
         self._timeout = config.request_timeout_seconds
-        self._shared = GatewayStateWriter(self.board, self.name)
-        self._applier_process = ProcessState(self.board, "applier")
-        self._status = MemberWords(self.board, config.quota_backend_bytes)
+        self._shared = GatewayStateWriter(self.shm, self.name)
+        self._applier_process = ProcessState(self.shm, "applier")
+        self._status = SharedMemberStatus(self.shm, config.quota_backend_bytes)
         self._directory = context.data_dir / "member" / "db"
         self._timeouts = Timeouts(self._status, election)
-        self.guard = Guard(
+        self.guard = Authenticator(
             tokens_of(config.auth_token, config.auth_token_ttl_seconds),
             by_certificate=config.client_cert_auth,
         )
@@ -135,25 +135,25 @@ class Gateway(BackendActor):
         self._next_opening = 0.0
         self._serving = False
         self._started = time.monotonic()
-        self._front = Front(context, self.board, self.metric, self.log)
+        self._front = Listeners(context, self.shm, self.metric, self.log)
         words = self._metrics
-        self._events_before = self._words[words + GatewayMetric.WATCH_EVENTS]
+        self._events_before = self._shm_slots[words + GatewayMetric.WATCH_EVENTS]
         self._shared.unread_revision = 0
-        self._readiness = Readiness(self.board, self.later, self._timeout)
+        self._readiness = Readiness(self.shm, self.later, self._timeout)
         self._shared.ready = 0
         self._physical: list[tuple[int, Call, Callable[[], None]]] = []
         self._next_sizes = 0.0
         self._slow = SlowRequests(
-            context, self.board, self.log, first_sample=self._started + SAMPLE_SECONDS
+            context, self.shm, self.log, first_sample=self._started + SAMPLE_SECONDS
         )
         self._no_space = False
         self._overloaded = False
         self._log_stands = False
         self._generation = 0
         self._cpu = CpuWait()
-        self._hash_took = hash_times(self.board, self.name)
-        self._state_hash_took = hash_times(self.board, self.name, GatewayMetric.HASH)
-        self._defragments = Defragments(self.board, self._shared)
+        self._hash_took = hash_times(self.shm, self.name)
+        self._state_hash_took = hash_times(self.shm, self.name, GatewayMetric.HASH)
+        self._defragments = Defragments(self.shm, self._shared)
         self._rests: RestsOnDefrag | None = None
 
     def have(self, sender: str) -> int:
@@ -162,7 +162,7 @@ class Gateway(BackendActor):
 
     # --- a turn --------------------------------------------------------------------------------
 
-    def look_after(self, now: float) -> float:
+    def run_timers(self, now: float) -> float:
         """Timers: retries, timeouts, gauges."""
         if self._serving:
             self._look_at_file()
@@ -198,9 +198,9 @@ class Gateway(BackendActor):
         generation = self._status.applier.generation
         if generation != self._generation:
             self._generation = generation
-            self._go_over()
+            self._reopen_database()
 
-    def _go_over(self) -> None:
+    def _reopen_database(self) -> None:
         """A snapshot was installed: read its file from now on, and what it answers already."""
         if not self._reader.reopen():
             return
@@ -239,7 +239,7 @@ class Gateway(BackendActor):
         """Open the database if it lists this member: who joins has nothing to serve before."""
         if not (self._status.member_id and self._status.cluster_id and exists(self._directory)):
             return None
-        reader = Reader(self._directory, long_reads_rest(self.board))
+        reader = Reader(self._directory, long_reads_rest(self.shm))
         with reader.view() as view:
             if any(member.id == self._status.member_id for member in view.members()):
                 return reader
@@ -269,10 +269,10 @@ class Gateway(BackendActor):
         self._backups = Backups(self._directory, self.loop, self.log, self._cpu)
         self._health = HealthService(self._is_healthy)
         if config.has_feature("StopGRPCServiceOnDefrag"):
-            self._rests = RestsOnDefrag(self.board, self.log, self._health.changed)
+            self._rests = RestsOnDefrag(self.shm, self.log, self._health.changed)
         self._passwords = Passwords(config.bcrypt_cost, self.loop, self.log)
         self._start_watch(config)
-        self._following = Following(self._shared, self._reads, self._hub)
+        self._following = CommitSubscription(self._shared, self._reads, self._hub)
         self._start_leases(config)
         self._start_member(config)
         self._start_tokens()
@@ -289,9 +289,9 @@ class Gateway(BackendActor):
         guard_methods(self, router)
         for path, operation in OPERATIONS.items():
             router[path].operation = int(operation)
-        self._calls = CallCounts(self.board, self.name, router)
+        self._calls = CallCounts(self.shm, self.name, router)
         self._times = RequestTimes(
-            self.board,
+            self.shm,
             self.name,
             router,
             lambda: self._proposals.txns,
@@ -309,14 +309,14 @@ class Gateway(BackendActor):
 
     def _make_pages(self, config: ActorConfig) -> MemberPages:
         keys = KeyCount(self._directory)
-        memory = ActorMemory(self.board, self.loop, keys.look)
+        memory = ActorMemory(self.shm, self.loop, keys.look)
 
         @cache
         def collector() -> MemberCollector:
             from trouped.actors.metrics.collector import MemberCollector
 
             return MemberCollector(
-                self.board,
+                self.shm,
                 self._status,
                 self._calls.total,
                 memory.pss_bytes,
@@ -336,7 +336,7 @@ class Gateway(BackendActor):
             self._status,
             collector,
             self.count,
-            CheckCounts(self.board, self.name),
+            CheckCounts(self.shm, self.name),
             debug,
             memory,
             refresh=self._refresh,
@@ -349,12 +349,12 @@ class Gateway(BackendActor):
         return pages
 
     def _open_v2(self, pages: MemberPages, *, unguarded: bool) -> None:
-        from trouped.actors.gateway.v2.routes import V2Door
+        from trouped.actors.gateway.v2.routes import V2Routes
         from trouped.actors.gateway.v2.stats import V2Stats
 
         reader, status = self._reader, self._status
-        stats = V2Stats(self.board, self.context.member_name, reader, status)
-        door = V2Door(self, reader, status, stats, self.count, unguarded=unguarded)
+        stats = V2Stats(self.shm, self.context.member_name, reader, status)
+        door = V2Routes(self, reader, status, stats, self.count, unguarded=unguarded)
         self._following.v2 = door
         pages.add_more = door.add_to
 
@@ -425,7 +425,7 @@ class Gateway(BackendActor):
         )
 
     def _start_watch(self, config: ActorConfig) -> None:
-        self._watching = Watching(
+        self._watching = WatchServices(
             self,
             self._status,
             self._shared,
@@ -459,7 +459,7 @@ class Gateway(BackendActor):
 
     def _is_removed(self) -> bool:
         """Tell whether the database, or a peer, says that this member was removed."""
-        if self._status.transport.standing == Standing.REMOVED:
+        if self._status.transport.standing == MembershipStatus.REMOVED:
             return True
         with self._reader.view() as view:
             return self._status.member_id in view.past().removed
@@ -643,7 +643,7 @@ class Gateway(BackendActor):
             "leader": f"{self._status.raft.leader:x}",
             "connections": self._front.connections,
             "calls": self._calls.open(),
-            "watch_streams": self.board.get(self.name, Cell.METRICS + GatewayMetric.WATCH_STREAMS),
+            "watch_streams": self.shm.get(self.name, Cell.METRICS + GatewayMetric.WATCH_STREAMS),
             "watchers": {
                 "all": len(self._hub),
                 "behind": self._hub.slow,

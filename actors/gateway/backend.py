@@ -27,8 +27,8 @@ from trouped.actors.messages import (
 from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.shared.layout import Timing
 from trouped.actors.shared.lease_clocks import read_expiries
-from trouped.actors.shared.member_status import MemberWords
-from trouped.api.auth.authenticator import Guard
+from trouped.actors.shared.member_status import SharedMemberStatus
+from trouped.api.auth.authenticator import Authenticator
 from trouped.api.backend import Changed, Found, Serve
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.kv import ROOMLESS_BYTES, refused
@@ -62,8 +62,8 @@ class BackendActor(LoopActor):
     """Implements api.backend.Backend. Its subclass, the gateway, makes what is declared here."""
 
     header: HeaderWriter
-    guard: Guard
-    _status: MemberWords
+    guard: Authenticator
+    _status: SharedMemberStatus
     _proposals: Proposals
     _reads: Reads
     _scans: Scans
@@ -239,11 +239,11 @@ class BackendActor(LoopActor):
         """Have a change of the members made."""
         self._member_changes.begin(call, kind, member, done)
 
-    def status(self) -> MemberWords:
+    def status(self) -> SharedMemberStatus:
         """Return this member's words."""
         return self._status
 
-    def fresh_status(self) -> MemberWords:
+    def fresh_status(self) -> SharedMemberStatus:
         """Return them; who has just defragmented this member sees its new size."""
         if self._defragments.have_ended():
             self._status.refresh(self._reader)

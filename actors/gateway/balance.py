@@ -18,7 +18,7 @@ from typing import Final
 from trouped.actors.shared.gateway_state import GatewayState, GatewayStateWriter
 from trouped.actors.shared.process_state import ProcessState
 from trouped.base.records import slotted
-from trouped.transport.shm.table import Board, State
+from trouped.transport.shm.table import SharedTable, State
 
 SLACK_CONNECTIONS: Final = 4
 SLACK_SHARE: Final = 8
@@ -42,18 +42,18 @@ class Balance:
     """One gateway's view of the others, by the board. Knows no clock."""
 
     def __init__(
-        self, board: Board, name: str, standbys: Collection[str] = (), *, shares: bool = False
+        self, shm: SharedTable, name: str, standbys: Collection[str] = (), *, shares: bool = False
     ) -> None:
         """`standbys` are the names of all gateways that stand by; `shares` says they may share."""
-        self._shared = GatewayStateWriter(board, name)
+        self._shared = GatewayStateWriter(shm, name)
         self._others = [
-            _Other(GatewayState(board, other), ProcessState(board, other), other in standbys)
-            for other in board.names
+            _Other(GatewayState(shm, other), ProcessState(shm, other), other in standbys)
+            for other in shm.names
             if other.startswith("gateway-") and other != name
         ]
         self._stands_by = name in standbys
         self._shares = shares
-        self._patient = self._stands_by and ProcessState(board, name).incarnation <= 1
+        self._patient = self._stands_by and ProcessState(shm, name).incarnation <= 1
         self._patient_until: float | None = None
         self._living: list[GatewayState] = []
         self._helping: list[GatewayState] = []

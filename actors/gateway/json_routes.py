@@ -25,7 +25,7 @@ NAME_IGNORED: Final = Response(
 """etcd's answer to who shows a certificate with a name: its gateway would call in its own."""
 
 
-class JsonDoor:
+class JsonRoutes:
     """Takes the requests to /v3/ and, as of old, /v3beta/."""
 
     def __init__(
@@ -64,7 +64,7 @@ class JsonDoor:
             self._waiting.append(request)
             request.on_close = lambda: self._waiting.remove(request)
             return
-        if request.connection.shown_name and self._has_users():
+        if request.connection.peer_common_name and self._has_users():
             request.reply(NAME_IGNORED)
             return
         if self._gateway is None:

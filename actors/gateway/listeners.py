@@ -15,12 +15,12 @@ from typing import Final
 
 from trouped.actors.gateway.balance import Balance
 from trouped.actors.gateway.http.endpoints import MemberPages
-from trouped.actors.gateway.json_routes import JsonDoor
+from trouped.actors.gateway.json_routes import JsonRoutes
 from trouped.actors.gateway.request_errors import is_fatal
 from trouped.actors.metrics.client_versions import ClientRequests
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.layout import GatewayMetric
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.net import containment
 from trouped.net.grpc.connection import Kind, Limits, Method
 from trouped.net.grpc.interceptors import Interceptor
@@ -28,36 +28,36 @@ from trouped.net.http.http1 import HttpRoutes
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 DRAIN_SECONDS: Final = 0.8
 
 
-class Front:
+class Listeners:
     """The servers of one gateway; `begin` opens them."""
 
     def __init__(
         self,
         context: ActorContext,
-        board: Board,
+        shm: SharedTable,
         metric: Callable[[int, int], None],
         log: Logger,
     ) -> None:
         """`metric(word, value)` sets a word of this gateway on the board."""
         self._context = context
-        self._board = board
-        self._shared = GatewayStateWriter(board, context.name)
+        self._shm = shm
+        self._shared = GatewayStateWriter(shm, context.name)
         self._metric = metric
         self._log = log
         first = context.config.gateways
         standbys = context.config.standby_gateways
         names = [f"gateway-{slot}" for slot in range(first, first + standbys)]
         shares = context.config.cores > 1
-        self._balance = Balance(board, context.name, names, shares=shares)
-        words = board.block(context.name) + Cell.METRICS
-        self._received_before = board.words[words + GatewayMetric.RECEIVED_BYTES]
-        self._sent_before = board.words[words + GatewayMetric.SENT_BYTES]
-        self._contained = board.words[words + GatewayMetric.CONTAINED_EXCEPTIONS]
+        self._balance = Balance(shm, context.name, names, shares=shares)
+        words = shm.block(context.name) + Cell.METRICS
+        self._received_before = shm.slots[words + GatewayMetric.RECEIVED_BYTES]
+        self._sent_before = shm.slots[words + GatewayMetric.SENT_BYTES]
+        self._contained = shm.slots[words + GatewayMetric.CONTAINED_EXCEPTIONS]
         containment.install(containment.Containment(log.error, self._count_contained, is_fatal))
 
     def _count_contained(self) -> None:
@@ -70,7 +70,7 @@ class Front:
         router: Mapping[bytes, Method],
         interceptor: Interceptor,
         pages: MemberPages,
-        guard: Guard,
+        guard: Authenticator,
         is_congested: Callable[[], bool],
         *,
         holds: bool = False,
@@ -91,10 +91,10 @@ class Front:
         clients.is_congested = is_congested
         clients.may_accept = self._balance.may_accept
         streams = (path for path, method in router.items() if method.kind is not Kind.UNARY)
-        clients.intercept = ClientRequests(self._board, self._context.name, interceptor, streams)
+        clients.intercept = ClientRequests(self._shm, self._context.name, interceptor, streams)
         clients.identify = guard.identify
         self._clients = clients
-        self._json = JsonDoor(
+        self._json = JsonRoutes(
             loop,
             router,
             clients.intercept,

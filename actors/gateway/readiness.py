@@ -15,7 +15,7 @@ from typing import Any, Final
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.api.backend import Serve
 from trouped.kv.errors import TIMEOUT
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 POLL_SECONDS: Final = 0.02
 
@@ -24,12 +24,12 @@ class Readiness:
     """Reads the gateways' `ready` slots. Create it before this gateway clears its own."""
 
     def __init__(
-        self, board: Board, later: Callable[[float, Callable[[], None]], None], timeout: float
+        self, shm: SharedTable, later: Callable[[float, Callable[[], None]], None], timeout: float
     ) -> None:
         """`timeout`: the seconds that a probe waits for the member to become ready."""
         self._later = later
         self._timeout = timeout
-        self._gateways = gateway_states(board)
+        self._gateways = gateway_states(shm)
         self._ready = self._any_gateway_is_ready()
 
     def is_ready(self) -> bool:

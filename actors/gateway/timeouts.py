@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.kv.errors import (
     LEADER_CHANGED,
     TIMEOUT,
@@ -31,7 +31,7 @@ NO_LEADER_TIMEOUTS: Final = 3
 class Timeouts:
     """Watches the leader and the links. Times are CLOCK_MONOTONIC in seconds."""
 
-    def __init__(self, status: MemberWords, election_timeout: float) -> None:
+    def __init__(self, status: SharedMemberStatus, election_timeout: float) -> None:
         """`election_timeout` in seconds."""
         self._status = status
         self._election_timeout = election_timeout

@@ -19,8 +19,8 @@ import time
 from typing import Any, Final
 
 from trouped.actors.lessor.peer_messages import (
-    Asked,
     LeasePeerError,
+    LeaseRequest,
     decode_lease_peer,
     encode_asked,
     encode_told,
@@ -83,14 +83,14 @@ class LessorActor(Actor):
         self._reader: LeaseReader | None = None
         self._generation = 0
         self._answers: dict[str, tuple[list[int], list[int]]] = {}
-        self._transport = TransportState(self.board)
+        self._transport = TransportState(self.shm)
         self._v2_asked = (0, 0)  # the expiry a SYNC was proposed for, and when
-        self._raft = RaftState(self.board)
-        self._applier = ApplierState(self.board)
+        self._raft = RaftState(self.shm)
+        self._applier = ApplierState(self.shm)
         words = self._metrics
         self._before = (
-            self._words[words + LessorMetric.RENEWED],
-            self._words[words + LessorMetric.EXPIRED],
+            self._shm_slots[words + LessorMetric.RENEWED],
+            self._shm_slots[words + LessorMetric.EXPIRED],
         )
 
     # --- the grant --------------------------------------------------------------------------------
@@ -228,13 +228,13 @@ class LessorActor(Actor):
             except LeasePeerError:
                 self.count(LessorMetric.REFUSED)
                 continue
-            if isinstance(received, Asked):
+            if isinstance(received, LeaseRequest):
                 if self._is_primary(now):
                     seconds = self._answer(received.leases, received.kinds, now)
                 else:
                     seconds = [AGAIN] * len(received.ids)
                 self._tell_peer(sender, encode_told(received.gateway, received.ids, seconds))
-            elif received.gateway.startswith("gateway-") and received.gateway in self.board.names:
+            elif received.gateway.startswith("gateway-") and received.gateway in self.shm.names:
                 self._note_answers(received.gateway, received.ids, received.seconds)
             else:
                 self.count(LessorMetric.REFUSED)

@@ -23,7 +23,7 @@ class LeasePeerError(ValueError):
 
 
 @message
-class Asked:
+class LeaseRequest:
     """A gateway of the sending member asks; columns as in actors.messages.LeaseAsk."""
 
     gateway: str
@@ -33,7 +33,7 @@ class Asked:
 
 
 @message
-class Told:
+class LeaseResponse:
     """The answers for a gateway of the receiving member, as in actors.messages.LeaseTold."""
 
     gateway: str
@@ -53,7 +53,7 @@ def encode_told(gateway: str, ids: Sequence[int], seconds: Sequence[int]) -> byt
     return data
 
 
-def decode_lease_peer(payload: bytes) -> Asked | Told:
+def decode_lease_peer(payload: bytes) -> LeaseRequest | LeaseResponse:
     """Return what a payload holds. Raises LeasePeerError."""
     try:
         kind, gateway, ids, column, *more = msgpack.unpackb(payload)
@@ -64,10 +64,10 @@ def decode_lease_peer(payload: bytes) -> Asked | Told:
     if len(ids) != len(column):
         raise LeasePeerError(f"{len(ids)} ids for {len(column)} values")
     if kind == _TOLD:
-        return Told(gateway, ids, column)
+        return LeaseResponse(gateway, ids, column)
     if kind != _ASKED or not more or not isinstance(more[0], bytes) or len(more[0]) != len(ids):
         raise LeasePeerError(f"kind {kind!r} is unknown or incomplete")
-    return Asked(gateway, ids, column, more[0])
+    return LeaseRequest(gateway, ids, column, more[0])
 
 
 def _integers(column: object) -> bool:

@@ -21,7 +21,7 @@ from trouped.actors.runtime.instrumentation import MESSAGE_NAMES
 from trouped.actors.shared.layout import GatewayMetric
 from trouped.observe.member_view import cpu_seconds, doing_seconds, is_stopped, undelivered
 from trouped.transport.shm.latency import Durations, Latency, busy_ns, read
-from trouped.transport.shm.table import Board, Cell, Edge
+from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 BUCKET_BITS: Final = tuple(range(12, 36, 2))
 """Bounds of 2**bits ns: 4 us to 17 s, each four times the one before."""
@@ -32,43 +32,43 @@ _FAMILIES: Final = (
 )
 
 
-def _oldest_seconds(board: Board, actor: str) -> float:
-    sent = min((record.time_ns for _, record in undelivered(board, actor)), default=0)
+def _oldest_seconds(shm: SharedTable, actor: str) -> float:
+    sent = min((record.time_ns for _, record in undelivered(shm, actor)), default=0)
     return max(0.0, (time.monotonic_ns() - sent) / 1e9) if sent else 0.0
 
 
-def _in(*words: Edge) -> Callable[[Board, str], float]:
+def _in(*words: Edge) -> Callable[[SharedTable, str], float]:
     """Return what sums words over the edges to an actor."""
-    return lambda board, actor: sum(
-        board.words[board.edge(peer, actor) + word] for peer in board.names for word in words
+    return lambda shm, actor: sum(
+        shm.slots[shm.edge(peer, actor) + word] for peer in shm.names for word in words
     )
 
 
-def _out(*words: Edge) -> Callable[[Board, str], float]:
+def _out(*words: Edge) -> Callable[[SharedTable, str], float]:
     """Return what sums words over the edges from an actor."""
-    return lambda board, actor: sum(
-        board.words[board.edge(actor, peer) + word] for peer in board.names for word in words
+    return lambda shm, actor: sum(
+        shm.slots[shm.edge(actor, peer) + word] for peer in shm.names for word in words
     )
 
 
-def _of_gateways(metric: int) -> Callable[[Board, str], float]:
+def _of_gateways(metric: int) -> Callable[[SharedTable, str], float]:
     """Return what reads a counter that only gateways have."""
-    return lambda board, actor: (
-        board.get(actor, Cell.METRICS + metric) if actor.startswith("gateway-") else 0
+    return lambda shm, actor: (
+        shm.get(actor, Cell.METRICS + metric) if actor.startswith("gateway-") else 0
     )
 
 
-_Value = Callable[[Board, str], float]
+_Value = Callable[[SharedTable, str], float]
 _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
     (
         "trouped_actor_busy_seconds",
         "Time in handlers, batches' ends and timers.",
-        lambda board, actor: busy_ns(board, actor) / 1e9,
+        lambda shm, actor: busy_ns(shm, actor) / 1e9,
     ),
     (
         "trouped_actor_cpu_seconds",
         "CPU time of its process.",
-        lambda board, actor: cpu_seconds(board.get(actor, Cell.PID)),
+        lambda shm, actor: cpu_seconds(shm.get(actor, Cell.PID)),
     ),
     (
         "trouped_actor_received",
@@ -93,7 +93,7 @@ _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
     (
         "trouped_actor_lost",
         "Messages to it in streams that died before it took them.",
-        lambda board, actor: sum(board.lost(peer, actor) for peer in board.names),
+        lambda shm, actor: sum(shm.lost(peer, actor) for peer in shm.names),
     ),
     (
         "trouped_actor_expired",
@@ -110,17 +110,17 @@ _GAUGES: Final[tuple[tuple[str, str, _Value], ...]] = (
     (
         "trouped_actor_pid",
         "Its process.",
-        lambda board, actor: board.get(actor, Cell.PID),
+        lambda shm, actor: shm.get(actor, Cell.PID),
     ),
     (
         "trouped_actor_frozen",
         "Whether its process is stopped by a signal or a debugger.",
-        lambda board, actor: is_stopped(board.get(actor, Cell.PID)),
+        lambda shm, actor: is_stopped(shm.get(actor, Cell.PID)),
     ),
     (
         "trouped_actor_incarnation",
         "How many processes it has had, this one among them.",
-        lambda board, actor: board.get(actor, Cell.INCARNATION),
+        lambda shm, actor: shm.get(actor, Cell.INCARNATION),
     ),
     (
         "trouped_actor_current_message_seconds",
@@ -135,24 +135,24 @@ _GAUGES: Final[tuple[tuple[str, str, _Value], ...]] = (
 )
 
 
-def actor_families(board: Board, memory: Callable[[str], int]) -> Iterator[Metric]:
+def actor_families(shm: SharedTable, memory: Callable[[str], int]) -> Iterator[Metric]:
     """Yield all that `troupectl top` shows of actors; `memory` tells PSS bytes, or -1."""
-    children = [name for name in board.names if name != "root"]
+    children = [name for name in shm.names if name != "root"]
     for name, text, which in _FAMILIES:
         family = HistogramMetricFamily(name, text, labels=("actor",))
         for actor in children:
-            durations = read(board, actor, which)
+            durations = read(shm, actor, which)
             family.add_metric((actor,), buckets(durations), durations.sum_ns / 1e9)
         yield family
     for name, text, value in _COUNTERS:
         counter = CounterMetricFamily(name, text, labels=("actor",))
         for actor in children:
-            counter.add_metric((actor,), value(board, actor))
+            counter.add_metric((actor,), value(shm, actor))
         yield counter
     for name, text, value in _GAUGES:
         gauge = GaugeMetricFamily(name, text, labels=("actor",))
         for actor in children:
-            gauge.add_metric((actor,), value(board, actor))
+            gauge.add_metric((actor,), value(shm, actor))
         yield gauge
     pss = GaugeMetricFamily(
         "trouped_actor_pss_bytes",
@@ -163,16 +163,16 @@ def actor_families(board: Board, memory: Callable[[str], int]) -> Iterator[Metri
         if (size := memory(actor)) >= 0:
             pss.add_metric((actor,), size)
     yield pss
-    yield _current_messages(board, children)
+    yield _current_messages(shm, children)
 
 
-def _current_messages(board: Board, children: list[str]) -> Metric:
+def _current_messages(shm: SharedTable, children: list[str]) -> Metric:
     """Tell by type what each actor is at; an idle one has no sample."""
     family = GaugeMetricFamily(
         "trouped_actor_current_message", "1 while it is at one.", labels=("actor", "message")
     )
     for actor in children:
-        if tag := board.get(actor, Cell.TAG):
+        if tag := shm.get(actor, Cell.TAG):
             family.add_metric((actor, MESSAGE_NAMES.get(tag, f"message {tag}")), 1)
     return family
 

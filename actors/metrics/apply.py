@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from trouped.actors.metrics.histograms import doubling, timings
 from trouped.actors.shared.layout import ApplierMetric, Timings
 from trouped.kv.batch import Op
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
@@ -34,16 +34,16 @@ NAMES: Final = {
 EXPIRY: Final = bytes.maketrans(bytes((Op.LEASE_EXPIRE,)), bytes((Op.LEASE_REVOKE,)))
 
 
-def apply_timings(board: Board) -> Timings:
+def apply_timings(shm: SharedTable) -> Timings:
     """Return the applier's histograms; of 2 * op, and 2 * op + 1 for what was refused."""
-    return Timings(board, "applier", ApplierMetric.TIMES, SLOTS, BOUNDS)
+    return Timings(shm, "applier", ApplierMetric.TIMES, SLOTS, BOUNDS)
 
 
 class ApplyTimes:
     """Used by the applier's thread alone."""
 
-    def __init__(self, board: Board) -> None:
-        self._timings = apply_timings(board)
+    def __init__(self, shm: SharedTable) -> None:
+        self._timings = apply_timings(shm)
         self._ops: list[bytes] = []
         self._done: list[tuple[list[bytes], bytes, int]] = []
 
@@ -76,12 +76,12 @@ class ApplyTimes:
                 ops = ops.translate(None, ops[:1])
 
 
-def apply_family(board: Board) -> Metric:
+def apply_family(shm: SharedTable) -> Metric:
     """Return the family."""
     return timings(
         "etcd_server_apply_duration_seconds",
         "Requests carried out, each with its share of the transaction's time.",
         ("op", "success", "version"),
         lambda what: (NAMES[Op(what // 2)], "false" if what % 2 else "true", "v3"),
-        apply_timings(board),
+        apply_timings(shm),
     )

@@ -13,7 +13,7 @@ from typing import Final
 from trouped.actors.shared.layout import GatewayMetric
 from trouped.kv.errors import INVALID_CLIENT_API_VERSION, NOT_SUPPORTED_FOR_LEARNER, Status
 from trouped.net.grpc.interceptors import Interceptor
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 PAIRS_MAX: Final = 12
 REMEMBERED_MAX: Final = 100
@@ -28,15 +28,15 @@ class ClientRequests:
     """An net.grpc.connection.Intercept that counts what it lets pass."""
 
     def __init__(
-        self, board: Board, name: str, interceptor: Interceptor, streams: Iterable[bytes]
+        self, shm: SharedTable, name: str, interceptor: Interceptor, streams: Iterable[bytes]
     ) -> None:
         """`streams` are the paths of methods that are not unary."""
         self._intercept = interceptor
         self._streams = frozenset(streams)
-        self._words = board.words
-        self._own = board.block(name) + Cell.METRICS + GatewayMetric.CLIENT_REQUESTS
-        self._words[self._own] = what(None, is_stream=False)
-        self._words[self._own + 2] = what(None, is_stream=True)
+        self._shm_slots = shm.slots
+        self._own = shm.block(name) + Cell.METRICS + GatewayMetric.CLIENT_REQUESTS
+        self._shm_slots[self._own] = what(None, is_stream=False)
+        self._shm_slots[self._own + 2] = what(None, is_stream=True)
         self._places: dict[tuple[bytes | None, bool], int] = {}  # -> word of the count
         self._passing: dict[tuple[bytes | None, bytes], int] = {}  # (version, path) -> the same
 
@@ -46,7 +46,7 @@ class ClientRequests:
         place = self._passing.get((version, path))
         if place is None or not self._intercept.is_plain(fields):
             return self._decide(path, fields, version)
-        self._words[place] += 1
+        self._shm_slots[place] += 1
         return None
 
     def _decide(
@@ -56,13 +56,13 @@ class ClientRequests:
         if refused is None or refused not in UNCOUNTED:
             key = version, path in self._streams
             place = self._places.get(key) or self._place(*key)
-            self._words[place] += 1
+            self._shm_slots[place] += 1
             if refused is None and key in self._places:
                 self._passing[version, path] = place
         return refused
 
     def _place(self, version: bytes | None, is_stream: bool) -> int:
-        wanted, words = what(version, is_stream=is_stream), self._words
+        wanted, words = what(version, is_stream=is_stream), self._shm_slots
         place = self._own + 2 * is_stream + 1
         for pair in range(self._own, self._own + 2 * PAIRS_MAX, 2):
             if words[pair] in (0, wanted):
@@ -86,14 +86,14 @@ def labels(found: int) -> tuple[str, str]:
     return ("stream" if found & 1 else "unary"), version.decode("utf8", "replace")
 
 
-def total(board: Board) -> dict[tuple[str, str], int]:
+def total(shm: SharedTable) -> dict[tuple[str, str], int]:
     """Return (type, client_api_version) -> how many requests all gateways have seen."""
     found: dict[tuple[str, str], int] = {}
-    for name in board.names:
+    for name in shm.names:
         if name.startswith("gateway-"):
-            first = board.block(name) + Cell.METRICS + GatewayMetric.CLIENT_REQUESTS
+            first = shm.block(name) + Cell.METRICS + GatewayMetric.CLIENT_REQUESTS
             for pair in range(first, first + 2 * PAIRS_MAX, 2):
-                if board.words[pair]:
-                    key = labels(board.words[pair])
-                    found[key] = found.get(key, 0) + board.words[pair + 1]
+                if shm.slots[pair]:
+                    key = labels(shm.slots[pair])
+                    found[key] = found.get(key, 0) + shm.slots[pair + 1]
     return found

@@ -49,14 +49,14 @@ from trouped.actors.shared.layout import (
     RaftMetric,
     SnapshotterMetric,
 )
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot
 from trouped.api.v3.maintenance import alarm_name
 from trouped.kv.errors import Code
 from trouped.kv.version import VERSION
 from trouped.net.grpc.connection import Kind
-from trouped.transport.shm.table import Board, Cell, Edge
+from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 GAUGES: Final[tuple[tuple[str, str, Slot | RaftMetric | ApplierMetric], ...]] = (
     ("etcd_server_is_leader", "Whether this member leads.", RaftState.is_leader),
@@ -193,8 +193,8 @@ class MemberCollector:
 
     def __init__(
         self,
-        board: Board,
-        status: MemberWords,
+        shm: SharedTable,
+        status: SharedMemberStatus,
         call_counts: Totals,
         memory: Callable[[str], int] = lambda actor: -1,
         *,
@@ -208,13 +208,13 @@ class MemberCollector:
         are. `gates` are the feature gates, `extensive` is --metrics=extensive.
         """
         self._memory = memory
-        self._board = board
+        self._shm = shm
         self._status = status
         self._call_counts = call_counts
         self._keys = keys
         self._gates = gates or {}
         self._extensive = extensive
-        self._gateway_names = [name for name in board.names if name.startswith("gateway-")]
+        self._gateway_names = [name for name in shm.names if name.startswith("gateway-")]
 
     def collect(self) -> Iterator[Metric | str]:
         """Yield every family, some as text."""
@@ -223,10 +223,10 @@ class MemberCollector:
             yield _gauge(name, text, self._word(word))
         for name, text, word in COUNTERS:
             yield _counter(name, text, self._word(word))
-        yield from lease_families(self._board)
-        yield from snapshot_families(self._board)
-        yield from peer_families(self._board, self._status.member_id, self._status.members)
-        yield apply_family(self._board)
+        yield from lease_families(self._shm)
+        yield from snapshot_families(self._shm)
+        yield from peer_families(self._shm, self._status.member_id, self._status.members)
+        yield apply_family(self._shm)
         yield from self._compaction()
         yield from self._defragmentation()
         yield from self._gateways()
@@ -235,7 +235,7 @@ class MemberCollector:
         if has_v2:
             from trouped.actors.metrics.v2 import v2_families
 
-            yield from v2_families(self._board)
+            yield from v2_families(self._shm)
         yield still_text(v2=not has_v2)
         yield from self._actors()
         yield from self._edges()
@@ -294,30 +294,30 @@ class MemberCollector:
 
     def _word(self, word: Slot | RaftMetric | ApplierMetric) -> int:
         if isinstance(word, Slot):
-            return self._board.get(word.owner, word.cell)
+            return self._shm.get(word.owner, word.cell)
         owner = "raft-node" if isinstance(word, RaftMetric) else "applier"
-        return self._board.get(owner, Cell.METRICS + word)
+        return self._shm.get(owner, Cell.METRICS + word)
 
     def _total(self, word: GatewayMetric) -> int:
         """Return a word summed over all gateways."""
-        board = self._board
-        return sum(board.get(name, Cell.METRICS + word) for name in self._gateway_names)
+        shm = self._shm
+        return sum(shm.get(name, Cell.METRICS + word) for name in self._gateway_names)
 
     def _compaction(self) -> Iterator[Metric]:
-        board = self._board
+        shm = self._shm
         name = "etcd_debugging_mvcc_db_compaction"
-        last = board.get("compactor", Cell.METRICS + CompactorMetric.LAST_SECONDS)
+        last = shm.get("compactor", Cell.METRICS + CompactorMetric.LAST_SECONDS)
         yield _gauge(f"{name}_last", "Unix time of the last pruning of history.", last)
         yield histogram(
             f"{name}_pause_duration_milliseconds",
             "Slices of pruning.",
-            compaction_pause(board),
+            compaction_pause(shm),
             unit=MILLISECONDS,
         )
         yield histogram(
             f"{name}_total_duration_milliseconds",
             "Prunings from beginning to end.",
-            compaction_total(board),
+            compaction_total(shm),
             unit=MILLISECONDS,
         )
 
@@ -330,7 +330,7 @@ class MemberCollector:
         yield histogram(
             "etcd_disk_backend_defrag_duration_seconds",
             "Defragmentations, with the pruning each waited for.",
-            defragmentations(self._board),
+            defragmentations(self._shm),
         )
 
     def _gateways(self) -> Iterator[Metric | str]:
@@ -344,19 +344,19 @@ class MemberCollector:
         yield histogram(
             "etcd_mvcc_hash_rev_duration_seconds",
             "HashKV, from the request to the hash.",
-            *(hash_times(self._board, name) for name in self._gateway_names),
+            *(hash_times(self._shm, name) for name in self._gateway_names),
         )
         yield histogram(
             "etcd_mvcc_hash_duration_seconds",
             "Hash, from the request to the hash.",
-            *(hash_times(self._board, name, GatewayMetric.HASH) for name in self._gateway_names),
+            *(hash_times(self._shm, name, GatewayMetric.HASH) for name in self._gateway_names),
         )
         requests = CounterMetricFamily(
             "etcd_server_client_requests",
             "The total number of client requests per client version.",
             labels=("type", "client_api_version"),
         )
-        for labels, count in sorted(client_versions.total(self._board).items()):
+        for labels, count in sorted(client_versions.total(self._shm).items()):
             requests.add_metric(labels, count)
         yield requests
         yield from self._checks()
@@ -381,7 +381,7 @@ class MemberCollector:
             "The total number of each kind of healthcheck.",
             labels=("type", "name", "status"),
         )
-        for check, (passed, failed, last) in health_counts.total(self._board).items():
+        for check, (passed, failed, last) in health_counts.total(self._shm).items():
             results.add_metric(check, last)
             counts.add_metric((*check, "success"), passed)
             counts.add_metric((*check, "error"), failed)
@@ -397,11 +397,11 @@ class MemberCollector:
         yield _plain_counter("etcd_server_learner_promote_successes", text, promoted)
         yield from call_text(calls)
         yield from request_families(
-            self._board, self._gateway_names, sorted(calls), extensive=self._extensive
+            self._shm, self._gateway_names, sorted(calls), extensive=self._extensive
         )
 
     def _histograms(self) -> Iterator[Metric]:
-        board = self._board
+        shm = self._shm
         for name, text, actor, word in (
             ("etcd_disk_wal_fsync_duration_seconds", "fsyncs.", "raft-node", RaftMetric.FSYNC),
             (
@@ -429,7 +429,7 @@ class MemberCollector:
                 SnapshotterMetric.CHECKPOINT,
             ),
         ):
-            counts, total = Histogram(board, actor, word).read()
+            counts, total = Histogram(shm, actor, word).read()
             running = 0
             buckets = []
             bounds = [spelt(bound) for bound in (*BUCKET_SECONDS, inf)]
@@ -449,22 +449,22 @@ class MemberCollector:
             (CounterMetricFamily, "trouped_actor_handled", "Messages handled.", Cell.HANDLED),
             (CounterMetricFamily, "trouped_actor_batches", "Batches.", Cell.BATCHES),
         )
-        children = [name for name in self._board.names if name != "root"]
+        children = [name for name in self._shm.names if name != "root"]
         for family_type, name, text, cell in families:
             family = family_type(name, text, labels=("actor",))
             for actor in children:
-                family.add_metric((actor,), self._board.get(actor, cell))
+                family.add_metric((actor,), self._shm.get(actor, cell))
             yield family
         depth = GaugeMetricFamily("trouped_actor_mailbox_depth", "Depth.", labels=("actor",))
         for actor in children:
-            depth.add_metric((actor,), self._board.depth(actor))
+            depth.add_metric((actor,), self._shm.depth(actor))
         yield depth
-        yield from actor_families(self._board, self._memory)
-        known = [size for size in map(self._memory, self._board.names) if size >= 0]
-        yield from process_families(self._board, sum(known) if known else None)
+        yield from actor_families(self._shm, self._memory)
+        known = [size for size in map(self._memory, self._shm.names) if size >= 0]
+        yield from process_families(self._shm, sum(known) if known else None)
 
     def _edges(self) -> Iterator[Metric]:
-        board = self._board
+        shm = self._shm
         for name, text, word in (
             ("trouped_edge_sent", "Messages of the living stream.", Edge.SENT),
             ("trouped_edge_items", "Requests in messages sent.", Edge.SENT_ITEMS),
@@ -472,18 +472,18 @@ class MemberCollector:
             ("trouped_edge_gaps", "Gaps seen by the receiver.", Edge.GAPS),
         ):
             family = CounterMetricFamily(name, text, labels=("from", "to"))
-            for sender in board.names:
-                for receiver in board.names:
-                    value = board.words[board.edge(sender, receiver) + word]
+            for sender in shm.names:
+                for receiver in shm.names:
+                    value = shm.slots[shm.edge(sender, receiver) + word]
                     if value:
                         family.add_metric((sender, receiver), value)
             yield family
         lost = CounterMetricFamily(
             "trouped_edge_lost", "Messages of dead streams.", labels=("from", "to")
         )
-        for sender in board.names:
-            for receiver in board.names:
-                if value := board.lost(sender, receiver):
+        for sender in shm.names:
+            for receiver in shm.names:
+                if value := shm.lost(sender, receiver):
                     lost.add_metric((sender, receiver), value)
         yield lost
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from trouped.actors.shared.layout import GatewayMetric
 from trouped.net.grpc.connection import Method
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 CODES: Final = 32
 STARTED: Final = 31
@@ -26,24 +26,24 @@ PAIRS_MAX: Final = (GatewayMetric.REQUEST_TIMES - GatewayMetric.CALLS) // 2
 class CallCounts:
     """One gateway's counts, and the sum over all. What finds no free pair is not counted."""
 
-    def __init__(self, board: Board, name: str, router: Mapping[bytes, Method]) -> None:
-        self._words = board.words
+    def __init__(self, shm: SharedTable, name: str, router: Mapping[bytes, Method]) -> None:
+        self._shm_slots = shm.slots
         self._methods = [router[path] for path in sorted(router)]
         self._paths = [path.decode() for path in sorted(router)]
-        self._own = board.block(name) + Cell.METRICS + GatewayMetric.CALLS
+        self._own = shm.block(name) + Cell.METRICS + GatewayMetric.CALLS
         self._blocks = [
-            board.block(other) + Cell.METRICS + GatewayMetric.CALLS
-            for other in board.names
+            shm.block(other) + Cell.METRICS + GatewayMetric.CALLS
+            for other in shm.names
             if other.startswith("gateway-")
         ]
-        self._expired = board.block(name) + Cell.METRICS + GatewayMetric.EXPIRED
-        self._expired_before = board.words[self._expired]
+        self._expired = shm.block(name) + Cell.METRICS + GatewayMetric.EXPIRED
+        self._expired_before = shm.slots[self._expired]
         self._places: dict[int, tuple[int, int]] = {}  # what -> (word of the count, count before)
         for what, place in self._pairs(self._own):
-            self._places[what] = place, self._words[place]
+            self._places[what] = place, self._shm_slots[place]
 
     def _pairs(self, block: int) -> list[tuple[int, int]]:
-        words = self._words
+        words = self._shm_slots
         found = []
         for pair in range(block, block + 2 * PAIRS_MAX, 2):
             if not words[pair]:
@@ -54,7 +54,7 @@ class CallCounts:
     def publish(self) -> None:
         """Bring this gateway's words up to date; takes microseconds."""
         expired = sum(method.expired for method in self._methods)
-        self._words[self._expired] = self._expired_before + expired
+        self._shm_slots[self._expired] = self._expired_before + expired
         for place, method in enumerate(self._methods):
             if method.started:
                 first = 1 + place * CODES
@@ -83,8 +83,8 @@ class CallCounts:
                 return
             pair = self._own + 2 * len(self._places)
             known = self._places[what] = pair + 1, 0
-            self._words[pair] = what
-        self._words[known[0]] = known[1] + count
+            self._shm_slots[pair] = what
+        self._shm_slots[known[0]] = known[1] + count
 
     def total(self) -> dict[Call, dict[int, int]]:
         """Return, for each method, how often each code (or STARTED...) came in this member."""
@@ -99,5 +99,5 @@ class CallCounts:
                 if method < len(self._paths):
                     call = self._paths[method], self._methods[method].kind.value
                     counts = total.setdefault(call, {})
-                    counts[code] = counts.get(code, 0) + self._words[place]
+                    counts[code] = counts.get(code, 0) + self._shm_slots[place]
         return total

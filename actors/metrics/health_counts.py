@@ -10,7 +10,7 @@ import time
 from typing import Final
 
 from trouped.actors.shared.layout import GatewayMetric
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 LIVEZ: Final = ("serializable_read",)
 READYZ: Final = ("data_corruption", "serializable_read", "linearizable_read", "non_learner")
@@ -26,24 +26,24 @@ _PLACES: Final = {
 class CheckCounts:
     """The counts of one gateway; its successor goes on with them."""
 
-    def __init__(self, board: Board, name: str) -> None:
-        self._words = board.words
-        self._own = board.block(name) + Cell.METRICS
+    def __init__(self, shm: SharedTable, name: str) -> None:
+        self._shm_slots = shm.slots
+        self._own = shm.block(name) + Cell.METRICS
 
     def note(self, page: str, check: str, *, passed: bool) -> None:
         """Count a check that was made."""
         place = self._own + _PLACES[page, check]
-        self._words[place + (not passed)] += 1
-        self._words[place + 2] = time.monotonic_ns() & ~1 | passed
+        self._shm_slots[place + (not passed)] += 1
+        self._shm_slots[place + 2] = time.monotonic_ns() & ~1 | passed
 
 
-def total(board: Board) -> dict[tuple[str, str], tuple[int, int, bool]]:
+def total(shm: SharedTable) -> dict[tuple[str, str], tuple[int, int, bool]]:
     """Return (page, check) -> how often it passed and failed, and whether it passed last."""
     found = {}
-    gateways = [board.block(name) for name in board.names if name.startswith("gateway-")]
+    gateways = [shm.block(name) for name in shm.names if name.startswith("gateway-")]
     for check, place in _PLACES.items():
         passed, failed, last = (
-            [board.words[block + Cell.METRICS + place + word] for block in gateways]
+            [shm.slots[block + Cell.METRICS + place + word] for block in gateways]
             for word in range(_WORDS)
         )
         if any(last):

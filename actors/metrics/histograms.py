@@ -16,7 +16,7 @@ from trouped.actors.shared.layout import (
     Timings,
     TransportMetric,
 )
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
@@ -76,27 +76,29 @@ def doubling(first: float, size: int) -> tuple[float, ...]:
     return tuple(first * 2**power for power in range(size))
 
 
-def compaction_pause(board: Board) -> Timing:
+def compaction_pause(shm: SharedTable) -> Timing:
     """How long the applier took for each slice of pruning, with its waiting for its turn."""
-    return Timing(board, "compactor", CompactorMetric.PAUSE, doubling(0.001, 13))
+    return Timing(shm, "compactor", CompactorMetric.PAUSE, doubling(0.001, 13))
 
 
-def compaction_total(board: Board) -> Timing:
+def compaction_total(shm: SharedTable) -> Timing:
     """How long each pruning took from beginning to end."""
-    return Timing(board, "compactor", CompactorMetric.TOTAL, doubling(0.1, 14))
+    return Timing(shm, "compactor", CompactorMetric.TOTAL, doubling(0.1, 14))
 
 
-def defragmentations(board: Board) -> Timing:
+def defragmentations(shm: SharedTable) -> Timing:
     """How long each defragmentation took, with the pruning it waited for."""
-    return Timing(board, "compactor", CompactorMetric.DEFRAG, doubling(0.1, 13))
+    return Timing(shm, "compactor", CompactorMetric.DEFRAG, doubling(0.1, 13))
 
 
-def hash_times(board: Board, gateway: str, word: GatewayMetric = GatewayMetric.HASH_REV) -> Timing:
+def hash_times(
+    shm: SharedTable, gateway: str, word: GatewayMetric = GatewayMetric.HASH_REV
+) -> Timing:
     """How long HashKV took at one gateway; or Hash, whose word is GatewayMetric.HASH."""
-    return Timing(board, gateway, word, doubling(0.01, 15))
+    return Timing(shm, gateway, word, doubling(0.01, 15))
 
 
-def round_trips(board: Board) -> Timings:
+def round_trips(shm: SharedTable) -> Timings:
     """How long answers to pings take, by peer."""
     bounds = doubling(0.0001, 16)
-    return Timings(board, "transport", TransportMetric.ROUND_TRIPS, PEER_SLOTS, bounds)
+    return Timings(shm, "transport", TransportMetric.ROUND_TRIPS, PEER_SLOTS, bounds)

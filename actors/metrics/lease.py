@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from trouped.actors.metrics.histograms import spelt
 from trouped.actors.shared.layout import ApplierMetric, LessorMetric
 from trouped.kv.lease_ops import LeaseEvent, LeaseFact
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
@@ -21,13 +21,13 @@ TTL_BOUNDS: Final = tuple(1 << power for power in range(24))
 class LeaseCounts:
     """The applier's words about leases: a count of TTLs per bucket, +Inf, then their sum."""
 
-    def __init__(self, board: Board, name: str) -> None:
-        self._words = board.words
-        self._block = board.block(name) + Cell.METRICS
+    def __init__(self, shm: SharedTable, name: str) -> None:
+        self._shm_slots = shm.slots
+        self._block = shm.block(name) + Cell.METRICS
 
     def note(self, facts: Iterable[LeaseFact]) -> None:
         """Count what a batch did."""
-        words, block = self._words, self._block
+        words, block = self._shm_slots, self._block
         for event, _, seconds, _ in facts:
             if event == LeaseEvent.GRANTED:
                 words[block + ApplierMetric.LEASES_GRANTED] += 1
@@ -42,10 +42,10 @@ class LeaseCounts:
         """Return the count of each bucket (not cumulative) and the sum in seconds."""
         first = self._block + ApplierMetric.LEASE_TTL
         size = len(TTL_BOUNDS) + 1
-        return [self._words[first + i] for i in range(size)], self._words[first + size]
+        return [self._shm_slots[first + i] for i in range(size)], self._shm_slots[first + size]
 
 
-def lease_families(board: Board) -> Iterator[Metric]:
+def lease_families(shm: SharedTable) -> Iterator[Metric]:
     """Yield the metric families that are about leases."""
     from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 
@@ -76,8 +76,8 @@ def lease_families(board: Board) -> Iterator[Metric]:
         ),
     )
     for name, text, actor, word in counters:
-        yield CounterMetricFamily(name, text, value=board.get(actor, Cell.METRICS + word))
-    counts, total = LeaseCounts(board, "applier").ttls()
+        yield CounterMetricFamily(name, text, value=shm.get(actor, Cell.METRICS + word))
+    counts, total = LeaseCounts(shm, "applier").ttls()
     running = 0
     buckets = []
     for bound, count in zip([*map(spelt, TTL_BOUNDS), "+Inf"], counts, strict=True):

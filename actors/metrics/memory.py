@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from trouped.observe.member_view import pss_bytes
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 CROWD_SECONDS: Final = 0.1
 FRESH_SECONDS: Final = 5.0
@@ -34,12 +34,14 @@ class Loop(Protocol):
 class ActorMemory:
     """Used by the event loop; one thread at a time reads for it."""
 
-    def __init__(self, board: Board, loop: Loop, look: Callable[[], None] | None = None) -> None:
+    def __init__(
+        self, shm: SharedTable, loop: Loop, look: Callable[[], None] | None = None
+    ) -> None:
         """`look()` is called on the thread too, for every scrape but those of a crowd."""
         self._look_too = look
-        self._board = board
+        self._shm = shm
         self._loop = loop
-        self._names = board.names
+        self._names = shm.names
         self._read: dict[str, tuple[int, int]] = {}  # by actor: pid, bytes
         self._read_at = -FRESH_SECONDS
         self._looked_at = -CROWD_SECONDS
@@ -73,7 +75,7 @@ class ActorMemory:
         )
 
     def _pid(self, name: str) -> int:
-        return self._board.get(name, Cell.PID)
+        return self._shm.get(name, Cell.PID)
 
     def _give_up(self, done: Callable[[], None]) -> None:
         if done in self._waiting:

@@ -9,7 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from trouped.actors.metrics.histograms import round_trips, timings
 from trouped.actors.shared.layout import PEER_SLOTS, PeerMetric, TransportMetric
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 _BY_PEER: Final = (
     (
@@ -34,13 +34,13 @@ _BY_PEER: Final = (
 """Counters: name, text, label of the peer, the words that are summed."""
 
 
-def peer_families(board: Board, member_id: int, members: Collection[int]) -> Iterator[Metric]:
+def peer_families(shm: SharedTable, member_id: int, members: Collection[int]) -> Iterator[Metric]:
     """Yield etcd's families of the network between members, one sample for each peer.
 
     All `members` are known to this one, itself too.
     """
     own, both = f"{member_id:x}", ("Local", "Remote")
-    peers = dict(_peers(board))
+    peers = dict(_peers(shm))
     known = GaugeMetricFamily("etcd_network_known_peers", "Members of the cluster.", labels=both)
     for member in members:
         known.add_metric((own, f"{member:x}"), 1)
@@ -64,16 +64,14 @@ def peer_families(board: Board, member_id: int, members: Collection[int]) -> Ite
         "From a ping to its answer.",
         ("To",),
         lambda peer: (f"{peer:x}",),
-        round_trips(board),
+        round_trips(shm),
     )
 
 
-def _peers(board: Board) -> Iterator[tuple[str, list[int]]]:
+def _peers(shm: SharedTable) -> Iterator[tuple[str, list[int]]]:
     """Yield (id, words) of each peer."""
     first = Cell.METRICS + TransportMetric.PEERS
     for slot in range(PEER_SLOTS):
-        words = [
-            board.get("transport", first + slot * len(PeerMetric) + word) for word in PeerMetric
-        ]
+        words = [shm.get("transport", first + slot * len(PeerMetric) + word) for word in PeerMetric]
         if words[PeerMetric.ID]:
             yield f"{words[PeerMetric.ID]:x}", words

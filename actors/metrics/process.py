@@ -20,7 +20,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 
 from trouped.base.records import frozen
 from trouped.observe.member_view import process_stat
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 _TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 _UNLIMITED: Final = float(1 << 64)
@@ -56,10 +56,10 @@ def scarcest(pids: Iterable[int]) -> Descriptors | None:
     return max(found, key=lambda each: each.share, default=None)
 
 
-def process_families(board: Board, memory_bytes: int | None) -> Iterator[Metric]:
+def process_families(shm: SharedTable, memory_bytes: int | None) -> Iterator[Metric]:
     """Yield the families; `memory_bytes` None: not known."""
-    root = board.get("root", Cell.PID)
-    pids = {root, *_children(root), *(board.get(name, Cell.PID) for name in board.names)} - {0}
+    root = shm.get("root", Cell.PID)
+    pids = {root, *_children(root), *(shm.get(name, Cell.PID) for name in shm.names)} - {0}
     stats = {pid: stat for pid in pids if (stat := process_stat(pid))}
     ticks = sum(int(stat[11]) + int(stat[12]) for stat in stats.values())
     if root in stats:

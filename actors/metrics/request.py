@@ -21,7 +21,7 @@ from trouped.kv.errors import Code
 from trouped.kv.operations import Operation
 from trouped.net.grpc.connection import Method
 from trouped.transport.shm.latency import Durations, Latency, read
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
@@ -109,7 +109,7 @@ class RequestTimes:
 
     def __init__(
         self,
-        board: Board,
+        shm: SharedTable,
         name: str,
         router: Mapping[bytes, Method],
         txns: Callable[[], int],
@@ -122,16 +122,16 @@ class RequestTimes:
         """
         self._txns = txns
         self._written = 0
-        self._board, self._name = board, name
+        self._shm, self._name = shm, name
         self._paths = sorted(router)
         self._methods = {path: router[path] for path in self._paths if router[path].is_unary}
         self._types = {kind.path: (place, kind) for place, kind in enumerate(TYPES)}
         self._extensive = extensive
         self._before = {path: tuple(method.handled) for path, method in self._methods.items()}
-        self._turns = read(board, name, Latency.FLUSH)
+        self._turns = read(shm, name, Latency.FLUSH)
         self._answered: list[Answered] = []
         self._scans: dict[bytes, list[float]] = {}
-        self._requests, self._ranges, self._handling = gateway_timings(board, name)
+        self._requests, self._ranges, self._handling = gateway_timings(shm, name)
 
     def answered(self, found: Iterable[Answered]) -> None:
         """Take what was answered lately."""
@@ -145,7 +145,7 @@ class RequestTimes:
         """Spread the calls that have ended since the last time. To be called once a second."""
         answered, self._answered = self._answered, []
         scans, self._scans = self._scans, {}
-        before, self._turns = self._turns, read(self._board, self._name, Latency.FLUSH)
+        before, self._turns = self._turns, read(self._shm, self._name, Latency.FLUSH)
         served = turns(self._turns.since(before))
         for path, method in self._methods.items():
             handled = tuple(method.handled)
@@ -212,13 +212,13 @@ class RequestTimes:
                 self._ranges.observe(success, seconds, count)
 
 
-def gateway_timings(board: Board, name: str) -> tuple[Timings, Timings, Timings]:
+def gateway_timings(shm: SharedTable, name: str) -> tuple[Timings, Timings, Timings]:
     """Return a gateway's histograms: of types, of ranges, of methods."""
     words = GatewayMetric.REQUEST_TIMES, GatewayMetric.RANGE_TIMES, GatewayMetric.HANDLING_TIMES
     slots = (words[1] - words[0]) // SLOT_WORDS, 2, 32
     bounds = BUCKET_SECONDS, RANGE_SECONDS, HANDLING_SECONDS
     first, second, third = (
-        Timings(board, name, *each) for each in zip(words, slots, bounds, strict=True)
+        Timings(shm, name, *each) for each in zip(words, slots, bounds, strict=True)
     )
     return first, second, third
 
@@ -230,10 +230,10 @@ def _type(what: int) -> tuple[str, str]:
 
 
 def request_families(
-    board: Board, gateways: Sequence[str], calls: Sequence[tuple[str, str]], *, extensive: bool
+    shm: SharedTable, gateways: Sequence[str], calls: Sequence[tuple[str, str]], *, extensive: bool
 ) -> Iterator[Metric]:
     """Yield the families of all gateways together; `calls` are all (path, kind), sorted."""
-    types, ranges, handling = zip(*(gateway_timings(board, name) for name in gateways), strict=True)
+    types, ranges, handling = zip(*(gateway_timings(shm, name) for name in gateways), strict=True)
     yield timings(
         "etcd_server_request_duration_seconds",
         "Requests by type, from their arrival to the answer.",

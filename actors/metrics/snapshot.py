@@ -14,7 +14,7 @@ from trouped.actors.shared.layout import (
     Timing,
     Timings,
 )
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric
@@ -81,44 +81,44 @@ _COUNTERS: Final = (
 )
 
 
-def snapshot_times(board: Board, word: SnapshotterMetric) -> Timing:
+def snapshot_times(shm: SharedTable, word: SnapshotterMetric) -> Timing:
     """Return one of the snapshotter's histograms, in etcd's buckets."""
-    return Timing(board, "snapshotter", word, _BOUNDS[word])
+    return Timing(shm, "snapshotter", word, _BOUNDS[word])
 
 
 class PeerSnapshots:
     """Transfers by the member at their other end: how long they took, or that they failed."""
 
-    def __init__(self, board: Board, place: int) -> None:
+    def __init__(self, shm: SharedTable, place: int) -> None:
         """`place` is one of _PEERS."""
         size = PEER_SLOTS * SLOT_WORDS
         first = SnapshotterMetric.PEERS + place * size
         bounds = _BOUNDS[SnapshotterMetric.SEND]
-        self.times = Timings(board, "snapshotter", first, PEER_SLOTS, bounds)
-        self.failures = Timings(board, "snapshotter", first + size, PEER_SLOTS, ())
+        self.times = Timings(shm, "snapshotter", first, PEER_SLOTS, bounds)
+        self.failures = Timings(shm, "snapshotter", first + size, PEER_SLOTS, ())
 
 
-def sends(board: Board) -> PeerSnapshots:
+def sends(shm: SharedTable) -> PeerSnapshots:
     """Return what is counted of snapshots sent."""
-    return PeerSnapshots(board, _PEERS[0][2])
+    return PeerSnapshots(shm, _PEERS[0][2])
 
 
-def receives(board: Board) -> PeerSnapshots:
+def receives(shm: SharedTable) -> PeerSnapshots:
     """Return what is counted of snapshots received."""
-    return PeerSnapshots(board, _PEERS[1][2])
+    return PeerSnapshots(shm, _PEERS[1][2])
 
 
-def _peer_families(board: Board) -> Iterator[Metric]:
+def _peer_families(shm: SharedTable) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily, Metric
 
-    first = board.block("snapshotter") + Cell.METRICS
+    first = shm.block("snapshotter") + Cell.METRICS
     receivers = first + SnapshotterMetric.RECEIVERS
     under_way = {
-        "send": set(board.words[receivers : receivers + PEER_SLOTS]),
-        "receive": {board.words[first + SnapshotterMetric.SENDER]},
+        "send": set(shm.slots[receivers : receivers + PEER_SLOTS]),
+        "receive": {shm.slots[first + SnapshotterMetric.SENDER]},
     }
     for way, label, place in _PEERS:
-        known = PeerSnapshots(board, place)
+        known = PeerSnapshots(shm, place)
         times, failures = known.times.read(), known.failures.read()
         for ending, found in (("success", times), ("failures", failures)):
             name = f"etcd_network_snapshot_{way}_{ending}"
@@ -143,12 +143,12 @@ def _peer_families(board: Board) -> Iterator[Metric]:
         )
 
 
-def snapshot_families(board: Board) -> Iterator[Metric]:
+def snapshot_families(shm: SharedTable) -> Iterator[Metric]:
     """Yield the metric families that are about snapshots."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     def word(number: SnapshotterMetric) -> int:
-        return board.get("snapshotter", Cell.METRICS + number)
+        return shm.get("snapshotter", Cell.METRICS + number)
 
     for name, text, number in _GAUGES:
         yield GaugeMetricFamily(name, text, value=word(number))
@@ -157,8 +157,8 @@ def snapshot_families(board: Board) -> Iterator[Metric]:
     yield CounterMetricFamily(
         "trouped_snapshot_installs",
         "Received snapshots that the database went over to.",
-        value=board.get("applier", Cell.METRICS + ApplierMetric.INSTALLS),
+        value=shm.get("applier", Cell.METRICS + ApplierMetric.INSTALLS),
     )
     for name, text, number in _HISTOGRAMS:
-        yield histogram(name, text, snapshot_times(board, number))
-    yield from _peer_families(board)
+        yield histogram(name, text, snapshot_times(shm, number))
+    yield from _peer_families(shm)

@@ -9,18 +9,18 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from trouped.actors.shared.layout import ApplierMetric, GatewayMetric
 from trouped.kv.v2.text import ACTIONS
 from trouped.kv.v2.tree import COUNTED
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 
-def v2_families(board: Board) -> Iterator[Metric]:
+def v2_families(shm: SharedTable) -> Iterator[Metric]:
     """Yield etcd's families of that store; requests that were refused count too."""
-    gateways = [name for name in board.names if name.startswith("gateway-")]
+    gateways = [name for name in shm.names if name.startswith("gateway-")]
 
     def of_gateways(word: GatewayMetric) -> int:
-        return sum(board.get(name, Cell.METRICS + word) for name in gateways)
+        return sum(shm.get(name, Cell.METRICS + word) for name in gateways)
 
-    first = board.block("applier") + Cell.METRICS + ApplierMetric.V2_COUNTS
-    counts = board.words[first : first + 2 * len(COUNTED) + 1]
+    first = shm.block("applier") + Cell.METRICS + ApplierMetric.V2_COUNTS
+    counts = shm.slots[first : first + 2 * len(COUNTED) + 1]
     recursive = of_gateways(GatewayMetric.V2_GETS_RECURSIVE)
     gets = of_gateways(GatewayMetric.V2_GETS) + of_gateways(GatewayMetric.V2_GETS_FAILED)
     prefix = "etcd_debugging_store_"

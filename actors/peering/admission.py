@@ -20,7 +20,7 @@ from collections.abc import Callable
 from typing import Final
 
 from trouped.storage.fs.failures import LostDataError
-from trouped.transport.peers.frame import Standing
+from trouped.transport.peers.frame import MembershipStatus
 
 REMOVED_EXIT_CODE: Final = 79
 LEAVE_SECONDS: Final = 1.0
@@ -47,13 +47,13 @@ class Admission:
         """Tell whether it may take part by now. Raises LostDataError if it never may."""
         if self._asks:
             standing = self._standing()
-            if standing == Standing.BOOTSTRAPPED:
+            if standing == MembershipStatus.BOOTSTRAPPED:
                 raise LostDataError(
                     f"member {self._member_id:x} has already been bootstrapped: this data "
                     "directory is not the one it had. With --unsafe-rejoin it takes part all the "
                     "same, and what was acknowledged with its help may be lost"
                 )
-            self._asks = standing == Standing.UNKNOWN
+            self._asks = standing == MembershipStatus.UNKNOWN
         return not self._asks
 
     def removed(self, now: float) -> None:
@@ -62,5 +62,7 @@ class Admission:
 
     def look(self, now: float) -> None:
         """Raise MemberRemovedError when it is time to go."""
-        if self._standing() == Standing.REMOVED or (self._leave_at and now >= self._leave_at):
+        if self._standing() == MembershipStatus.REMOVED or (
+            self._leave_at and now >= self._leave_at
+        ):
             raise MemberRemovedError

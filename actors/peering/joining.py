@@ -14,7 +14,7 @@ from typing import Final
 from trouped.storage.fs.failures import LostDataError
 from trouped.storage.fs.files import default_files, write_durably
 from trouped.transport.local.context import ActorContext
-from trouped.transport.peers.membership.announce import Invitation
+from trouped.transport.peers.membership.announce import JoinInfo
 
 FILE: Final = "invitation"
 
@@ -24,15 +24,15 @@ def is_invited(data_dir: Path) -> bool:
     return (data_dir / "member" / FILE).exists()
 
 
-def invite(data_dir: Path, invitation: Invitation) -> None:
+def invite(data_dir: Path, invitation: JoinInfo) -> None:
     """Write down who a member is; an earlier word is replaced."""
     write_durably(data_dir / "member" / FILE, invitation.encode(), default_files())
 
 
-def read_invitation(data_dir: Path) -> Invitation:
+def read_invitation(data_dir: Path) -> JoinInfo:
     """Return what was written down. Raises LostDataError if nothing was."""
     try:
-        return Invitation.decode((data_dir / "member" / FILE).read_bytes())
+        return JoinInfo.decode((data_dir / "member" / FILE).read_bytes())
     except FileNotFoundError:
         raise LostDataError("the log is gone, and nothing says who this member is") from None
 

@@ -31,7 +31,7 @@ from trouped.net.tls.certificates import (
 from trouped.net.tls.handshake_errors import reason_of
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.tcp.connection import RefusedError
-from trouped.transport.peers.zeromq.tls_tunnel import ENDED, DoorSettings
+from trouped.transport.peers.zeromq.tls_tunnel import ENDED, TunnelSettings
 
 
 def sort_listeners(
@@ -166,12 +166,12 @@ class PeerTls:
         return self.pages.answer(head)
 
 
-def door_settings(
+def tunnel_settings(
     tls: PeerTls, config: ActorConfig, data_dir: Path, folder: Path, secure: tuple[int, ...]
-) -> DoorSettings:
+) -> TunnelSettings:
     """Return how a member speaks TLS; `secure` are the sockets on which it listens for it."""
     is_unsafe = config.unsafe_peer_plaintext
-    return DoorSettings(
+    return TunnelSettings(
         folder=folder,
         security=tls,
         descriptors=secure,

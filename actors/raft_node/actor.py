@@ -185,7 +185,7 @@ class RaftNode(ReadyActor):
             self._direct = Direct(
                 self,
                 self.actor_inbox,
-                self.board,
+                self.shm,
                 self.context.run_dir,
                 (self._cluster_id, self._id),
                 Timing(self._tick_length, self._election_timeout),
@@ -343,7 +343,7 @@ class RaftNode(ReadyActor):
 
     def _take_up(self) -> None:
         """Give raft what clients ask for; while nobody leads it waits here, if there is room."""
-        dropped, again = self._intake.take_up(time.monotonic())
+        dropped, again = self._intake.submit_pending(time.monotonic())
         if dropped:
             self.count(RaftMetric.PROPOSALS_FAILED, dropped)
         self.actor_inbox.wake_at(again)
@@ -358,7 +358,7 @@ class RaftNode(ReadyActor):
     # --- what the board and others are told ------------------------------------------------------
 
     def _note_sole_voter(self) -> None:
-        """Say whether a view of the database is fresh by itself (see MemberWords.is_sole_voter)."""
+        """Say whether a view of the database is fresh by itself (see SharedMemberStatus.is_sole_voter)."""
         sole = (
             self._node.is_leader
             # A learner may acknowledge what is not applied here yet.

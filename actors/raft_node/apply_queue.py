@@ -26,7 +26,7 @@ UNHURRIED_SECONDS_MAX: Final = 0.1  # while more is committed all the time
 UNHURRIED_ENTRIES_MAX: Final = 1000
 
 
-class Feed:
+class ApplyQueue:
     """See the module docstring."""
 
     def __init__(

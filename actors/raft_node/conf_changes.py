@@ -12,7 +12,7 @@ A leader does not remove itself: it hands leadership over, and the next one is a
 from __future__ import annotations
 
 from trouped.actors.raft_node.elections import hand_over
-from trouped.actors.shared.peer_status import PeerWords
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.kv.cluster import check_member_change, decode_member_change
 from trouped.kv.errors import EtcdError
 from trouped.raft.conf_change import decode
@@ -25,7 +25,7 @@ from trouped.transport.local.context import ActorContext
 class ChangesTaken:
     """See the module docstring. Knows no clock."""
 
-    def __init__(self, node: RawNode, context: ActorContext, peers: PeerWords) -> None:
+    def __init__(self, node: RawNode, context: ActorContext, peers: PeerStatus) -> None:
         self._node = node
         self._directory = context.data_dir / "member" / "db"
         self._learners_max = context.config.max_learners

@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from trouped.actors.shared.peer_status import PeerWords
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.base.records import message
 from trouped.raft.raw_node import RawNode
 
@@ -124,7 +124,7 @@ class Elections:
             for _ in range(raft.election_timeout - 2 - raft.election_elapsed):
                 self._node.tick_quiesced()
 
-    def leave(self, peers: PeerWords) -> int:
+    def leave(self, peers: PeerStatus) -> int:
         """Begin to stop; return the member that leadership goes to, 0 if to nobody."""
         self._leave_by = time.monotonic()
         to = hand_over(self._node, peers) if self._node.is_leader else 0
@@ -141,7 +141,7 @@ class Elections:
         return now + LEAVE_POLL_SECONDS
 
 
-def hand_over(node: RawNode, peers: PeerWords) -> int:
+def hand_over(node: RawNode, peers: PeerStatus) -> int:
     """Give leadership to the voter connected longest; return it, 0 if there is none."""
     to = peers.longest_active(node.raft.tracker.config.voters - {node.raft.id})
     if to:

@@ -16,7 +16,7 @@ from trouped.actors.runtime.boottime import boottime_ns
 GRANT_CONTEXT = b"grant"
 
 
-class Granting:
+class LeaderLease:
     """Asks for a round every third of an election timeout and makes a grant of its answer."""
 
     def __init__(self, election_timeout: float, heartbeat: float) -> None:

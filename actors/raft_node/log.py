@@ -29,7 +29,7 @@ from trouped.raft.messages import AfterAppend
 from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata
 from trouped.storage.wal.errors import WalSpaceError
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 MEMORY_BYTES_MAX: Final = 32 << 20
 TAIL_BYTES: Final = 16 << 20
@@ -42,8 +42,8 @@ SPACE_RETRY_SECONDS: Final = 0.05
 class Fsyncs(Histogram):
     """How long syncs took; the recorder has those that were long enough to be waited for."""
 
-    def __init__(self, board: Board, name: str, observer: Observer) -> None:
-        super().__init__(board, name, RaftMetric.FSYNC)
+    def __init__(self, shm: SharedTable, name: str, observer: Observer) -> None:
+        super().__init__(shm, name, RaftMetric.FSYNC)
         self._observer = observer
 
     def observe(self, nanoseconds: int) -> None:

@@ -28,7 +28,7 @@ from trouped.transport.peers.reject_log import GUEST_REFUSED, remote_of
 from trouped.transport.peers.tcp.connection import Inbound, Outbound, Place
 from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
 from trouped.transport.peers.zeromq.connection import Poll, Timing
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 if TYPE_CHECKING:
     from trouped.transport.peers.zeromq.tls_tunnel import Security
@@ -89,7 +89,7 @@ class Direct:
         self,
         owner: Owner,
         poll: Poll,
-        board: Board,
+        shm: SharedTable,
         run_dir: Path,
         identity: tuple[int, int],
         timing: Timing,
@@ -99,9 +99,9 @@ class Direct:
         self._owner = owner
         self._poll = poll
         self._identity = identity
-        self._words = board.words
-        self._first = board.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT
-        self._shared = RaftStateWriter(board)
+        self._shm_slots = shm.slots
+        self._first = shm.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT
+        self._shared = RaftStateWriter(shm)
         self._slots: dict[int, int] = {}
         self._places: tuple[Place, ...] = ()
         self._ways: dict[int, list[_Way]] = {}
@@ -111,8 +111,8 @@ class Direct:
         self._poll.watch(self._handshakes.inbox, self._handed)
         for slot in range(PEER_SLOTS):  # as the incarnation before has left them
             word = self._first + slot * len(DirectMetric)
-            self._words[word + DirectMetric.OUTBOUND] = 0
-            self._words[word + DirectMetric.INBOUND] = 0
+            self._shm_slots[word + DirectMetric.OUTBOUND] = 0
+            self._shm_slots[word + DirectMetric.INBOUND] = 0
 
     # ---- sending ----
 
@@ -153,7 +153,7 @@ class Direct:
         except OSError:
             self._lose(member, outbound)
             return False
-        words, slot = self._words, self._slot(member)
+        words, slot = self._shm_slots, self._slot(member)
         words[slot + _SENT_BYTES] += size
         words[slot + _SENT] += 1
         words[slot + _SENT_ITEMS] += len(payloads)
@@ -166,9 +166,9 @@ class Direct:
 
     def _count(self, member: int, size: int, dropped: int) -> None:
         slot = self._slot(member)
-        self._words[slot + DirectMetric.SENT_BYTES] += size
+        self._shm_slots[slot + DirectMetric.SENT_BYTES] += size
         if dropped:
-            self._words[slot + DirectMetric.DROPPED] += dropped
+            self._shm_slots[slot + DirectMetric.DROPPED] += dropped
             self._owner.broken(member)
 
     def _watch(self, member: int, outbound: Outbound, events: int) -> None:
@@ -201,7 +201,7 @@ class Direct:
         way.outbound = None
         way.next_try = time.monotonic() + way.pause
         way.pause = min(2 * way.pause, PAUSE_SECONDS_MAX)
-        self._words[self._slot(member) + DirectMetric.FAILURES] += 1
+        self._shm_slots[self._slot(member) + DirectMetric.FAILURES] += 1
         self._count_ends(member)
         self._owner.broken(member)
         other = ways[Lane.APPEND].outbound
@@ -288,7 +288,7 @@ class Direct:
         payloads, size, goes_on = guest.read(self._is_for_us)
         sender = guest.sender
         if sender:
-            words, slot = self._words, self._slot(sender)
+            words, slot = self._shm_slots, self._slot(sender)
             words[slot + _RECEIVED_BYTES] += size
             self._shared.set_heard((slot - self._first) // _ROW, sender, time.monotonic_ns())
             words[slot + _HANDLED] += 1
@@ -316,9 +316,9 @@ class Direct:
     def _count_ends(self, member: int) -> None:
         slot = self._slot(member)
         up = [way for way in self._ways.get(member, ()) if way.outbound is not None]
-        self._words[slot + DirectMetric.OUTBOUND] = len(up)
+        self._shm_slots[slot + DirectMetric.OUTBOUND] = len(up)
         guests = [guest for guest in self._guests if guest.sender == member]
-        self._words[slot + DirectMetric.INBOUND] = len(guests)
+        self._shm_slots[slot + DirectMetric.INBOUND] = len(guests)
 
     def _close(self, end: Outbound | Inbound) -> None:
         self._poll.unwatch(end.socket.fileno())
@@ -328,7 +328,7 @@ class Direct:
         """Return the first word of a member's figures; a former member's are given up for it."""
         found = self._slots.get(member)
         if found is None:
-            size, words = len(DirectMetric), self._words
+            size, words = len(DirectMetric), self._shm_slots
             slots = range(self._first, self._first + PEER_SLOTS * size, size)
             found = next((slot for slot in slots if words[slot] == member), 0)
             if not found:

@@ -23,26 +23,26 @@ from trouped.actors.messages import (
     SendSnapshot,
 )
 from trouped.actors.peering.admission import Admission
-from trouped.actors.raft_node.apply_queue import Feed
+from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.batching.client_activity import Clients
 from trouped.actors.raft_node.batching.outbox import Outbox
 from trouped.actors.raft_node.batching.preferred_quorum import Quorum
-from trouped.actors.raft_node.batching.rounds import Intake
+from trouped.actors.raft_node.batching.rounds import RequestBatcher
 from trouped.actors.raft_node.conf_changes import ChangesTaken
 from trouped.actors.raft_node.core import make_core
 from trouped.actors.raft_node.elections import Elections
-from trouped.actors.raft_node.leader_lease import Granting
+from trouped.actors.raft_node.leader_lease import LeaderLease
 from trouped.actors.raft_node.log import FAST_SYNC_NS, Fsyncs, RaftLog
 from trouped.actors.raft_node.recovery import recover
 from trouped.actors.raft_node.reject_log import Refusals
-from trouped.actors.raft_node.roles import RoleWords
+from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.raft_node.snapshot_sends import Transfers
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.cpu_pressure import CpuWait
 from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.layout import Histogram, RaftMetric
-from trouped.actors.shared.peer_status import PeerWords
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
@@ -74,15 +74,15 @@ class ReadyActor(Actor):
         self._tick_length = config.heartbeat_interval_ms / 1000
         self._election_timeout = config.election_timeout_ms / 1000
         self._next_tick = time.monotonic() + self._tick_length
-        self._shared = RaftStateWriter(self.board)
-        self._applier = ApplierState(self.board)
-        self._transport = TransportState(self.board)
-        self._granting = Granting(self._election_timeout, self._tick_length)
+        self._shared = RaftStateWriter(self.shm)
+        self._applier = ApplierState(self.shm)
+        self._transport = TransportState(self.shm)
+        self._granting = LeaderLease(self._election_timeout, self._tick_length)
         timeouts = (self._tick_length, self._election_timeout)
-        self._words_of_role = RoleWords(self._shared, self.count, self.log, *timeouts)
-        self._peers = PeerWords(self.board)
+        self._words_of_role = RoleStatus(self._shared, self.count, self.log, *timeouts)
+        self._peers = PeerStatus(self.shm)
         self._requests = 0
-        self._clients = Clients(self.board)
+        self._clients = Clients(self.shm)
         self._refusals = Refusals(self.log, self.count)
         self._chance = random.SystemRandom()
         self._early_durable: Durable | None = None
@@ -110,8 +110,8 @@ class ReadyActor(Actor):
             max_wals=config.max_wals,
             out_of_space=LogSpace(self._shared, self.note_progress, self.log),
             watch=lambda descriptor: self.actor_inbox.watch(descriptor, self._synced),
-            syncs=Fsyncs(self.board, self.name, self.observer),
-            writes=Histogram(self.board, self.name, RaftMetric.WAL_WRITE),
+            syncs=Fsyncs(self.shm, self.name, self.observer),
+            writes=Histogram(self.shm, self.name, RaftMetric.WAL_WRITE),
             syncing=self._note_syncing,
         )
         self._storage = self._log.storage
@@ -122,7 +122,7 @@ class ReadyActor(Actor):
             lambda: self._transport.standing,
             asks=asks and not config.unsafe_rejoin,
         )
-        self._feed = Feed(self._storage, partial(self.send, "applier"), self._applier_open)
+        self._feed = ApplyQueue(self._storage, partial(self.send, "applier"), self._applier_open)
         self._term = self._storage.initial_state()[0].term
         self._feed.may_apply = recovered.applied_index
         self._node = node = make_core(
@@ -136,7 +136,9 @@ class ReadyActor(Actor):
         self._transfers = Transfers(node, self._send_snapshot, self.log)
         self._outbox = Outbox(self._send_peers, Quorum(node, self._id), self._tick_length)
         taken = ChangesTaken(node, self.context, self._peers)
-        self._intake = Intake(node, self._outbox, self._step, self._feed.remind, CpuWait(), taken)
+        self._intake = RequestBatcher(
+            node, self._outbox, self._step, self._feed.remind, CpuWait(), taken
+        )
         self._shared.member_id = self._id
         self._shared.cluster_id = self._cluster_id
         self.metric(RaftMetric.SNAPSHOT_INDEX, self._log.snapshot_index)
@@ -311,7 +313,7 @@ class ReadyActor(Actor):
             self._sole_voter = False
             self._shared.sole_voter = 0
             self._send_grant(self._granting.ended(self._term))
-        for name in self.board.names:
+        for name in self.shm.names:
             if name.startswith("gateway-") and self.links.is_open(name):
                 self.send(name, LeaderIs(leader, self._term), 0)
 

@@ -26,7 +26,7 @@ LICENCE_TIMEOUTS: Final = 2
 LATE_HEARTBEATS: Final = 2  # etcd counts one as failed that is later than that
 
 
-class RoleWords:
+class RoleStatus:
     """Writes the words of one raft node."""
 
     def __init__(

@@ -33,7 +33,7 @@ from trouped.transport.local.control import ControlServer, Handler
 from trouped.transport.local.log import Logger
 from trouped.transport.local.mailbox import Flush, Mailbox, Tick
 from trouped.transport.local.streams import Links, Welcome
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 H = TypeVar("H", bound=Callable[..., Any])
 NANOSECONDS: Final = 1_000_000_000
@@ -75,10 +75,10 @@ class Actor(pykka.ThreadingActor):
     def __init__(self, context: ActorContext) -> None:
         self.context = context
         self.name = context.name
-        self.board = Board(context.run_dir / "board")
+        self.shm = SharedTable(context.run_dir / "board")
         self.log = Logger(context.log_fd, context.name)
-        self._words = self.board.words
-        self._block = self.board.block(context.name)
+        self._shm_slots = self.shm.slots
+        self._block = self.shm.block(context.name)
         self._metrics = self._block + int(Cell.METRICS)
         self._tag = self._block + int(Cell.TAG)
         self._since = self._block + int(Cell.SINCE_NS)
@@ -87,18 +87,18 @@ class Actor(pykka.ThreadingActor):
         self._next_collection = time.monotonic() + COLLECTION_SECONDS
         self._batches_before = 0
         self.links = Links(
-            board=self.board,
+            shm=self.shm,
             name=context.name,
             incarnation=context.incarnation,
             run_dir=context.run_dir,
-            neighbours=neighbours(context.name, self.board.names),
+            neighbours=neighbours(context.name, self.shm.names),
             codec=codec,
             have=self.have,
             welcome=self.welcome,
             clock=time.monotonic,
             correlations=CORRELATIONS,
         )
-        self.observer = Observer(self.links, self.board, context.name)
+        self.observer = Observer(self.links, self.shm, context.name)
         self.troubled = False
         failpoints.arm(context.run_dir, self.note_progress)
         self.faults = ActorFaults(self, enabled=context.config.enable_faults)
@@ -108,7 +108,7 @@ class Actor(pykka.ThreadingActor):
         }
 
     def _create_actor_inbox(self) -> Mailbox:  # type: ignore[override]
-        return Mailbox(self.links, self.board, self.name, tick_seconds=self.tick_seconds)
+        return Mailbox(self.links, self.shm, self.name, tick_seconds=self.tick_seconds)
 
     def have(self, sender: str) -> int:
         """Return what this actor already holds of `sender`'s stream, for a Hello."""
@@ -124,11 +124,11 @@ class Actor(pykka.ThreadingActor):
 
     def metric(self, word: int, value: int) -> None:
         """Set one metric word of this actor."""
-        self._words[self._metrics + word] = value
+        self._shm_slots[self._metrics + word] = value
 
     def count(self, word: int, amount: int = 1) -> None:
         """Add to one metric word of this actor."""
-        self._words[self._metrics + word] += amount
+        self._shm_slots[self._metrics + word] += amount
 
     def _handle_receive(self, message: Any) -> Any:
         """See pykka: what an actor handles is none of the proxies' messages it asks after first."""
@@ -142,7 +142,7 @@ class Actor(pykka.ThreadingActor):
         if bound is None:
             raise UnexpectedMessageError(f"{type(self).__name__}: {type(message).__name__}")
         handler, tag = bound
-        words, observer = self._words, self.observer
+        words, observer = self._shm_slots, self.observer
         words[self._since] = began = time.monotonic_ns()
         words[self._tag] = tag
         slot = observer.begins(message, tag, began) if self.links.taken is not None else 0
@@ -157,15 +157,15 @@ class Actor(pykka.ThreadingActor):
 
     def note_progress(self) -> None:
         """Tell root that a long wait is not a stuck actor."""
-        self._words[self._block + Cell.SINCE_NS] = time.monotonic_ns()
-        self._words[self._block + Cell.LOOPS] += 1
+        self._shm_slots[self._block + Cell.SINCE_NS] = time.monotonic_ns()
+        self._shm_slots[self._block + Cell.LOOPS] += 1
 
     def collect_garbage(self, now: float) -> None:
         """Collect cycles now and then, all of them when idle; never in the middle of a batch."""
         if now < self._next_collection:
             return
         self._next_collection = now + COLLECTION_SECONDS
-        handled = self._words[self._block + Cell.BATCHES]
+        handled = self._shm_slots[self._block + Cell.BATCHES]
         idle = handled - self._batches_before < IDLE_BATCHES
         self._batches_before = handled
         gc.collect(2 if idle else 0)
@@ -242,7 +242,7 @@ class Actor(pykka.ThreadingActor):
         super()._actor_loop_setup()
         if self.failure is None:
             self.links.start()
-            self.board.set(self.name, Cell.STATE, State.RUNNING)
+            self.shm.set(self.name, Cell.STATE, State.RUNNING)
 
     def _actor_loop(self) -> None:
         control = ControlServer(

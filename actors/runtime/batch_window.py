@@ -21,7 +21,7 @@ WAIT_SECONDS_MAX: Final = 0.005
 PASSED_MAX: Final = 1023
 
 
-class Gathering:
+class BatchWindow:
     """Pieces of one kind. Knows no clock.
 
     Invariant: what waits goes on within WAIT_SECONDS_MAX, if `pause` is asked again when it said.

@@ -18,7 +18,7 @@ from trouped.actors.wire import WIRE, codec
 from trouped.transport.local.streams import Correlations, Links
 from trouped.transport.shm.latency import Latency
 from trouped.transport.shm.recorder import Kind
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 FLUSH_TAG: Final = 250
 TICK_TAG: Final = 251
@@ -68,11 +68,11 @@ CORRELATIONS: Final[Correlations] = {
 class Observer:
     """Watches one actor at work. `begins` and `ends` stand around every handler."""
 
-    def __init__(self, links: Links, board: Board, name: str) -> None:
+    def __init__(self, links: Links, shm: SharedTable, name: str) -> None:
         self._links = links
         self._recorder = links.recorder
-        self._words = board.words
-        first = board.latency(name)
+        self._shm_slots = shm.slots
+        first = shm.latency(name)
         # Plain numbers: an enum's member costs a tenth of all this each time it is used.
         self._wait = first + int(Latency.WAIT)
         self._work = first + int(Latency.WORK)
@@ -81,11 +81,11 @@ class Observer:
         self._work_ns = first + int(Latency.WORK_NS)
         self._flush_ns = first + int(Latency.FLUSH_NS)
         self._tick_ns = first + int(Latency.TICK_NS)
-        self._operations = board.block(name) + int(Cell.OPERATIONS)
-        self._words[self._operations] = 0
-        self._positions = {other: board.position(other) for other in board.names}
+        self._operations = shm.block(name) + int(Cell.OPERATIONS)
+        self._shm_slots[self._operations] = 0
+        self._positions = {other: shm.position(other) for other in shm.names}
         self._correlations = links.correlations
-        self._position = board.position(name)
+        self._position = shm.position(name)
         self._pending = False
         self.taps = Taps(links, self._position)
 
@@ -102,7 +102,7 @@ class Observer:
         self._pending = True
         sender, _, items, sent_ns, sequence, size = taken
         wait = max(0, began - sent_ns)
-        words = self._words
+        words = self._shm_slots
         words[self._wait + wait.bit_length()] += 1
         words[self._wait_ns] += wait
         correlate = self._correlations.get(type(message))
@@ -125,7 +125,7 @@ class Observer:
         if not self._recorder.enabled:
             return
         work = time.monotonic_ns() - began
-        words = self._words
+        words = self._shm_slots
         if slot:
             words[slot] = work or 1
             words[self._work + work.bit_length()] += 1

@@ -35,7 +35,7 @@ class LoopActor(Actor):
         """Start to work; runs once, in the loop."""
         raise NotImplementedError
 
-    def look_after(self, now: float) -> float:
+    def run_timers(self, now: float) -> float:
         """Do what is due; return the seconds until it wants to be called again."""
         raise NotImplementedError
 
@@ -109,8 +109,8 @@ class LoopActor(Actor):
         now = time.monotonic()
         self.links.tick(now)
         self.collect_garbage(now)
-        pause = self.look_after(now)
-        self._words[self._block + Cell.LOOPS] += 1
+        pause = self.run_timers(now)
+        self._shm_slots[self._block + Cell.LOOPS] += 1
         self.loop.call_later(pause, self._look)
 
     def _flush_turn(self) -> None:
@@ -120,7 +120,7 @@ class LoopActor(Actor):
         if pause and not self._coming_back:
             self._coming_back = True
             self.later(max(TIMER_SECONDS, pause), self._came_back)
-        self._words[self._block + Cell.BATCHES] += 1
+        self._shm_slots[self._block + Cell.BATCHES] += 1
         self.observer.ends(0, FLUSH_TAG, began)
 
     def _came_back(self) -> None:

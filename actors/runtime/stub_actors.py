@@ -18,7 +18,7 @@ from trouped.actors.runtime.instrumentation import CORRELATIONS
 from trouped.actors.wire import codec, kind, neighbours
 from trouped.base.records import frozen, slotted
 from trouped.transport.local.streams import Links, Welcome
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 
 @frozen
@@ -47,22 +47,22 @@ class Neighbours:
     def __init__(
         self,
         run_dir: Path,
-        board: Board,
+        shm: SharedTable,
         name: str,
         *,
         have: Mapping[str, int] | None = None,
         info: Mapping[str, list[int]] | None = None,
     ) -> None:
         self._name = name
-        self._board = board
+        self._shm = shm
         self._poller = zmq.Poller()
         self._sockets: dict[Any, str] = {}
         self._players: dict[str, _Neighbour] = {}
         self.welcomes: dict[str, list[int]] = {}
         """Info of the actor's last Welcome to each neighbour."""
-        for peer in neighbours(name, board.names):
-            board.set(peer, Cell.INCARNATION, 1)
-            board.set(peer, Cell.STATE, State.RUNNING)
+        for peer in neighbours(name, shm.names):
+            shm.set(peer, Cell.INCARNATION, 1)
+            shm.set(peer, Cell.STATE, State.RUNNING)
             self._players[peer] = self._player(run_dir, peer)
         for peer, value in (have or {}).items():
             self.player(peer).have = value
@@ -71,7 +71,7 @@ class Neighbours:
 
     def _player(self, run_dir: Path, peer: str) -> _Neighbour:
         links = Links(
-            board=self._board,
+            shm=self._shm,
             name=peer,
             incarnation=1,
             run_dir=run_dir,

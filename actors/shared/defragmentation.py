@@ -19,7 +19,7 @@ from trouped.actors.metrics.histograms import defragmentations
 from trouped.actors.shared.compactor_state import CompactorStateWriter
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.transport.local.log import Logger
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 CHECKPOINT_PAUSE_SECONDS: Final = 0.05
 PIECE_SLICES: Final = 32
@@ -34,15 +34,15 @@ class Defragmentation:
     """One run at a time, in slices the applier does between two batches. Times are monotonic."""
 
     def __init__(
-        self, board: Board, order: Callable[[Vacuum], bool], log: Logger, pause: float
+        self, shm: SharedTable, order: Callable[[Vacuum], bool], log: Logger, pause: float
     ) -> None:
         """`order` sends to the applier; `pause` in seconds after each slice."""
-        self._shared = CompactorStateWriter(board)
-        self._gateways = gateway_states(board)
+        self._shared = CompactorStateWriter(shm)
+        self._gateways = gateway_states(shm)
         self._order = order
         self._log = log
         self._pause = pause
-        self._took = defragmentations(board)
+        self._took = defragmentations(shm)
         self._running = False
         self._in_flight = False
         self._shorten = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 
 class GatewayState(SharedState):
@@ -94,6 +94,6 @@ class GatewayStateWriter(GatewayState, Writer):
     """Writable view, for that gateway only."""
 
 
-def gateway_states(board: Board) -> list[GatewayState]:
+def gateway_states(shm: SharedTable) -> list[GatewayState]:
     """Return a read-only view of every gateway of the member."""
-    return [GatewayState(board, name) for name in board.names if name.startswith("gateway-")]
+    return [GatewayState(shm, name) for name in shm.names if name.startswith("gateway-")]

@@ -15,11 +15,11 @@ from itertools import accumulate
 from math import inf
 from typing import Final
 
-from trouped.transport.shm.int_constants import Words
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.int_constants import IntConstants
+from trouped.transport.shm.table import Cell, SharedTable
 
 
-class RaftMetric(Words):
+class RaftMetric(IntConstants):
     """Words of the raft node. Gauges first, then counters, then the histograms of the disk."""
 
     LAST_INDEX = 3
@@ -38,7 +38,7 @@ class RaftMetric(Words):
     DIRECT = 64  # PEER_SLOTS times DirectMetric
 
 
-class ApplierMetric(Words):
+class ApplierMetric(IntConstants):
     """Words of the applier."""
 
     COMPACT_REVISION = 2
@@ -62,7 +62,7 @@ class ApplierMetric(Words):
     TIMES = 128  # Timings by op, see apply.py
 
 
-class GatewayMetric(Words):
+class GatewayMetric(IntConstants):
     """Words of a gateway."""
 
     PENDING = 1
@@ -96,7 +96,7 @@ class GatewayMetric(Words):
     CHECKS = 1904  # see health_counts.py
 
 
-class TransportMetric(Words):
+class TransportMetric(IntConstants):
     """Words of the transport. PEERS are gauges of living links; what is before counts on."""
 
     SENT_BYTES = 2
@@ -108,10 +108,10 @@ class TransportMetric(Words):
     REJECTED = 16  # one word for each transport.peers.frame.Reason
     PEERS = 32  # PEER_SLOTS times PeerMetric
     ROUND_TRIPS = 256  # Timings by peer, see peer.py
-    PEER_NAMES = 640  # PEER_SLOTS times PEER_NAME_WORDS, in the order of PEERS
+    PEER_NAMES = 640  # PEER_SLOTS times PEER_NAME_SLOTS, in the order of PEERS
 
 
-class PeerMetric(Words):
+class PeerMetric(IntConstants):
     """Words of one peer within TransportMetric.PEERS; ID 0 is an empty slot."""
 
     ID = 0
@@ -126,7 +126,7 @@ class PeerMetric(Words):
     DISCONNECTED = 9  # how often it has stopped to answer
 
 
-class DirectMetric(Words):
+class DirectMetric(IntConstants):
     """Words of the raft node's own connections with one peer; ID 0 is an empty slot."""
 
     ID = 0
@@ -143,11 +143,11 @@ class DirectMetric(Words):
 
 
 PEER_SLOTS: Final = 16
-PEER_NAME_WORDS: Final = 8
+PEER_NAME_SLOTS: Final = 8
 """So much of another member's name is on the board, in UTF-8."""
 
 
-class LessorMetric(Words):
+class LessorMetric(IntConstants):
     """Words of the lessor."""
 
     LEASES = 0  # clocks; 0 while not primary
@@ -158,7 +158,7 @@ class LessorMetric(Words):
     REFUSED = 5  # payloads of other members that could not be read
 
 
-class CompactorMetric(Words):
+class CompactorMetric(IntConstants):
     """Words of the compactor."""
 
     LAST_SECONDS = 0  # Unix time at which history was pruned last
@@ -168,7 +168,7 @@ class CompactorMetric(Words):
     NOTES = 64  # how many words, then those: kv.auto_compaction's, for the next incarnation
 
 
-class SnapshotterMetric(Words):
+class SnapshotterMetric(IntConstants):
     """Words of the snapshotter."""
 
     CHECKPOINTS = 0
@@ -201,41 +201,41 @@ _BUCKET_NS: Final = tuple(int(bound * 1e9) for bound in BUCKET_SECONDS)
 class Histogram:
     """Durations in words of the board: 15 buckets (the last is +Inf), then the sum in ns."""
 
-    def __init__(self, board: Board, name: str, first: int) -> None:
+    def __init__(self, shm: SharedTable, name: str, first: int) -> None:
         """`first` is a metric word, such as RaftMetric.FSYNC."""
-        self._words = board.words
-        self._first = board.block(name) + Cell.METRICS + first
+        self._shm_slots = shm.slots
+        self._first = shm.block(name) + Cell.METRICS + first
 
     def observe(self, nanoseconds: int) -> None:
         """Count one duration."""
-        self._words[self._first + bisect_left(_BUCKET_NS, nanoseconds)] += 1
-        self._words[self._first + 15] += nanoseconds
+        self._shm_slots[self._first + bisect_left(_BUCKET_NS, nanoseconds)] += 1
+        self._shm_slots[self._first + 15] += nanoseconds
 
     def read(self) -> tuple[list[int], float]:
         """Return the count of each bucket (not cumulative) and the sum in seconds."""
-        buckets = [self._words[self._first + i] for i in range(15)]
-        return buckets, self._words[self._first + 15] / 1e9
+        buckets = [self._shm_slots[self._first + i] for i in range(15)]
+        return buckets, self._shm_slots[self._first + 15] / 1e9
 
 
 class Timing:
     """A histogram with bounds of its own: a word for each bucket, the last +Inf, then the sum."""
 
-    def __init__(self, board: Board, name: str, first: int, bounds: Sequence[float]) -> None:
+    def __init__(self, shm: SharedTable, name: str, first: int, bounds: Sequence[float]) -> None:
         """`first` is a metric word, `bounds` in seconds."""
-        self._words = board.words
-        self._first = board.block(name) + Cell.METRICS + first
+        self._shm_slots = shm.slots
+        self._first = shm.block(name) + Cell.METRICS + first
         self._bounds = bounds
 
     def observe(self, seconds: float) -> None:
         """Count one duration."""
-        self._words[self._first + bisect_left(self._bounds, seconds)] += 1
-        self._words[self._first + len(self._bounds) + 1] += int(seconds * 1e9)
+        self._shm_slots[self._first + bisect_left(self._bounds, seconds)] += 1
+        self._shm_slots[self._first + len(self._bounds) + 1] += int(seconds * 1e9)
 
     def read(self) -> tuple[list[tuple[float, float]], float]:
         """Return (upper bound in seconds, cumulative count) of each bucket, and the sum."""
         end = self._first + len(self._bounds) + 1
-        running = map(float, accumulate(self._words[self._first : end]))
-        return list(zip((*self._bounds, inf), running, strict=True)), self._words[end] / 1e9
+        running = map(float, accumulate(self._shm_slots[self._first : end]))
+        return list(zip((*self._bounds, inf), running, strict=True)), self._shm_slots[end] / 1e9
 
 
 SLOT_WORDS: Final = 24
@@ -249,13 +249,13 @@ class Timings:
     """
 
     def __init__(
-        self, board: Board, name: str, first: int, slots: int, bounds: Sequence[float]
+        self, shm: SharedTable, name: str, first: int, slots: int, bounds: Sequence[float]
     ) -> None:
         """`first` is a metric word; `bounds` in seconds, without the last, +Inf."""
         assert len(bounds) <= SLOT_WORDS - 3
         self.bounds = bounds
-        self._words = board.words
-        begin = board.block(name) + Cell.METRICS + first
+        self._shm_slots = shm.slots
+        begin = shm.block(name) + Cell.METRICS + first
         self._slots = range(begin, begin + slots * SLOT_WORDS, SLOT_WORDS)
         self._places: dict[int, int] = {}
 
@@ -263,13 +263,13 @@ class Timings:
         """Count so many durations."""
         slot = self._places.get(what) or self._find(what)
         if slot:
-            self._words[slot + 1 + bisect_left(self.bounds, seconds)] += count
-            self._words[slot + SLOT_WORDS - 1] += int(seconds * 1e9) * count
+            self._shm_slots[slot + 1 + bisect_left(self.bounds, seconds)] += count
+            self._shm_slots[slot + SLOT_WORDS - 1] += int(seconds * 1e9) * count
 
     def _find(self, what: int) -> int:
         for slot in self._slots:
-            if self._words[slot] in (0, what):
-                self._words[slot] = what
+            if self._shm_slots[slot] in (0, what):
+                self._shm_slots[slot] = what
                 self._places[what] = slot
                 return slot
         return 0
@@ -278,8 +278,8 @@ class Timings:
         """Return, by what they are of, the counts (not cumulative) and the sum in seconds."""
         found = {}
         for slot in self._slots:
-            if not self._words[slot]:
+            if not self._shm_slots[slot]:
                 break
-            counts = self._words[slot + 1 : slot + 2 + len(self.bounds)].tolist()
-            found[self._words[slot]] = counts, self._words[slot + SLOT_WORDS - 1] / 1e9
+            counts = self._shm_slots[slot + 1 : slot + 2 + len(self.bounds)].tolist()
+            found[self._shm_slots[slot]] = counts, self._shm_slots[slot + SLOT_WORDS - 1] / 1e9
         return found

@@ -5,28 +5,28 @@ from __future__ import annotations
 from typing import Final
 
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.peer_status import PeerWords
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState
 from trouped.kv.auth.state import FRESH
 from trouped.storage.read.reader import Reader
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 STANDS_NS: Final = 1_000_000_000
 """A log that has been written or synced for so long stands still, as far as clients can tell."""
 
 
-class MemberWords:
+class SharedMemberStatus:
     """Implements api.backend.MemberStatus over the board; readable while any actor is dead."""
 
-    def __init__(self, board: Board, quota_bytes: int) -> None:
-        self.raft = RaftState(board)
-        self.applier = ApplierState(board)
-        self.transport = TransportState(board)
-        self._raft_process = ProcessState(board, "raft-node")
+    def __init__(self, shm: SharedTable, quota_bytes: int) -> None:
+        self.raft = RaftState(shm)
+        self.applier = ApplierState(shm)
+        self.transport = TransportState(shm)
+        self._raft_process = ProcessState(shm, "raft-node")
         self._verified_index = 0  # the gateway's own database connection has reached this index
-        self.peers = PeerWords(board)
+        self.peers = PeerStatus(shm)
         self.quota_bytes = quota_bytes
         self.is_learner = False  # these seven as of the last `refresh`
         self.members: tuple[int, ...] = ()  # ids of all, this one too

@@ -11,14 +11,14 @@ from trouped.actors.shared.layout import (
     RaftMetric,
 )
 from trouped.actors.shared.transport_state import TransportState
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 
-class PeerWords:
+class PeerStatus:
     """See the module docstring. Readable by every process, and while the transport is dead."""
 
-    def __init__(self, board: Board) -> None:
-        self._transport = TransportState(board)
+    def __init__(self, shm: SharedTable) -> None:
+        self._transport = TransportState(shm)
 
     def active_since(self) -> dict[int, int]:
         """Return since when (CLOCK_MONOTONIC, ns) each other member answers; 0: it does not."""
@@ -39,16 +39,16 @@ class PeerWords:
         return max((peer.round_trip_ns for peer in self._transport.peers()), default=0) / 1e9
 
 
-class DirectWords:
+class DirectStatus:
     """What the raft node tells of its own connections (raft_node/direct.py), for the transport.
 
     These are counters: the transport adds them to its own, for display only.
     Bytes and drops count from when this was made: so do the transport's own.
     """
 
-    def __init__(self, board: Board) -> None:
-        self._words = board.words
-        self._first = board.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT
+    def __init__(self, shm: SharedTable) -> None:
+        self._shm_slots = shm.slots
+        self._first = shm.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT
         self._before = {slot[DirectMetric.ID]: slot for slot in self._slots()}
         self._seen = dict(self._before)
         self._totals = [0] * len(DirectMetric)
@@ -56,8 +56,8 @@ class DirectWords:
     def _slots(self) -> Iterator[list[int]]:
         size = len(DirectMetric)
         for slot in range(self._first, self._first + PEER_SLOTS * size, size):
-            if self._words[slot + DirectMetric.ID]:
-                yield self._words[slot : slot + size].tolist()
+            if self._shm_slots[slot + DirectMetric.ID]:
+                yield self._shm_slots[slot : slot + size].tolist()
 
     def of(self, member: int) -> list[int]:
         """Return the words of a member's connections, by DirectMetric; zeros if there were none."""

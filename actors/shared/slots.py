@@ -17,7 +17,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import TYPE_CHECKING, ClassVar, overload
 
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 
 class Ordering(Enum):
@@ -69,10 +69,10 @@ class SharedState:
     owner: ClassVar[str]
     """The name of the actor that writes the slots, or its kind if there are several."""
 
-    def __init__(self, board: Board, name: str = "") -> None:
+    def __init__(self, shm: SharedTable, name: str = "") -> None:
         """`name` selects the actor if there are several of its kind."""
-        first = board.block(name or self.owner)
-        cells = board.words[first : first + Cell.METRICS]
+        first = shm.block(name or self.owner)
+        cells = shm.slots[first : first + Cell.METRICS]
         self.cells = cells if isinstance(self, Writer) else cells.toreadonly()
 
     @classmethod

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from trouped.actors.shared.applier_state import ApplierState, ApplierStateWriter
 from trouped.storage.fs.files import scaled
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 if TYPE_CHECKING:
     from trouped.storage.db.store import SqliteStore
@@ -64,9 +64,9 @@ class LogRestarts:
             self._ask_for_checkpoint()
 
 
-def long_reads_rest(board: Board) -> Callable[[], bool]:
+def long_reads_rest(shm: SharedTable) -> Callable[[], bool]:
     """Return what tells whether long reads are to let go of the database."""
-    applier = ApplierState(board)
+    applier = ApplierState(shm)
     return lambda: applier.long_reads_rest_until_ns > monotonic_ns()
 
 

@@ -80,16 +80,16 @@ class Snapshotter(Actor):
         self._awaited = False
         self._durable_index = 0
         self._copied = 0  # bytes of the database's log that the last checkpoint had done with
-        self._raft = RaftState(self.board)
+        self._raft = RaftState(self.shm)
         self._bytes_before = self._raft.wal_bytes
         self._next = 0.0
         self._next_purge = time.monotonic() + PURGE_SECONDS
         self._next_problem = 0.0
-        self._took = Histogram(self.board, self.name, SnapshotterMetric.CHECKPOINT)
-        self._making_took = snapshot_times(self.board, SnapshotterMetric.MAKE)
-        self._sending_took = snapshot_times(self.board, SnapshotterMetric.SEND)
-        self._sent, self._received = sends(self.board), receives(self.board)
-        self._receiving_took = snapshot_times(self.board, SnapshotterMetric.RECEIVE)
+        self._took = Histogram(self.shm, self.name, SnapshotterMetric.CHECKPOINT)
+        self._making_took = snapshot_times(self.shm, SnapshotterMetric.MAKE)
+        self._sending_took = snapshot_times(self.shm, SnapshotterMetric.SEND)
+        self._sent, self._received = sends(self.shm), receives(self.shm)
+        self._receiving_took = snapshot_times(self.shm, SnapshotterMetric.RECEIVE)
 
     @handles(Committed)
     def committed(self, message: Committed) -> None:
@@ -203,7 +203,7 @@ class Snapshotter(Actor):
         if not exists(self._directory):
             return False
         left = sort_leftovers(self._directory, self._files)
-        applier = ApplierState(self.board)
+        applier = ApplierState(self.shm)
         self._sender = SnapshotSender(
             self._directory,
             self._files,

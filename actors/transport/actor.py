@@ -37,13 +37,13 @@ from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.faults import DELAY_SECONDS_MAX, BadFaultError, number_of, seconds_of
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.layout import (
-    PEER_NAME_WORDS,
+    PEER_NAME_SLOTS,
     PEER_SLOTS,
     DirectMetric,
     PeerMetric,
     TransportMetric,
 )
-from trouped.actors.shared.peer_status import DirectWords
+from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter
 from trouped.base.records import replaced
@@ -59,7 +59,7 @@ from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Rec
 from trouped.transport.peers.tcp.connection import Place
 from trouped.transport.peers.zeromq.connection import Timing
 from trouped.transport.peers.zeromq.curve import Keys
-from trouped.transport.shm.table import words_of
+from trouped.transport.shm.table import slots_of
 
 if TYPE_CHECKING:
     from trouped.actors.peering.tls import PeerTls
@@ -108,14 +108,14 @@ class Transport(Actor):
         self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
         self._shown: tuple[int, str, list[PeerMember]] = (0, "", [])
         self._wanted_index = 0
-        self._shared = TransportStateWriter(self.board)
-        self._raft = RaftState(self.board)
-        self._applier = ApplierState(self.board)
+        self._shared = TransportStateWriter(self.shm)
+        self._raft = RaftState(self.shm)
+        self._applier = ApplierState(self.shm)
         self._next_members = 0.0
         self._places: list[Place] = []
         self._next_warning = time.monotonic() + UNHEALTHY_SECONDS
-        self._round_trips = round_trips(self.board)
-        self._direct = DirectWords(self.board)
+        self._round_trips = round_trips(self.shm)
+        self._direct = DirectStatus(self.shm)
         self._faults_lock = threading.Lock()
         self._told = [0] * (len(_COUNTED) + len(Reason))
         self._shown_names: dict[int, str] = {}
@@ -384,12 +384,12 @@ class Transport(Actor):
 
     def _with_tls(self, settings: PeerSettings) -> PeerSettings:
         # Here, because members without TLS need none of it.
-        from trouped.actors.peering.tls import PeerTls, door_settings, sort_listeners
+        from trouped.actors.peering.tls import PeerTls, sort_listeners, tunnel_settings
 
         own, config = self.context, self.context.config
         plain, secure = sort_listeners(settings.descriptors, config.speaks["peer"])
         self._tls = tls = PeerTls(config, self.log)
-        door = door_settings(tls, config, own.data_dir, own.run_dir, secure)
+        door = tunnel_settings(tls, config, own.data_dir, own.run_dir, secure)
         if door.plaintext and not door.keeps_plaintext:
             self.log.warning("plaintext is allowed while a member may still run release 0.1")
         elif secure and door.accepts_http_peers and not door.keeps_plaintext:
@@ -453,8 +453,8 @@ class Transport(Actor):
 
     def _show_name(self, slot: int, name: str) -> None:
         """Put as much of a peer's name on the board as there is room for."""
-        first = TransportMetric.PEER_NAMES + slot * PEER_NAME_WORDS
-        for place, word in enumerate(words_of(name, PEER_NAME_WORDS)):
+        first = TransportMetric.PEER_NAMES + slot * PEER_NAME_SLOTS
+        for place, word in enumerate(slots_of(name, PEER_NAME_SLOTS)):
             self.metric(first + place, word)
         self._shown_names[slot] = name
 

@@ -47,7 +47,7 @@ class Identity:
         self.ends = inf
 
 
-class Guard:
+class Authenticator:
     """Users, roles and tokens as one gateway knows them. Keep `now` at CLOCK_BOOTTIME."""
 
     def __init__(self, tokens: Tokens, *, by_certificate: bool = False) -> None:

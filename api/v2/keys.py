@@ -88,7 +88,7 @@ class Listings(Protocol):
         """
 
 
-class Asked:
+class PendingRequest:
     """A request that waits, for a view or for its result."""
 
     __slots__ = ("_done", "_failed", "closed", "request")
@@ -202,7 +202,7 @@ class KeysService:
             raise V2Error(V2Code.RAFT_INTERNAL, NO_SPACE.text.encode())
         if value_bytes > VALUE_BYTES_MAX:
             raise V2Error(V2Code.RAFT_INTERNAL, REQUEST_TOO_LARGE.text.encode())
-        asked: Any = Asked(request, self.failed, self._brief_done if brief else self.done)
+        asked: Any = PendingRequest(request, self.failed, self._brief_done if brief else self.done)
         if status.lowest_release > ABLE_RELEASE:
             self._backend.propose(Op.V2, data, asked)
         else:
@@ -286,7 +286,7 @@ class KeysService:
         quorum = parameters.quorum and request.method == "GET"
         if not (quorum or waits) and path and len(self._ahead) < AHEAD_MAX:
             self._ahead.append(path)
-        asked: Any = Asked(request, self.failed)
+        asked: Any = PendingRequest(request, self.failed)
         self._backend.read(asked, serve, serializable=not quorum)
 
     def _watch(self, request: Request, view: Any, path: bytes, parameters: Parameters) -> None:

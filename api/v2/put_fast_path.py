@@ -16,7 +16,7 @@ from trouped.net.http.http1 import Http1Connection, Request
 
 if TYPE_CHECKING:
     from trouped.api.v2.keys import KeysService
-    from trouped.net.http.header_cache import KnownHeads
+    from trouped.net.http.header_cache import HeaderCache
 
 _BEGINNING: Final = b"PUT /v2/keys/"
 _LINE_END: Final = b" HTTP/1.1\r\n"
@@ -55,7 +55,7 @@ class Put(Request):
 class PlainPuts:
     """See the module docstring."""
 
-    def __init__(self, service: KeysService, heads: KnownHeads) -> None:
+    def __init__(self, service: KeysService, heads: HeaderCache) -> None:
         self._service = service
         self._heads = heads.known
 

@@ -80,7 +80,7 @@ Step: TypeAlias = Write | RangeRequest | Wait | Room
 Recipe: TypeAlias = Generator[Step, Any, None]
 
 
-class Cook:
+class RecipeRunner:
     """Carries a recipe out for a call."""
 
     def __init__(self, backend: Backend, hub: Hub, call: Call, recipe: Recipe) -> None:
@@ -169,7 +169,7 @@ class _Answer:
 
     path = b""  # no client's request, so nobody is told how long it took
 
-    def __init__(self, cook: Cook, *, is_write: bool) -> None:
+    def __init__(self, cook: RecipeRunner, *, is_write: bool) -> None:
         self._cook = cook
         self.is_write = is_write
         self.closed = False
@@ -206,7 +206,7 @@ class _Answer:
 class _Waiting:
     """A watcher of the gateway's own; a kv.watch.Sink."""
 
-    def __init__(self, cook: Cook, hub: Hub, wait: Wait) -> None:
+    def __init__(self, cook: RecipeRunner, hub: Hub, wait: Wait) -> None:
         self._cook = cook
         self._hub = hub
         self._wanted = wait.wanted

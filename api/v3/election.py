@@ -13,9 +13,9 @@ from trouped.api.backend import Backend
 from trouped.api.v3.concurrency import (
     ROOM,
     CallEndedError,
-    Cook,
     Recipe,
     RecipeError,
+    RecipeRunner,
     Wait,
     first_created,
     if_created,
@@ -106,7 +106,7 @@ class ElectionService:
             call.finish(Code.UNKNOWN, MISSING_LEADER_KEY)
 
     def _cook(self, call: Call, recipe: Recipe) -> None:
-        Cook(self._backend, self._hub, call, recipe)
+        RecipeRunner(self._backend, self._hub, call, recipe)
 
     def _new_id(self) -> int:
         return self._chance.getrandbits(62) + 1

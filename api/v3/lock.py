@@ -12,9 +12,9 @@ from typing import Final
 from trouped.api.backend import Backend
 from trouped.api.v3.concurrency import (
     CallEndedError,
-    Cook,
     Recipe,
     RecipeError,
+    RecipeRunner,
     Write,
     first_created,
     if_created,
@@ -53,13 +53,13 @@ class LockService:
         """Answer when the lock is held, with the key that holds it."""
         request = parsed(LockRequest, call, data)
         if request is not None:
-            Cook(self._backend, self._hub, call, self._locking(call, request))
+            RecipeRunner(self._backend, self._hub, call, self._locking(call, request))
 
     def unlock(self, call: Call, data: bytes) -> None:
         """Delete a key that holds, or waits for, a lock."""
         request = parsed(UnlockRequest, call, data)
         if request is not None:
-            Cook(self._backend, self._hub, call, self._unlocking(call, request))
+            RecipeRunner(self._backend, self._hub, call, self._unlocking(call, request))
 
     def _new_id(self) -> int:
         return self._chance.getrandbits(62) + 1

@@ -17,7 +17,7 @@ from trouped.cli.render.keyboard import quits
 from trouped.cli.render.peers import below
 from trouped.cli.render.table import Column, table
 from trouped.observe import top
-from trouped.observe.member_view import BOARD_FILE, MemberView
+from trouped.observe.member_view import SHM_FILE, MemberView
 from trouped.observe.peers import PeerRates
 from trouped.observe.units import duration, seconds
 
@@ -68,7 +68,7 @@ def follow(view: MemberView) -> None:
     links = PeerRates(view)
     before, began, pause = top.samples(view), time.monotonic(), top.INTERVAL_SECONDS
     with quits() as ended, live:
-        while (view.run_dir / BOARD_FILE).exists() and not ended(pause):
+        while (view.run_dir / SHM_FILE).exists() and not ended(pause):
             now, at = top.samples(view, memory=True), time.monotonic()
             rows = [top.row(now[name], before[name], at - began) for name in now]
             rows, peers = map_strings(printable, (rows, links.rows()))

@@ -29,7 +29,7 @@ from trouped.net.grpc.call import (
 )
 from trouped.net.grpc.frames import FrameError, FrameReader, decompress, parse_timeout
 from trouped.net.grpc.interceptors import HAS_LEADER, requires_leader
-from trouped.net.http.header_sanitizer import Caution
+from trouped.net.http.header_sanitizer import SanitizerState
 from trouped.net.http.http1 import HttpRoutes
 from trouped.net.http.http2 import (
     NEVER,
@@ -115,7 +115,7 @@ class GrpcConnection:
         peer: str = "",
         on_dirty: Callable[[], None] | None = None,
         intercept: Intercept | None = None,
-        caution: Caution | None = None,
+        caution: SanitizerState | None = None,
         certificate_name: str = "",
         identify: Identify | None = None,
         http_routes: HttpRoutes | None = None,
@@ -132,7 +132,7 @@ class GrpcConnection:
         self.limits = limits
         self.peer = peer
         self.on_dirty = on_dirty
-        self._caution = caution or Caution()
+        self._caution = caution or SanitizerState()
         now = clock()
         self.http2 = Http2Connection(limits, now, screened=self._caution.requests(now))
         self._uploads = Uploads(self.http2, limits, is_congested)
@@ -259,7 +259,7 @@ class GrpcConnection:
                     answered_early=lambda stream_id: self.answered_early.append(stream_id),
                     date=self._date,
                     peer=self.peer,
-                    shown_name=self.certificate_name,
+                    peer_common_name=self.certificate_name,
                 )
             self._http.open(event, now)
             return True

@@ -22,7 +22,7 @@ Known = tuple[str, bytes, dict[str, str], bytes]
 """Method, target, headers and body of a request."""
 
 
-class KnownHeads:
+class HeaderCache:
     """A few heads, and how long the bodies are that they announce."""
 
     __slots__ = ("known",)

@@ -27,7 +27,7 @@ from urllib.parse import quote_from_bytes
 
 from hpack import Decoder, Encoder, HPACKError
 
-__all__ = ["AuthorityScreen", "Caution", "acceptable"]
+__all__ = ["HeaderSanitizer", "SanitizerState", "acceptable"]
 
 AUTHORITY: Final = b":authority"
 UNNAMED: Final = b"localhost"  # what a request that names nobody is given
@@ -48,7 +48,7 @@ _BROKEN_BLOCK: Final = b"\x80"  # index 0 of the tables: the engine ends the con
 Field = tuple[bytes, bytes]
 
 
-class Caution:
+class SanitizerState:
     """How many requests of a new connection are looked at; for all connections of a server."""
 
     __slots__ = ("_until",)
@@ -65,7 +65,7 @@ class Caution:
         return CAUTION_REQUESTS if now < self._until else 1
 
 
-class AuthorityScreen:
+class HeaderSanitizer:
     """Stands between the bytes of a connection and its engine, until `done`.
 
     That is when the first `requests` have needed no change.

@@ -25,7 +25,7 @@ import httptools
 
 from trouped.base.records import frozen, replaced, slotted
 from trouped.net.containment import INTERNAL_ERROR, contain
-from trouped.net.http.header_cache import KnownHeads
+from trouped.net.http.header_cache import HeaderCache
 from trouped.net.http.http2 import NEVER, Limits
 
 PENDING_MAX: Final = 16
@@ -186,7 +186,7 @@ class Responder(Protocol):
 
     limits: Limits
     peer: str
-    shown_name: str
+    peer_common_name: str
 
     @property
     def queued(self) -> int:
@@ -379,8 +379,8 @@ class HttpRoutes:
     websockets: tuple[str, ...] = ()
     """Prefixes of the paths below which WebSocket is spoken if a client offers it."""
     is_secure: bool = False
-    """Whether these are the routes of TLS connections (`by_any_name`)."""
-    heads: KnownHeads = field(default_factory=KnownHeads)
+    """Whether these are the routes of TLS connections (`for_tls`)."""
+    heads: HeaderCache = field(default_factory=HeaderCache)
     quick: Callable[[Http1Connection, bytes], bool] | None = None
     """Is offered each request that came in one piece, before anybody reads it, where any name and
     any page is served; tells whether he has taken it (Http1Connection.take)."""
@@ -396,7 +396,7 @@ class HttpRoutes:
         hosts, origins = self.hosts or ANY_HOST, self.origins
         return "*" in hosts and origins is not None and "*" in (origins or ANY_HOST)
 
-    def by_any_name(self) -> HttpRoutes:
+    def for_tls(self) -> HttpRoutes:
         """Return the same for clients of TLS, whom `hosts` is not about."""
         return replaced(self, hosts=ANY_HOST, is_secure=True)
 
@@ -475,7 +475,7 @@ class HttpRoutes:
 class Http1Connection:
     """One client's connection, driven as a GrpcConnection is: receive, data_to_send, wake.
 
-    `shown_name` is what a GrpcConnection has as `certificate_name`. Calls by JSON are never made in
+    `peer_common_name` is what a GrpcConnection has as `certificate_name`. Calls by JSON are never made in
     that name, as in etcd, so theirs is empty.
     """
 
@@ -509,8 +509,8 @@ class Http1Connection:
         "limits",
         "on_dirty",
         "peer",
+        "peer_common_name",
         "refused",
-        "shown_name",
         "wake_at",
     )
 
@@ -525,11 +525,11 @@ class Http1Connection:
         peer: str = "",
         on_dirty: Callable[[], None] | None = None,
         date: Callable[[], str] | None = None,
-        shown_name: str = "",
+        peer_common_name: str = "",
     ) -> None:
         self._routes = routes
         self._quick = routes.quick if routes.serves_anybody else None
-        self.shown_name = shown_name
+        self.peer_common_name = peer_common_name
         self.limits = limits
         self._clock = clock
         self.peer = peer

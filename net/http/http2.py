@@ -38,7 +38,7 @@ from ngh2.exceptions import NGH2Error as Http2Error
 
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import frozen, replaced
-from trouped.net.http.header_sanitizer import AuthorityScreen
+from trouped.net.http.header_sanitizer import HeaderSanitizer
 
 __all__ = [
     "PREFACE",
@@ -240,7 +240,7 @@ class Http2Connection:
         self.last_read = now
         self.wake_at = now + limits.handshake_timeout
         self._failure_code: int | None = None  # the engine has given up; -1 once that was said
-        self._screen: AuthorityScreen | None = AuthorityScreen(
+        self._screen: HeaderSanitizer | None = HeaderSanitizer(
             prelude_bytes=len(PREFACE),
             header_bytes_max=limits.header_list_bytes_max,
             continuations_max=limits.continuations_max,

@@ -37,7 +37,7 @@ class HttpStreams:
         answered_early: Callable[[int], None],
         date: Callable[[], str] | None,
         peer: str,
-        shown_name: str,
+        peer_common_name: str,
     ) -> None:
         """`mark()` asks for a flush; `answered_early(stream)` for a reset once the answer left."""
         self._routes = routes
@@ -48,7 +48,7 @@ class HttpStreams:
         self.answered_early = answered_early
         self.date = date
         self.peer = peer
-        self.shown_name = shown_name
+        self.peer_common_name = peer_common_name
         self.streams: dict[int, HttpStream] = {}
         self.blocked: dict[int, HttpStream] = {}  # found to have too much queued
         self.wants_drain = False
@@ -147,7 +147,7 @@ class HttpStream:
         self.id = stream_id
         self.limits = owner.limits
         self.peer = owner.peer
-        self.shown_name = owner.shown_name
+        self.peer_common_name = owner.peer_common_name
         self.body: bytearray | None = bytearray()  # None once it is complete or refused
         headers = _request_headers(fields)
         method, target = headers.pop(":method"), headers.pop(":path", "/")

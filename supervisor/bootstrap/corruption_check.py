@@ -15,7 +15,13 @@ from typing import Final
 
 from trouped.actors.compactor.hash_comparison import judge_at_start
 from trouped.actors.compactor.hash_exchange import Round
-from trouped.actors.compactor.hash_messages import Asked, HashWordError, Outcome, Told, decode
+from trouped.actors.compactor.hash_messages import (
+    HashWordError,
+    Outcome,
+    PeerHashRequest,
+    PeerHashResponse,
+    decode,
+)
 from trouped.actors.compactor.hasher import Hasher
 from trouped.actors.raft_node.identity import identity
 from trouped.base.records import replaced
@@ -64,9 +70,9 @@ def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: Log
     sink.log("info", "initial corruption checking passed; no corruption", **local)
 
 
-def _own_hash(database: Path) -> Told:
+def _own_hash(database: Path) -> PeerHashResponse:
     hasher = Hasher(database)
-    job = hasher.start(Asked(0, 0))
+    job = hasher.start(PeerHashRequest(0, 0))
     while job.told is None:
         hasher.work()
     hasher.close()
@@ -94,13 +100,15 @@ def _set_members(peers: Peers, database: Path) -> None:
     reader.close()
 
 
-def _ask(peers: Peers, loop: PollLoop, own: Told, patience: float) -> dict[int, Told | None]:
+def _ask(
+    peers: Peers, loop: PollLoop, own: PeerHashResponse, patience: float
+) -> dict[int, PeerHashResponse | None]:
     """Return what peers answer; those whose port refuses are not waited for."""
 
     def send(to: int, payload: bytes) -> None:
         peers.send([to], [Lane.HASH], [payload])
 
-    question = Asked(time.time_ns(), own.hash_revision)
+    question = PeerHashRequest(time.time_ns(), own.hash_revision)
     asking = Round(peers.links, question, send, patience, time.monotonic())
     while not asking.look(time.monotonic()):
         loop.turn(TURN_SECONDS)
@@ -125,7 +133,7 @@ def _hear(asking: Round, send: Callable[[int, bytes], None], sender: int, payloa
         word = decode(payload)
     except HashWordError:
         return
-    if isinstance(word, Asked):
-        send(sender, Told(word.number, Outcome.AWAY).encode())
+    if isinstance(word, PeerHashRequest):
+        send(sender, PeerHashResponse(word.number, Outcome.AWAY).encode())
     else:
         asking.hear(sender, word, time.monotonic())

@@ -29,7 +29,7 @@ from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.startup.run_directory import temporary_folder
 from trouped.transport.local.log import Logger
-from trouped.transport.peers.membership.announce import Invitation
+from trouped.transport.peers.membership.announce import JoinInfo
 from trouped.transport.peers.membership.query import Outcome, Patience, ask
 from trouped.transport.peers.peer import PeerMember
 from trouped.transport.peers.zeromq.connection import Timing
@@ -68,7 +68,7 @@ def bootstrap(
     own = identify(config, outcome.heard, resolve or patient(sink.log))
     if not config.unsafe_rejoin:
         _check_lost(own, sink)
-    invite(Path(config.data_dir), Invitation(own.id, cluster_id, members))
+    invite(Path(config.data_dir), JoinInfo(own.id, cluster_id, members))
     sink.log(
         "info",
         "joining the cluster",
@@ -145,12 +145,12 @@ def peer_settings(
     if not config.speaks_peer_tls:
         yield settings
         return
-    from trouped.actors.peering.tls import PeerTls, door_settings, sort_listeners
+    from trouped.actors.peering.tls import PeerTls, sort_listeners, tunnel_settings
 
     with temporary_folder(config.run_dir, os.environ) as folder:
         plain, secure = sort_listeners(settings.descriptors, [one.speaks for one in listeners])
         told = config.for_actors()
-        door = door_settings(PeerTls(told, log), told, Path(config.data_dir), folder, secure)
+        door = tunnel_settings(PeerTls(told, log), told, Path(config.data_dir), folder, secure)
         yield replaced(settings, descriptors=plain, tls=door)
 
 

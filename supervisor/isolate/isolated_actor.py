@@ -25,7 +25,7 @@ from trouped.actors.json_form import to_json
 from trouped.actors.runtime.stub_actors import Heard, Neighbours
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.observe.fault_client import DISK, inject
-from trouped.observe.member_view import BOARD_FILE, MemberView, exit_words
+from trouped.observe.member_view import SHM_FILE, MemberView, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import StartError
@@ -39,7 +39,7 @@ from trouped.supervisor.startup.member import actor_config, served_urls, write_i
 from trouped.supervisor.startup.run_directory import remove_run_directory, run_directory
 from trouped.supervisor.tree import children
 from trouped.transport.local.control import ControlClient, ControlServer, ControlTimeoutError
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 START_SECONDS: Final = 60.0
 EXPECT_SECONDS: Final = 15.0
@@ -97,9 +97,9 @@ class IsolatedActor(Running):
             raise
         specs = self._children()
         names = ["root", *(spec.name for spec in specs)]
-        self.board = Board(self.run_dir / BOARD_FILE, create=names)
+        self.shm = SharedTable(self.run_dir / SHM_FILE, create=names)
         self._describe(specs)
-        self.neighbours = Neighbours(self.run_dir, self.board, name, have=have, info=info)
+        self.neighbours = Neighbours(self.run_dir, self.shm, name, have=have, info=info)
         self._log = self.log_path.open("ab")
         self._faults = RootFaults(self.run_dir, self._pid_of, enabled=True)
         ControlServer(self.run_dir / "root.ctl", {"fault": self._faults.order}).start()
@@ -156,9 +156,9 @@ class IsolatedActor(Running):
             data_dir=self.data_dir.absolute(),
             urls={"client": [], **served},
         )
-        self.board.set("root", Cell.PID, os.getpid())
-        self.board.set("root", Cell.INCARNATION, 1)
-        self.board.set("root", Cell.STATE, State.RUNNING)
+        self.shm.set("root", Cell.PID, os.getpid())
+        self.shm.set("root", Cell.INCARNATION, 1)
+        self.shm.set("root", Cell.STATE, State.RUNNING)
 
     @property
     def endpoint(self) -> str:
@@ -195,7 +195,7 @@ class IsolatedActor(Running):
             (Cell.STARTED_NS, time.clock_gettime_ns(time.CLOCK_BOOTTIME)),
             (Cell.TAG, 0),
         ):
-            self.board.set(self.name, cell, value)
+            self.shm.set(self.name, cell, value)
         self.neighbours.begin()
         sockets = {
             purpose: [entry.socket.fileno() for entry in entries]
@@ -227,7 +227,7 @@ class IsolatedActor(Running):
             stderr=self._log,
             env={**os.environ, FAULT_VARIABLE: str(self.run_dir / DISK_FILE)},
         )
-        self.board.set(self.name, Cell.PID, self.process.pid)
+        self.shm.set(self.name, Cell.PID, self.process.pid)
 
     @property
     def alive(self) -> bool:
@@ -400,11 +400,11 @@ class IsolatedActor(Running):
     def set_metric(self, name: str, word: Slot | int, value: int) -> None:
         """Write a metric word of a neighbour on the board: actors read each other's."""
         self.neighbours.player(name)
-        self.board.set(name, cell_of(word), value)
+        self.shm.set(name, cell_of(word), value)
 
     def metric(self, word: Slot | int) -> int:
         """Return one of its own metric words."""
-        return self.board.get(self.name, cell_of(word))
+        return self.shm.get(self.name, cell_of(word))
 
     def log(self, lines: int = 20) -> str:
         """Return the end of its log."""

@@ -13,13 +13,15 @@ from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.recorder import recorder
 from trouped.supervisor.logs.crash_report import REPORTS_MAX, Ended, in_words
 from trouped.supervisor.logs.tracebacks import take_trace
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 
-def write(run_dir: Path, data_dir: Path, name: str, ended: Ended, board: Board, now: float) -> None:
+def write(
+    run_dir: Path, data_dir: Path, name: str, ended: Ended, shm: SharedTable, now: float
+) -> None:
     """Write a report, if that can be done, and delete the surplus."""
     try:
-        found = collected(MemberView(run_dir, board), ended, now)
+        found = collected(MemberView(run_dir, shm), ended, now)
     except ObserveError:
         return  # the run directory is being removed
     found["traceback"] = take_trace(run_dir, ended.spec.name, ended.incarnation)
@@ -55,7 +57,7 @@ def surplus(reports: list[str]) -> list[str]:
 
 def collected(view: MemberView, ended: Ended, now: float) -> dict[str, Any]:
     """Return the report of a child whose block on the board has not been reset yet."""
-    name, board = ended.spec.name, view.board
+    name, shm = ended.spec.name, view.shm
     sample = view.sample(name)
     return {
         "member": view.info["name"],
@@ -71,9 +73,9 @@ def collected(view: MemberView, ended: Ended, now: float) -> dict[str, Any]:
         "restarts_allowed": ended.spec.restarts,
         "doing": sample.doing,
         "doing_seconds": round(sample.doing_seconds, 3),
-        "uptime_seconds": round(_uptime(board.get(name, Cell.STARTED_NS)), 3),
+        "uptime_seconds": round(_uptime(shm.get(name, Cell.STARTED_NS)), 3),
         "mailbox": {
-            sender: depth for sender in board.names if (depth := view.edge(sender, name).depth)
+            sender: depth for sender in shm.names if (depth := view.edge(sender, name).depth)
         },
         "waiting": [
             {

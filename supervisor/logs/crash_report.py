@@ -16,7 +16,7 @@ from trouped.base.records import frozen
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.strategy import Escalate, Restart
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 REPORTS_MAX: Final = 20
 WRITE_SECONDS: Final = 2.0
@@ -46,8 +46,8 @@ class CrashReporter:
         self._lock = threading.Lock()
         self._room = threading.Semaphore(REPORTS_MAX)
 
-    def report(self, ended: Ended, board: Board) -> str:
-        """Have a report written; `board` is a copy from when it ended. Return its name."""
+    def report(self, ended: Ended, shm: SharedTable) -> str:
+        """Have a report written; `shm` is a copy from when it ended. Return its name."""
         now = time.time()
         stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(now)) + f".{int(now % 1 * 1e3):03d}"
         name = f"{stamp}-{ended.spec.name}-{ended.incarnation}"
@@ -55,7 +55,7 @@ class CrashReporter:
             take_trace(self._run_dir, ended.spec.name, ended.incarnation)
             return name
         self._writing = threading.Thread(
-            target=self._write, args=(name, ended, board, now), daemon=True
+            target=self._write, args=(name, ended, shm, now), daemon=True
         )
         try:
             self._writing.start()
@@ -69,12 +69,12 @@ class CrashReporter:
         if self._writing is not None:
             self._writing.join(WRITE_SECONDS)
 
-    def _write(self, name: str, ended: Ended, board: Board, now: float) -> None:
+    def _write(self, name: str, ended: Ended, shm: SharedTable, now: float) -> None:
         from trouped.supervisor.logs.crash_file import write
 
         try:
             with self._lock:
-                write(self._run_dir, self._data_dir, name, ended, board, now)
+                write(self._run_dir, self._data_dir, name, ended, shm, now)
         finally:
             self._room.release()
 

@@ -29,7 +29,7 @@ LOOKS_FOR_THREADS: Final = 1000
 BROKEN: Final = ["-c", "raise SystemExit('told to crash at every start')"]
 
 
-class Nursery:
+class ZygoteClient:
     """Starts children through the zygote. Never blocks, forks nothing but the zygote itself."""
 
     def __init__(

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from trouped import __version__
 from trouped.actors.shared.layout import (
-    PEER_NAME_WORDS,
+    PEER_NAME_SLOTS,
     PEER_SLOTS,
     DirectMetric,
     GatewayMetric,
@@ -31,14 +31,14 @@ from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.usage import operating_system
 from trouped.supervisor.faults.injection import DISK_FILE
 from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.root import RootActor, Surroundings
+from trouped.supervisor.root import RootActor, SupervisorEnvironment
 from trouped.supervisor.spawn.child import become_subreaper
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.tree import MESSAGE_NAMES, children
-from trouped.transport.local.run_directory import BOARD_FILE, INFO_FILE, KEY_FILE
-from trouped.transport.shm.int_constants import Words
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.local.run_directory import INFO_FILE, KEY_FILE, SHM_FILE
+from trouped.transport.shm.int_constants import IntConstants
+from trouped.transport.shm.table import Cell, SharedTable
 
 
 def serve(
@@ -52,7 +52,7 @@ def serve(
 ) -> int:
     """Be root until the member has stopped; return the exit code."""
     specs = children(config.gateways, config.standby_gateways)
-    board = Board(run_dir / BOARD_FILE, create=["root", *(spec.name for spec in specs)])
+    shm = SharedTable(run_dir / SHM_FILE, create=["root", *(spec.name for spec in specs)])
     become_subreaper()
     log_read_fd, log_write_fd = os.pipe()
     os.set_blocking(log_write_fd, False)
@@ -60,7 +60,7 @@ def serve(
     page = _describe(config, specs, bound, run_dir)
     sink.log("info", "starting an etcd server", **summary(config, initialized), run_dir=run_dir)
     _log_page(config, sink, page)
-    around = Surroundings(
+    around = SupervisorEnvironment(
         run_dir=run_dir,
         data_dir=data_dir,
         member_name=config.name,
@@ -79,7 +79,7 @@ def serve(
     if config.enable_faults:
         os.environ.setdefault(FAULT_VARIABLE, str(run_dir / DISK_FILE))
         make_key(run_dir)
-    root = RootActor(specs, around, board, sink)
+    root = RootActor(specs, around, shm, sink)
     if GOFAIL & os.environ.keys():
         from trouped.supervisor.faults.gofail import Gofail
 
@@ -204,7 +204,7 @@ def write_info(
         "peers": _peer_words("transport", TransportMetric.PEERS, PeerMetric),
         "peer_names": {
             "first": Cell.METRICS + TransportMetric.PEER_NAMES,
-            "words": PEER_NAME_WORDS,
+            "words": PEER_NAME_SLOTS,
         },
         "expired": {
             spec.name: Cell.METRICS + GatewayMetric.EXPIRED
@@ -225,7 +225,7 @@ def write_info(
     (run_dir / INFO_FILE).write_text(json.dumps(info))
 
 
-def _peer_words(actor: str, first: int, table: type[Words]) -> dict[str, Any]:
+def _peer_words(actor: str, first: int, table: type[IntConstants]) -> dict[str, Any]:
     words = [word.name.lower() for word in table]
     return {"actor": actor, "first": Cell.METRICS + first, "slots": PEER_SLOTS, "words": words}
 

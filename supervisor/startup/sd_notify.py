@@ -10,7 +10,7 @@ from typing import Final
 
 from trouped.actors.shared.gateway_state import gateway_states
 from trouped.supervisor.logs.sink import LogSink
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"
@@ -19,11 +19,11 @@ STOPPING: Final = "STOPPING=1"
 class InitDaemon:
     """What the init daemon has been told so far. Each state is told once."""
 
-    def __init__(self, address: str, board: Board, sink: LogSink) -> None:
+    def __init__(self, address: str, shm: SharedTable, sink: LogSink) -> None:
         """`address` is NOTIFY_SOCKET's: a path, or a name after an "@"; empty if nobody asks."""
         self._address = address
         self._sink = sink
-        self._gateways = gateway_states(board)
+        self._gateways = gateway_states(shm)
         self._waits_for_ready = bool(address)
 
     def look(self) -> None:

@@ -20,7 +20,7 @@ from tests.fuzz.replica import Replica
 from tests.fuzz.state_machine import services
 from tests.fuzz.v2_forms import v2_router
 from tests.support.api.wire import Clock
-from trouped.actors.gateway.json_routes import VERBS, JsonDoor
+from trouped.actors.gateway.json_routes import VERBS, JsonRoutes
 from trouped.api.json.gateway import PATHS, _Target
 from trouped.kv.errors import KEY_NOT_FOUND
 from trouped.net.grpc.connection import Call, Limits, Method
@@ -137,7 +137,7 @@ class ClientPort:
             }
             v2_router(replica).add_to(routes)
         nobody: Any = lambda *_: None  # noqa: E731
-        JsonDoor(
+        JsonRoutes(
             self.loop, self._router, nobody, nobody, limits.message_bytes_max, 128, bool
         ).add_to(routes)
         loop: Any = self.loop

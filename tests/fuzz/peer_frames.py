@@ -128,7 +128,7 @@ def _links(choices: Choices, folder: Path) -> None:
     with (
         without_network(),
         closing(Peers(settings, inert, inert)) as peers,
-        closing(query.Inquiry(settings, others, (), patience, inert, inert)) as asking,
+        closing(query.MemberQuery(settings, others, (), patience, inert, inert)) as asking,
     ):
         for counter in choices.repeat(8, least=1):
             strangers = [stranger.member for stranger in peers.strangers({OWN, PEER})]

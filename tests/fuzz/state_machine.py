@@ -16,7 +16,7 @@ from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
 from tests.support.api.backend import Caller
 from trouped.actors.shared.lease_clocks import ClockFile
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import SimpleTokens
 from trouped.api.v3.auth import AuthService
 from trouped.api.v3.cluster import ClusterService
@@ -76,7 +76,7 @@ class PlainPasswords:
 
 def services(replica: Any) -> dict[bytes, Method]:
     """Return the API's methods by path. A call's user is its `certificate_name`."""
-    replica.guard = Guard(SimpleTokens(300), by_certificate=True)
+    replica.guard = Authenticator(SimpleTokens(300), by_certificate=True)
     return {
         **KvService(replica, max_txn_ops=128, max_request_bytes=3 << 19).methods(),
         **LeaseService(replica, min_ttl=2).methods(),

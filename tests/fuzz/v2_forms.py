@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from tests.fuzz.choices import Choices
 from tests.fuzz.replica import Replica
-from trouped.actors.gateway.v2.routes import V2Door
+from trouped.actors.gateway.v2.routes import V2Routes
 from trouped.api.v2.form import FORM
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.v2.request import V2Request, Verb, encode_request
@@ -95,10 +95,10 @@ def _request(choices: Choices) -> RecordedRequest:
     return RecordedRequest(method, b"/v2/" + target, content_type, body)
 
 
-def v2_router(replica: Any) -> V2Door:
+def v2_router(replica: Any) -> V2Routes:
     stats: Any = SimpleNamespace(look=lambda: None, answer=lambda page: None)
     reader, status = replica.database.reader, replica.member_status
-    return V2Door(replica, reader, status, stats, lambda metric: None, unguarded=False)
+    return V2Routes(replica, reader, status, stats, lambda metric: None, unguarded=False)
 
 
 def run(choices: Choices, folder: Path) -> None:

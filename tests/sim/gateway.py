@@ -70,7 +70,7 @@ class SimGateway:
         self.calls.add(call)
         request = call.request
         if isinstance(request, Range):
-            sole = self._member.board.word("raft-node", RaftState.sole_voter)
+            sole = self._member.shm.word("raft-node", RaftState.sole_voter)
             if sole:
                 self._world.point("read of the only voter")
                 self._invariants.reads_at_once(self._member)
@@ -172,7 +172,7 @@ class SimGateway:
         self._reads.late(now)
 
     def _open_session(self, now: float) -> None:
-        leader = self._member.board.word("raft-node", RaftState.leader)
+        leader = self._member.shm.word("raft-node", RaftState.leader)
         if now < self._next_opening or not leader:
             return
         edges = self._member.edges
@@ -210,7 +210,7 @@ class SimGateway:
 
     def applied_word(self) -> int:
         """Return the applied index as the board tells it."""
-        return self._member.board.word("applier", ApplierState.applied_index)
+        return self._member.shm.word("applier", ApplierState.applied_index)
 
     def _send(self, message: Propose) -> bool:
         self._process.moment()

@@ -12,7 +12,7 @@ from tests.sim.disk import SimFiles
 from tests.sim.edges import Edges
 from tests.sim.gateway import SimGateway
 from tests.sim.node import SimRaftNode
-from tests.sim.process import MACHINE, Process, ProcessKilledError, SimBoard, context_of
+from tests.sim.process import MACHINE, Process, ProcessKilledError, SimTable, context_of
 from tests.sim.snapshotter import SimSnapshotter, SimTransport
 from trouped.actors.gateway.kv.proposals import SessionClosedError
 from trouped.actors.raft_node.recovery import Recovered
@@ -50,7 +50,7 @@ class Member:
         """Grows whenever the raft node ends: syncs under way are nobody's then."""
         self.power = True
         self.lose_power_in = -1
-        self.board = SimBoard()
+        self.shm = SimTable()
         self.files = SimFiles(self.world.chance, self._before_change)
         self.database = Database(self.world)
         self.database.on_rows = cluster.invariants.rows
@@ -66,7 +66,7 @@ class Member:
             "transport": SimTransport,
         }
         self.processes = {name: Process(self, name, make) for name, make in makers.items()}
-        self.board.set_word("transport", TransportState.active_peers, 1)
+        self.shm.set_slot("transport", TransportState.active_peers, 1)
 
     def __repr__(self) -> str:
         return f"m{self.id}"
@@ -187,8 +187,8 @@ class Member:
             if self.files.torn > before:
                 self.world.point("write torn by a power loss")
             self.database.lose_power()
-            self.board = SimBoard()
-            self.board.set_word("transport", TransportState.active_peers, 1)
+            self.shm = SimTable()
+            self.shm.set_slot("transport", TransportState.active_peers, 1)
 
     def lose_power_soon(self, moments: int) -> None:
         """Lose power before the member's next changes of files, after so many of them."""

@@ -24,7 +24,7 @@ from tests.sim.node import SimRaftNode
 from tests.sim.process import MACHINE
 from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node.actor import RaftNode
-from trouped.actors.raft_node.apply_queue import Feed
+from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ChangesTaken
 from trouped.kv.batch import Batch
 from trouped.kv.session import Sessions
@@ -273,7 +273,7 @@ def changes_of_members_are_not_looked_up() -> list[Change]:
 
 def what_was_replaced_is_kept() -> list[Change]:
     """A leader that leads no more leaves its applier with entries that others replace."""
-    return [(Feed, "take_back", lambda self: None)]
+    return [(ApplyQueue, "take_back", lambda self: None)]
 
 
 MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (

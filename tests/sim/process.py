@@ -39,7 +39,7 @@ from trouped.actors.raft_node.batching import reads
 from trouped.actors.runtime import boottime
 from trouped.actors.runtime.base import Actor
 from trouped.actors.runtime.cpu_pressure import SPACING_MAX
-from trouped.actors.shared.peer_status import PeerWords
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.base.actor_config import ActorConfig
 from trouped.kv import machine
@@ -50,7 +50,7 @@ from trouped.storage.wal import log as wal_log
 from trouped.storage.wal import replay
 from trouped.storage.wal.errors import WalDiskError
 from trouped.transport.local.mailbox import Flush, Tick
-from trouped.transport.shm.table import BLOCK_WORDS, Cell
+from trouped.transport.shm.table import BLOCK_SLOTS, Cell
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
@@ -65,28 +65,28 @@ class ProcessKilledError(BaseException):
     """The process that was running is dead: nothing may catch this."""
 
 
-class SimBoard:
+class SimTable:
     """The member's counters; they outlive every process."""
 
     def __init__(self) -> None:
         self.names = NAMES
-        self.words = memoryview(bytearray(8 * BLOCK_WORDS * len(NAMES))).cast("Q")
+        self.slots = memoryview(bytearray(8 * BLOCK_SLOTS * len(NAMES))).cast("Q")
 
     def block(self, name: str) -> int:
         """See transport.shm.table.Board."""
-        return NAMES.index(name) * BLOCK_WORDS
+        return NAMES.index(name) * BLOCK_SLOTS
 
     def get(self, name: str, cell: int) -> int:
         """See transport.shm.table.Board."""
-        return self.words[self.block(name) + cell]
+        return self.slots[self.block(name) + cell]
 
     def word(self, name: str, metric: Slot | int) -> int:
         """Return a metric word."""
-        return self.words[self.block(name) + cell_of(metric)]
+        return self.slots[self.block(name) + cell_of(metric)]
 
-    def set_word(self, name: str, metric: Slot | int, value: int) -> None:
+    def set_slot(self, name: str, metric: Slot | int, value: int) -> None:
         """Set a metric word."""
-        self.words[self.block(name) + cell_of(metric)] = value
+        self.slots[self.block(name) + cell_of(metric)] = value
 
 
 class Source(Protocol):
@@ -456,14 +456,14 @@ def _construct(actor: Any, context: Any) -> None:
     process = context.process
     actor.context = context
     actor.name = context.name
-    actor.board = process.member.board
+    actor.shm = process.member.shm
     actor.log = NullLog()
     actor.links = SimLinks(process)
     actor.actor_inbox = process.inbox
     actor.failure = None
     actor.observer = SimpleNamespace(note=lambda *_: None)
-    actor._words = actor.board.words
-    actor._block = actor.board.block(context.name)
+    actor._shm_slots = actor.shm.slots
+    actor._block = actor.shm.block(context.name)
     actor._metrics = actor._block + Cell.METRICS
     actor._bound = {cls: getattr(actor, name) for cls, name in actor._handlers.items()}
 
@@ -544,7 +544,7 @@ def installed() -> Iterator[None]:
         (Actor, "on_receive", _receive),
         (ready, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
         (admission, "LEAVE_SECONDS", inf),  # who was removed goes on being a nuisance
-        (PeerWords, "longest_active", lambda _, members: min(members, default=0)),
+        (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
         (conf_changes, "Reader", lambda directory: SimReader(_database())),
         (machine, "remember", _remember),
         (ready, "random", chance),

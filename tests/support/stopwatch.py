@@ -39,7 +39,7 @@ class Stopwatch:
     @classmethod
     def of(cls, view: MemberView) -> Stopwatch:
         """Return one for what a member's actors do."""
-        return cls(lambda: [view.board.get(name, Cell.PID) for name in view.board.names])
+        return cls(lambda: [view.shm.get(name, Cell.PID) for name in view.shm.names])
 
     @classmethod
     def over(cls, *members: Member) -> Stopwatch:

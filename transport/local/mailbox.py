@@ -29,7 +29,7 @@ from pykka._envelope import Envelope
 
 from trouped.base.records import message
 from trouped.transport.local.streams import Links, Received, has_more
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 BATCH_MAX: Final = 256
 QUEUE_MAX: Final = 4096
@@ -71,10 +71,10 @@ class Mailbox:
     something.
     """
 
-    def __init__(self, links: Links, board: Board, name: str, *, tick_seconds: float) -> None:
+    def __init__(self, links: Links, shm: SharedTable, name: str, *, tick_seconds: float) -> None:
         self.links = links
-        self._words = board.words
-        block = board.block(name)
+        self._shm_slots = shm.slots
+        block = shm.block(name)
         self._batches = block + int(Cell.BATCHES)
         self._items = block + int(Cell.ITEMS)
         self._tag = block + int(Cell.TAG)
@@ -127,7 +127,7 @@ class Mailbox:
                 self._since_flush = 0
                 self._flushed = True
                 self._ticked = False
-                self._words[self._batches] += 1
+                self._shm_slots[self._batches] += 1
                 return _FLUSH
             self._since_flush = 0
             if not self._dry:
@@ -181,7 +181,7 @@ class Mailbox:
         self.links.taken = received
         self._since_flush += 1
         self._flushed = False
-        self._words[self._items] += received[2]
+        self._shm_slots[self._items] += received[2]
         return Envelope(received[1])
 
     def _look(self, seconds: float) -> None:
@@ -239,7 +239,7 @@ class Mailbox:
         self._flushed = False
 
     def _wait(self, now: float) -> None:
-        self._words[self._tag] = 0
+        self._shm_slots[self._tag] = 0
         until = self._next_tick
         hello = self.links.next_hello()
         if hello is not None:
@@ -252,7 +252,7 @@ class Mailbox:
             self._look(max(0.0, until - now))
         if hello is not None:
             self.links.tick(time.monotonic())
-        self._words[self._loops] += 1
+        self._shm_slots[self._loops] += 1
 
     def _linger(self, soon: float, until: float) -> float:
         """Look in a loop until `soon`; return for how long to sleep then, 0.0 if something came.

@@ -21,7 +21,7 @@ from trouped.base.redaction import printable, printable_lines
 ROOT_FILE: Final = "root.json"
 INFO_FILE: Final = "info.json"
 """What root writes for troupectl: names, URLs, what the board's words mean."""
-BOARD_FILE: Final = "board"
+SHM_FILE: Final = "board"
 KEY_FILE: Final = "faults.key"
 """Of a member with --enable-faults: who can read it may break it over HTTP."""
 POINTER: Final = Path("member", "run")

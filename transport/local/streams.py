@@ -32,7 +32,7 @@ from trouped.transport.local.address import mailbox_address
 from trouped.transport.local.codec import Codec
 from trouped.transport.local.edge_faults import EdgeFaults
 from trouped.transport.shm.recorder import Kind, Recorder
-from trouped.transport.shm.table import Board, Cell, Edge
+from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 Received = tuple[str, Any, int, int, int, int]
 """Sender, message, items; then when it was sent, its sequence and its bytes."""
@@ -115,7 +115,7 @@ class Links:
     def __init__(
         self,
         *,
-        board: Board,
+        shm: SharedTable,
         name: str,
         incarnation: int,
         run_dir: Path,
@@ -130,15 +130,15 @@ class Links:
 
         `correlations` tell by a message's class what ties it to others, for the recorder.
         """
-        self.recorder = Recorder(board, name, incarnation)
+        self.recorder = Recorder(shm, name, incarnation)
         self.taken: Received | None = None
         """What the actor was handed last and has not begun with: of a stream, not local."""
         self.on_sent: Callable[[str, Any, int, int, int, int], None] | None = None
         """Told (receiver, message, items, time, sequence, bytes) of what is sent: a tap's."""
         self.correlations: Correlations = correlations or {}
         self.faults: EdgeFaults | None = None
-        self._board = board
-        self._words = board.words
+        self._shm = shm
+        self._shm_slots = shm.slots
         self._name = name
         self._incarnation = incarnation
         self._run_dir = run_dir
@@ -147,12 +147,12 @@ class Links:
         self._welcome = welcome
         self._clock = clock
         self._epoch = 0
-        self._position = board.position(name)
+        self._position = shm.position(name)
         self._incoming = {neighbour: _Incoming() for neighbour in neighbours}
         self._outgoing = {neighbour: _Outgoing() for neighbour in self._incoming}
-        self._positions = {peer: board.position(peer) for peer in self._incoming}
-        self._edges_out = {peer: board.edge(name, peer) for peer in self._incoming}
-        self._edges_in = {peer: board.edge(peer, name) for peer in self._incoming}
+        self._positions = {peer: shm.position(peer) for peer in self._incoming}
+        self._edges_out = {peer: shm.edge(name, peer) for peer in self._incoming}
+        self._edges_in = {peer: shm.edge(peer, name) for peer in self._incoming}
         self._senders = [
             (edge + _SENT, self._incoming[peer]) for peer, edge in self._edges_in.items()
         ]
@@ -204,13 +204,13 @@ class Links:
         out = self._outgoing[receiver]
         edge = self._edges_out[receiver]
         if out.socket is None or not out.stream:
-            self._words[edge + Edge.DROPPED] += 1
+            self._shm_slots[edge + Edge.DROPPED] += 1
             return False
         data = self._codec.encode(body)
         now, sequence = time.monotonic_ns(), out.sequence
         header = _HEADER.pack(self._position, self._incarnation, out.stream, sequence, items, now)
         out.sequence = sequence + 1
-        words = self._words
+        words = self._shm_slots
         try:
             if self.faults is None:
                 out.socket.send(header + data, zmq.NOBLOCK)
@@ -273,7 +273,7 @@ class Links:
     def accept(self, frame: bytes) -> Received | None:
         """Check one received frame; return what it holds if it is for the actor."""
         position, incarnation, stream, sequence, items, sent_ns = _HEADER.unpack_from(frame)
-        sender = self._board.names[position]
+        sender = self._shm.names[position]
         payload = memoryview(frame)[_HEADER.size :]
         if stream == _DATAGRAM:
             self._on_hello(self._codec.decode(payload))
@@ -283,7 +283,7 @@ class Links:
         if stream != state.stream:
             return None
         if sequence != state.expected:
-            self._words[edge + Edge.GAPS] += 1
+            self._shm_slots[edge + Edge.GAPS] += 1
             self._open_incoming(sender)
             return None
         state.expected += 1
@@ -291,7 +291,7 @@ class Links:
         if sequence == 0:
             state.answered = True
             state.incarnation = incarnation
-        self._words[edge + _HANDLED_ITEMS] += items
+        self._shm_slots[edge + _HANDLED_ITEMS] += items
         return sender, body, items, sent_ns, sequence, len(payload)
 
     def handled(self, sender: str) -> None:
@@ -300,14 +300,14 @@ class Links:
         if state.taken_late:  # of a stream that ended meanwhile, where it is counted already
             state.taken_late -= 1
         else:
-            self._words[self._edges_in[sender] + _HANDLED] += 1
+            self._shm_slots[self._edges_in[sender] + _HANDLED] += 1
 
     def owed(self) -> bool:
         """Tell whether a neighbour has sent what was not received yet, as the board has it.
 
         A hint: at a twentieth of what asking the socket costs.
         """
-        words, owed = self._words, False
+        words, owed = self._shm_slots, False
         for edge, state in self._senders:
             owed = owed or words[edge] > state.expected
         return owed
@@ -325,7 +325,7 @@ class Links:
 
     def _open_incoming(self, peer: str) -> None:
         state = self._incoming[peer]
-        words, edge = self._words, self._edges_in[peer]
+        words, edge = self._shm_slots, self._edges_in[peer]
         handled = words[edge + Edge.HANDLED]
         if state.stream:
             state.taken_late += state.expected - handled
@@ -346,7 +346,7 @@ class Links:
         state.next_hello = now + state.pause
         state.pause = min(HELLO_SECONDS_MAX, 2 * state.pause)
         state.said += 1
-        living = self._board.get(peer, Cell.INCARNATION)
+        living = self._shm.get(peer, Cell.INCARNATION)
         if not living:
             state.pause = HELLO_SECONDS_MIN
             return
@@ -359,7 +359,7 @@ class Links:
         try:
             out.socket.send(header + self._codec.encode(hello), zmq.NOBLOCK)
         except zmq.Again:
-            self._words[self._edges_out[peer] + Edge.DROPPED] += 1
+            self._shm_slots[self._edges_out[peer] + Edge.DROPPED] += 1
 
     def _connect(self, peer: str, incarnation: int) -> None:
         out = self._outgoing[peer]
@@ -383,7 +383,7 @@ class Links:
             return  # the word of a dead incarnation
         if out.socket is None or out.incarnation != hello.incarnation:
             self._connect(peer, hello.incarnation)
-        words, edge = self._words, self._edges_out[peer]
+        words, edge = self._shm_slots, self._edges_out[peer]
         # The stream before was an earlier incarnation's if nothing was sent from here.
         sent = out.sequence - out.dropped if out.sequence else words[edge + Edge.SENT]
         out.stream = hello.stream

@@ -50,7 +50,7 @@ class Reason(IntEnum):
     KEY_UNKNOWN = 8
 
 
-class Standing(IntEnum):
+class MembershipStatus(IntEnum):
     """How a member stands with a peer: BOOTSTRAPPED has told its client URLs once.
 
     REMOVED is for ever.
@@ -87,7 +87,7 @@ class Probe(NamedTuple):
     sent_ns: int
     version: int
     cluster_version: int
-    standing: int = Standing.UNKNOWN
+    standing: int = MembershipStatus.UNKNOWN
     applied_index: int = 0
     release: int = 0
     takes_direct: int = 0

@@ -44,17 +44,22 @@ from trouped.transport.peers.frame import (
     PONG,
     PROTOCOL_VERSION,
     Header,
+    MembershipStatus,
     Probe,
     Reason,
-    Standing,
     decode_header,
     decode_payloads,
     decode_probe,
     pack_version,
 )
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.membership.announce import Introduction, Question, Stranger, Strangers
-from trouped.transport.peers.membership.one_shot import Visits, Word
+from trouped.transport.peers.membership.announce import (
+    MemberAnnouncement,
+    Question,
+    Stranger,
+    UnknownPeers,
+)
+from trouped.transport.peers.membership.one_shot import OneShotSender, Word
 from trouped.transport.peers.peer import Link, PeerMember
 from trouped.transport.peers.plaintext_policy import (
     lists_plaintext_peer,
@@ -99,7 +104,7 @@ class Peers:
         self.cluster_version = 0
         self.applied_index = 0
         """This member's, to be told to the others."""
-        self.standing = Standing.UNKNOWN
+        self.standing = MembershipStatus.UNKNOWN
         """What peers have told of this member. It is new only if none of them says otherwise."""
         self.heard_directly: Callable[[int], float] = lambda _: 0.0
         """Tells when the raft node has heard last of a peer's (direct.py)."""
@@ -110,14 +115,16 @@ class Peers:
         self._listed: set[int] = set()  # by the database, as opposed to strangers
         self._accepts_http_peers = settings.tls is not None and settings.tls.accepts_http_peers
         self._introduction = b""
-        self._strangers = Strangers()
+        self._strangers = UnknownPeers()
         self._removed: Mapping[int, tuple[str, ...]] = {}
         self._asked = False
         self._log = log
         self._next_ping = self._next_dial = self._next_log = self._stand_at = 0.0
         self._context: Context = zmq.Context()
         self._door = open_door(settings)
-        self._visits = Visits(self._context, poll, settings.timing, settings.keys, self._door)
+        self._visits = OneShotSender(
+            self._context, poll, settings.timing, settings.keys, self._door
+        )
         self._listener = Listener(self._context, settings, poll, log, self._accept, self._door)
         self._reject = self._listener.reject
         try:
@@ -160,7 +167,7 @@ class Peers:
         self._introduction = b""
         if self.settings.member_id in wanted:
             listed = tuple(wanted.values())
-            self._introduction = Introduction(index, listed, self.cluster_version).encode()
+            self._introduction = MemberAnnouncement(index, listed, self.cluster_version).encode()
         wanted |= {member.id: member for member in strangers}
         self._names = [member.name for member in wanted.values() if member.name]
         wanted.pop(self.settings.member_id, None)
@@ -420,12 +427,12 @@ class Peers:
             return False
         if header.lane == PONG:
             probe = decode_probe(payloads[0])
-            if probe is not None and probe.standing == Standing.REMOVED:
-                self.standing = Standing.REMOVED
+            if probe is not None and probe.standing == MembershipStatus.REMOVED:
+                self.standing = MembershipStatus.REMOVED
                 return True
         elif header.lane == INTRODUCE:
             with suppress(ValueError):
-                introduction = Introduction.decode(payloads[0])
+                introduction = MemberAnnouncement.decode(payloads[0])
                 member = introduction.find(header.sender)
                 if member and introduction.find(header.receiver) and self._holds(key, member):
                     self._strangers.meet(member, now)
@@ -457,7 +464,9 @@ class Peers:
         self._probe(link, PING, time.monotonic_ns(), now)
 
     def _probe(self, link: Link, lane: int, sent_ns: int, now: float) -> None:
-        standing = Standing.BOOTSTRAPPED if link.member.bootstrapped else Standing.NEW
+        standing = (
+            MembershipStatus.BOOTSTRAPPED if link.member.bootstrapped else MembershipStatus.NEW
+        )
         body = Probe(
             sent_ns,
             self._version,
@@ -485,8 +494,8 @@ class Peers:
             if probe is None:
                 self._reject(Reason.MALFORMED, f"probe of member {link.member.id:x}")
                 continue
-            if probe.standing == Standing.REMOVED:
-                self.standing = Standing.REMOVED
+            if probe.standing == MembershipStatus.REMOVED:
+                self.standing = MembershipStatus.REMOVED
                 continue
             link.version, link.cluster_version = probe.version, probe.cluster_version
             link.applied_index, link.release = probe.applied_index, probe.release
@@ -503,10 +512,10 @@ class Peers:
         if not told:
             return
         self._stand_at = self._stand_at or now + self.settings.timing.election_seconds
-        if Standing.BOOTSTRAPPED in told:
-            self.standing = Standing.BOOTSTRAPPED
+        if MembershipStatus.BOOTSTRAPPED in told:
+            self.standing = MembershipStatus.BOOTSTRAPPED
         elif len(told) == len(self.links) or now >= self._stand_at:
-            self.standing = Standing.NEW
+            self.standing = MembershipStatus.NEW
 
     def tick(self, now: float) -> None:
         """Ping at heartbeat pace, drop what has waited too long, dial, log; call it often."""
@@ -533,7 +542,7 @@ class Peers:
                 if link.active_since is None:  # somebody else may have its address now
                     for host, _ in split_urls(link.member.urls):
                         self._resolver.refresh(host, now)
-        if self.standing == Standing.UNKNOWN:
+        if self.standing == MembershipStatus.UNKNOWN:
             self._stand(now)
         if now >= self._next_dial:
             self._dial(now)
@@ -546,7 +555,7 @@ class Peers:
 
         `key` is the one that it has shown: its name may have another owner by now.
         """
-        body = Probe(0, self._version, 0, Standing.REMOVED).encode()
+        body = Probe(0, self._version, 0, MembershipStatus.REMOVED).encode()
         word = Word(self._route(member_id), PONG, lambda: body)
         self._visits.begin(member_id, self._removed[member_id], key, word)
 

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from trouped.base.records import frozen
 from trouped.transport.peers.address import Resolver
-from trouped.transport.peers.frame import Standing, unpack_version
+from trouped.transport.peers.frame import MembershipStatus, unpack_version
 from trouped.transport.peers.tcp.connection import Place
 from trouped.transport.peers.zeromq.connection import (
     CHANNELS,
@@ -101,7 +101,7 @@ class Link:
         """Whether the peer's raft node can be dialled, as it says."""
         self.tls_only = False
         """Whether the peer says that it listens by TLS alone."""
-        self.standing: int = Standing.UNKNOWN
+        self.standing: int = MembershipStatus.UNKNOWN
         """What the peer has told of this member."""
         self.shown_key = b""
         """What a peer without a name has shown when it asked who the members are."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from enum import IntEnum
 
-    class Words(IntEnum):
+    class IntConstants(IntEnum):
         """See below."""
 
 else:
@@ -38,7 +38,7 @@ else:
         def __getitem__(cls, name: str) -> Any:
             return cls.__members__[name]
 
-    class Words(int, metaclass=_Table):
+    class IntConstants(int, metaclass=_Table):
         """A class of numbers, each an instance of it."""
 
         def __repr__(self) -> str:

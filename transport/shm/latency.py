@@ -12,13 +12,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from trouped.base.records import frozen
-from trouped.transport.shm.int_constants import Words
-from trouped.transport.shm.table import LATENCY_WORDS, Board
+from trouped.transport.shm.int_constants import IntConstants
+from trouped.transport.shm.table import LATENCY_SLOTS, SharedTable
 
 BUCKETS: Final = 64
 
 
-class Latency(Words):
+class Latency(IntConstants):
     """Words of an actor's latency area: three histograms, then sums in nanoseconds."""
 
     WAIT = 0
@@ -33,7 +33,7 @@ class Latency(Words):
     TICK_NS = 3 * BUCKETS + 3
 
 
-assert Latency.TICK_NS < LATENCY_WORDS
+assert Latency.TICK_NS < LATENCY_SLOTS
 
 
 @frozen
@@ -60,18 +60,18 @@ class Durations:
         return quantile(self.counts, fraction)
 
 
-def read(board: Board, name: str, which: Latency) -> Durations:
+def read(shm: SharedTable, name: str, which: Latency) -> Durations:
     """Read one histogram of an actor: WAIT, WORK or FLUSH."""
-    first = board.latency(name)
-    counts = tuple(board.words[first + which : first + which + BUCKETS])
+    first = shm.latency(name)
+    counts = tuple(shm.slots[first + which : first + which + BUCKETS])
     total = Latency.WAIT_NS + which // BUCKETS
-    return Durations(counts, board.words[first + total])
+    return Durations(counts, shm.slots[first + total])
 
 
-def busy_ns(board: Board, name: str) -> int:
+def busy_ns(shm: SharedTable, name: str) -> int:
     """Return the nanoseconds an actor has spent in handlers, batches' ends and timers."""
-    first = board.latency(name)
-    return sum(board.words[first + Latency.WORK_NS : first + Latency.TICK_NS + 1])
+    first = shm.latency(name)
+    return sum(shm.slots[first + Latency.WORK_NS : first + Latency.TICK_NS + 1])
 
 
 def quantile(counts: Sequence[int], fraction: float) -> int | None:

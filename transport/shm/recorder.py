@@ -18,7 +18,7 @@ from enum import IntEnum
 from typing import Final
 
 from trouped.base.records import frozen
-from trouped.transport.shm.table import RECORD_BYTES, RECORDS, Board
+from trouped.transport.shm.table import RECORD_BYTES, RECORDS, SharedTable
 
 _RECORD: Final = struct.Struct("<QQQQQQIIHBBHH")
 _WORK_WORD: Final = 3
@@ -66,14 +66,14 @@ class Record:
 class Recorder:
     """Writes the ring of one actor. Turned off by `enabled`."""
 
-    __slots__ = ("_base", "_count", "_count_word", "_incarnation", "_map", "_words", "enabled")
+    __slots__ = ("_base", "_count", "_count_word", "_incarnation", "_map", "_shm_slots", "enabled")
 
-    def __init__(self, board: Board, name: str, incarnation: int) -> None:
-        self._map = board.buffer
-        self._words = board.words
-        self._count_word = board.recorder(name)
+    def __init__(self, shm: SharedTable, name: str, incarnation: int) -> None:
+        self._map = shm.buffer
+        self._shm_slots = shm.slots
+        self._count_word = shm.recorder(name)
         self._base = 8 * (self._count_word + 1)
-        self._count = self._words[self._count_word]
+        self._count = self._shm_slots[self._count_word]
         self._incarnation = incarnation & _U16
         self.enabled = True
 
@@ -112,22 +112,22 @@ class Recorder:
             self._incarnation,
             operations,
         )
-        self._words[self._count_word] = count + 1
+        self._shm_slots[self._count_word] = count + 1
         return (offset >> 3) + _WORK_WORD
 
 
-def records(board: Board, name: str) -> list[Record]:
+def records(shm: SharedTable, name: str) -> list[Record]:
     """Return what an actor's ring holds, oldest first; of all its incarnations."""
-    first = board.recorder(name)
-    raw = bytes(board.buffer[8 * first : 8 * (first + 1) + RECORDS * RECORD_BYTES])
+    first = shm.recorder(name)
+    raw = bytes(shm.buffer[8 * first : 8 * (first + 1) + RECORDS * RECORD_BYTES])
     count = int.from_bytes(raw[:8], "little")
     oldest = max(1, count - RECORDS + 1)
     kept = [one for one in _RECORD.iter_unpack(raw[8:]) if oldest <= one[0] <= count + 1]
     return [Record(*fields) for fields in sorted(kept)]
 
 
-def fields_since(board: Board, name: str, number: int) -> list[tuple[int, ...]]:
+def fields_since(shm: SharedTable, name: str, number: int) -> list[tuple[int, ...]]:
     """Return the fields of the records after `number`, oldest first; at most RECORDS."""
-    first = board.recorder(name)
-    raw = bytes(board.buffer[8 * (first + 1) : 8 * (first + 1) + RECORDS * RECORD_BYTES])
+    first = shm.recorder(name)
+    raw = bytes(shm.buffer[8 * (first + 1) : 8 * (first + 1) + RECORDS * RECORD_BYTES])
     return sorted(fields for fields in _RECORD.iter_unpack(raw) if fields[0] > number)

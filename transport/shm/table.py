@@ -6,9 +6,9 @@ edge holds what was sent (the sender writes) and what was handled (the receiver 
 Mailbox depth of an edge = sent - handled of the living stream; what streams that have ended never
 handed over is *lost*: all that was sent on them - all that was taken from them.
 
-Layout, in 8-byte words: HEADER_WORDS with the names as JSON, then a block of BLOCK_WORDS for each
-actor, then EDGE_WORDS for each ordered pair of actors, then for each actor LATENCY_WORDS (see
-latency.py) and RECORDER_WORDS (see recorder.py).
+Layout, in 8-byte slots: HEADER_SLOTS with the names as JSON, then a block of BLOCK_SLOTS for each
+actor, then EDGE_SLOTS for each ordered pair of actors, then for each actor LATENCY_SLOTS (see
+latency.py) and RECORDER_SLOTS (see recorder.py).
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Final
 
-from trouped.transport.shm.int_constants import Words
+from trouped.transport.shm.int_constants import IntConstants
 
-HEADER_WORDS: Final = 256
-BLOCK_WORDS: Final = 2048
-EDGE_WORDS: Final = 16
-METRIC_WORDS: Final = 1920
-LATENCY_WORDS: Final = 256
+HEADER_SLOTS: Final = 256
+BLOCK_SLOTS: Final = 2048
+EDGE_SLOTS: Final = 16
+METRIC_SLOTS: Final = 1920
+LATENCY_SLOTS: Final = 256
 RECORDS: Final = 256
 RECORD_BYTES: Final = 64
-RECORDER_WORDS: Final = 8 + RECORDS * RECORD_BYTES // 8
+RECORDER_SLOTS: Final = 8 + RECORDS * RECORD_BYTES // 8
 
 
 class State(IntEnum):
@@ -44,7 +44,7 @@ class State(IntEnum):
     FAILED = 5
 
 
-class Cell(Words):
+class Cell(IntConstants):
     """Words of an actor's block."""
 
     INCARNATION = 0  # root
@@ -63,10 +63,10 @@ class Cell(Words):
     OPERATIONS = 15  # applier: kv.operations that this Flush carries out
     ACCEPTED = 16  # gateway: the newest incarnation that began to accept clients
     SHARED = 32  # actor: coordination state that others decide by, see actors/shared/
-    METRICS = 128  # actor: METRIC_WORDS counters, read only for display
+    METRICS = 128  # actor: METRIC_SLOTS counters, read only for display
 
 
-class Edge(Words):
+class Edge(IntConstants):
     """Words of an edge. SENT.. are the sender's, HANDLED.. the receiver's."""
 
     SENT_STREAM = 0
@@ -82,17 +82,17 @@ class Edge(Words):
     GAPS = 12
 
 
-class Board:
-    """The mapped file. Words are unsigned 64-bit; `words[i] += n` is the whole protocol."""
+class SharedTable:
+    """The mapped file. Words are unsigned 64-bit; `slots[i] += n` is the whole protocol."""
 
     def __init__(self, path: Path, *, create: Sequence[str] | None = None) -> None:
         """Map the board at `path`; with `create`, make it anew for actors of these names."""
         if create is not None:
             names = list(create)
-            words = BLOCK_WORDS + len(names) * EDGE_WORDS + LATENCY_WORDS + RECORDER_WORDS
-            size = 8 * (HEADER_WORDS + len(names) * words)
+            slots = BLOCK_SLOTS + len(names) * EDGE_SLOTS + LATENCY_SLOTS + RECORDER_SLOTS
+            size = 8 * (HEADER_SLOTS + len(names) * slots)
             header = json.dumps(names).encode()
-            assert len(header) < 8 * HEADER_WORDS
+            assert len(header) < 8 * HEADER_SLOTS
             partial = path.with_suffix(".new")
             with partial.open("wb") as file:
                 # Not sparse: a store into a page that a full disk has no block for is a SIGBUS.
@@ -106,55 +106,55 @@ class Board:
             )
         finally:
             os.close(descriptor)
-        header = self._map[: 8 * HEADER_WORDS].rstrip(b"\0")
+        header = self._map[: 8 * HEADER_SLOTS].rstrip(b"\0")
         self.names: tuple[str, ...] = tuple(json.loads(header))
-        self.words = memoryview(self._map).cast("Q")
+        self.slots = memoryview(self._map).cast("Q")
         self._positions = {name: position for position, name in enumerate(self.names)}
-        self._edges = HEADER_WORDS + len(self.names) * BLOCK_WORDS
-        self._latencies = self._edges + len(self.names) ** 2 * EDGE_WORDS
-        self._recorders = self._latencies + len(self.names) * LATENCY_WORDS
+        self._edges = HEADER_SLOTS + len(self.names) * BLOCK_SLOTS
+        self._latencies = self._edges + len(self.names) ** 2 * EDGE_SLOTS
+        self._recorders = self._latencies + len(self.names) * LATENCY_SLOTS
 
     def position(self, name: str) -> int:
         """Return the number of an actor, as used in stream headers."""
         return self._positions[name]
 
     def block(self, name: str) -> int:
-        """Return the index in `words` of the first word of an actor's block."""
-        return HEADER_WORDS + self._positions[name] * BLOCK_WORDS
+        """Return the index in `slots` of the first word of an actor's block."""
+        return HEADER_SLOTS + self._positions[name] * BLOCK_SLOTS
 
     def edge(self, sender: str, receiver: str) -> int:
-        """Return the index in `words` of the first word of an edge."""
+        """Return the index in `slots` of the first word of an edge."""
         row = self._positions[sender] * len(self.names) + self._positions[receiver]
-        return self._edges + row * EDGE_WORDS
+        return self._edges + row * EDGE_SLOTS
 
     @property
     def buffer(self) -> mmap.mmap | bytearray:
         """The mapping itself, for those who write more than a word at a time."""
         return self._map
 
-    def copy(self) -> Board:
+    def copy(self) -> SharedTable:
         """Return what the board says now, as a board that no longer changes."""
-        made = object.__new__(Board)
+        made = object.__new__(SharedTable)
         made.__dict__.update(self.__dict__)
         made._map = bytearray(self._map)
-        made.words = memoryview(made._map).cast("Q")
+        made.slots = memoryview(made._map).cast("Q")
         return made
 
     def latency(self, name: str) -> int:
-        """Return the index in `words` of the first word of an actor's latency area."""
-        return self._latencies + self._positions[name] * LATENCY_WORDS
+        """Return the index in `slots` of the first word of an actor's latency area."""
+        return self._latencies + self._positions[name] * LATENCY_SLOTS
 
     def recorder(self, name: str) -> int:
-        """Return the index in `words` of the first word of an actor's flight recorder."""
-        return self._recorders + self._positions[name] * RECORDER_WORDS
+        """Return the index in `slots` of the first word of an actor's flight recorder."""
+        return self._recorders + self._positions[name] * RECORDER_SLOTS
 
     def get(self, name: str, cell: int) -> int:
         """Read one word of an actor's block."""
-        return self.words[self.block(name) + cell]
+        return self.slots[self.block(name) + cell]
 
     def set(self, name: str, cell: int, value: int) -> None:
         """Write one word of an actor's block."""
-        self.words[self.block(name) + cell] = value
+        self.slots[self.block(name) + cell] = value
 
     def depth(self, receiver: str) -> int:
         """Messages sent to an actor over living streams and not yet handled."""
@@ -162,27 +162,27 @@ class Board:
 
     def edge_depth(self, sender: str, receiver: str) -> int:
         """Messages sent over the living stream of an edge and not yet handled; 0 without one."""
-        words, edge = self.words, self.edge(sender, receiver)
-        if words[edge + Edge.SENT_STREAM] != words[edge + Edge.HANDLED_STREAM]:
+        slots, edge = self.slots, self.edge(sender, receiver)
+        if slots[edge + Edge.SENT_STREAM] != slots[edge + Edge.HANDLED_STREAM]:
             return 0
-        return max(0, words[edge + Edge.SENT] - words[edge + Edge.HANDLED])
+        return max(0, slots[edge + Edge.SENT] - slots[edge + Edge.HANDLED])
 
     def lost(self, sender: str, receiver: str) -> int:
         """Messages sent over streams of an edge that are dead, and never handled."""
-        words, edge = self.words, self.edge(sender, receiver)
-        sent = words[edge + Edge.SENT_ENDED]
-        if words[edge + Edge.SENT_STREAM] != words[edge + Edge.HANDLED_STREAM]:
-            sent += words[edge + Edge.SENT]  # its receiver has left it, its sender not yet
-        return max(0, sent - words[edge + Edge.HANDLED_ENDED])
+        slots, edge = self.slots, self.edge(sender, receiver)
+        sent = slots[edge + Edge.SENT_ENDED]
+        if slots[edge + Edge.SENT_STREAM] != slots[edge + Edge.HANDLED_STREAM]:
+            sent += slots[edge + Edge.SENT]  # its receiver has left it, its sender not yet
+        return max(0, sent - slots[edge + Edge.HANDLED_ENDED])
 
 
-def words_of(text: str, count: int) -> list[int]:
-    """Return a text as so many words of the board; what finds no room is left out."""
+def slots_of(text: str, count: int) -> list[int]:
+    """Return a text as so many slots of the board; what finds no room is left out."""
     data = text.encode().ljust(count * 8, b"\0")
     return [int.from_bytes(data[place * 8 : place * 8 + 8], "little") for place in range(count)]
 
 
-def text_of(words: Iterable[int]) -> str:
-    """Return the text that stands in words; a last letter that was cut in two is left out."""
-    data = b"".join(word.to_bytes(8, "little") for word in words)
+def text_of(slots: Iterable[int]) -> str:
+    """Return the text that stands in slots; a last letter that was cut in two is left out."""
+    data = b"".join(word.to_bytes(8, "little") for word in slots)
     return data.rstrip(b"\0").decode(errors="ignore")

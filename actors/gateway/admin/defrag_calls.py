@@ -16,7 +16,7 @@ from trouped.etcdpb.rpc_pb2 import DefragmentResponse
 from trouped.kv.errors import Code
 from trouped.net.grpc.connection import Call
 from trouped.transport.local.log import Logger
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 FAILED: Final = "trouped: failed to defragment: "
 REASONS: Final = {
@@ -29,8 +29,8 @@ REASONS: Final = {
 class Defragments:
     """The callers of one gateway."""
 
-    def __init__(self, board: Board, shared: GatewayStateWriter) -> None:
-        self._compactor = CompactorState(board)
+    def __init__(self, shm: SharedTable, shared: GatewayStateWriter) -> None:
+        self._compactor = CompactorState(shm)
         self._shared = shared
         self._waiting: list[tuple[int, Call]] = []
         self._seen = self._compactor.defrags_ended
@@ -73,8 +73,8 @@ class RestsOnDefrag:
     Clients that look at it go elsewhere meanwhile. Calls that come all the same are served.
     """
 
-    def __init__(self, board: Board, log: Logger, changed: Callable[[], None]) -> None:
-        self._compactor = CompactorState(board)
+    def __init__(self, shm: SharedTable, log: Logger, changed: Callable[[], None]) -> None:
+        self._compactor = CompactorState(shm)
         self._log = log
         self._changed = changed
         self.active = False

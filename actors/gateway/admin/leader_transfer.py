@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trouped.actors.messages import TransferLeader
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.base.records import slotted
 from trouped.etcdpb.rpc_pb2 import MoveLeaderResponse
 from trouped.kv.errors import NOT_LEADER, TIMEOUT_LEADER_TRANSFER
@@ -26,7 +26,7 @@ class Transfers:
 
     def __init__(
         self,
-        status: MemberWords,
+        status: SharedMemberStatus,
         order: Callable[[TransferLeader], object],
         header: Callable[[int], bytes],
         log: Logger,

@@ -21,7 +21,7 @@ from math import inf
 from typing import Any, Final
 
 from trouped.actors.messages import ProposeChange
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Changed, Serve
 from trouped.base.records import replaced, slotted
 from trouped.kv.cluster import Kind, Member, MemberChange, check_member_change, encode_member_change
@@ -72,7 +72,7 @@ class MemberChanges:
         reader: Reader,
         read: Callable[[Call, Serve], None],
         order: Callable[[ProposeChange], object],
-        status: MemberWords,
+        status: SharedMemberStatus,
         timed_out: Callable[[float], Status],
         *,
         timeout: float,

@@ -17,7 +17,7 @@ from typing import Final
 import msgpack
 
 from trouped.actors.gateway.kv.proposals import Proposals
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest
 from trouped.kv.auth.management import decode_used, encode_tokens_used
 from trouped.kv.auth.state import TOKEN_ROW
@@ -91,7 +91,7 @@ class TokenUpkeep:
 
     def __init__(
         self,
-        guard: Guard,
+        guard: Authenticator,
         tokens: SimpleTokens,
         reader: Reader,
         proposals: Proposals,

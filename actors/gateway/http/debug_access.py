@@ -20,7 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import Source
 from trouped.api.v3.auth import Hasher
 from trouped.base.actor_config import ActorConfig
@@ -64,10 +64,10 @@ _REFUSALS: Final = {
 class _Client:
     """The credentials of one request, in the form in which Guard and Reads take a gRPC call."""
 
-    def __init__(self, request: Request, guard: Guard, *, on_metrics_url: bool) -> None:
+    def __init__(self, request: Request, guard: Authenticator, *, on_metrics_url: bool) -> None:
         self.request = request
         self.on_metrics_url = on_metrics_url
-        self.certificate_name = request.connection.shown_name
+        self.certificate_name = request.connection.peer_common_name
         self.login = _basic_credentials(request.headers.get("authorization", ""))
         self.verified_hash: bytes | None = None
         """The stored hash that the password in `login` has matched."""
@@ -94,7 +94,7 @@ class DebugAccess:
     def __init__(
         self,
         config: ActorConfig,
-        guard: Guard,
+        guard: Authenticator,
         passwords: Hasher,
         reader: Reader,
         read: Callable[..., None],

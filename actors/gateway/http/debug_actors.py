@@ -175,7 +175,7 @@ class ActorPages:
             if kind == "crash":
                 return self._later(request, lambda: self._report(name))
             of_actor = self._of_actor[kind]
-            if name not in self._view().board.names:
+            if name not in self._view().shm.names:
                 return NOT_FOUND
         except KeyError:
             return NOT_FOUND
@@ -201,7 +201,7 @@ class ActorPages:
         try:
             if path == "events":
                 return self._streams.events(request, self._view())
-            if kind == "tap" and name != "root" and name in self._view().board.names:
+            if kind == "tap" and name != "root" and name in self._view().shm.names:
                 return self._streams.tap(request, self._view(), name)
         except ObserveError as error:
             return _failed(str(error))

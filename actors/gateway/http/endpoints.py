@@ -16,7 +16,7 @@ from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.metrics.health_counts import LIVEZ, READYZ, CheckCounts
 from trouped.actors.metrics.memory import ActorMemory
 from trouped.actors.shared.layout import GatewayMetric
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v3.maintenance import alarm_name
 from trouped.base.records import replaced
 from trouped.kv.errors import Status
@@ -64,7 +64,7 @@ class MemberPages:
         self,
         read: Read,
         reader: Reader,
-        status: MemberWords,
+        status: SharedMemberStatus,
         collector: Callable[[], MemberCollector],
         count: Count,
         checks: CheckCounts,

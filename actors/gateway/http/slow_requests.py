@@ -24,7 +24,7 @@ from trouped.observe.member_view import MemberView
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
 from trouped.transport.shm.recorder import Kind, Record, fields_since
-from trouped.transport.shm.table import RECORDS, Board
+from trouped.transport.shm.table import RECORDS, SharedTable
 
 KEPT_MAX: Final = 50
 OPEN_MAX: Final = 1000
@@ -44,19 +44,19 @@ class SlowRequests:
     """What was slow at one gateway. Used by its own thread; `to_list` by any."""
 
     def __init__(
-        self, context: ActorContext, board: Board, log: Logger, *, first_sample: float = 0.0
+        self, context: ActorContext, shm: SharedTable, log: Logger, *, first_sample: float = 0.0
     ) -> None:
         """The threshold is --warning-unary-request-duration; 0 keeps samples only.
 
         `first_sample` is when there may be one: what a member asks itself at its start is none.
         """
-        self._view = MemberView(context.run_dir, board)  # now: later no descriptor may be left
-        self._board = board
+        self._view = MemberView(context.run_dir, shm)  # now: later no descriptor may be left
+        self._shm = shm
         self._log = log
         self._name = name = context.name
         threshold = context.config.warning_unary_request_duration_seconds
         self._threshold_ns = round(threshold * 1e9)
-        self._seen = board.words[board.recorder(name)]
+        self._seen = shm.slots[shm.recorder(name)]
         self._open: dict[tuple[int, int], Record] = {}
         self._next_sample = first_sample
         self._credit = CREDIT_SECONDS_MAX
@@ -73,11 +73,11 @@ class SlowRequests:
 
     def look(self, now: float) -> list[dict[str, Any]]:
         """Look at what was answered since the last turn; return what was slow and is new."""
-        newest = self._board.words[self._board.recorder(self._name)]
+        newest = self._shm.slots[self._shm.recorder(self._name)]
         if newest == self._seen:
             return []
         found: list[tuple[Record, int]] = []
-        for fields in fields_since(self._board, self._name, max(self._seen, newest - RECORDS)):
+        for fields in fields_since(self._shm, self._name, max(self._seen, newest - RECORDS)):
             self._note(Record(*fields), found)
         self._seen = newest
         self.answered(

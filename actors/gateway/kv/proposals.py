@@ -17,7 +17,7 @@ from dataclasses import field
 from typing import Any, Final, Protocol
 
 from trouped.actors.messages import Propose
-from trouped.actors.runtime.batch_window import Gathering
+from trouped.actors.runtime.batch_window import BatchWindow
 from trouped.base.records import slotted
 from trouped.kv.batch import Caller, Op, decode_batch, encode_batch
 from trouped.kv.errors import (
@@ -199,7 +199,7 @@ class Proposals:
         self._outstanding_bytes = 0
         self._mark_sent = 0
         self._idle_since: float | None = None
-        self._gathering = Gathering()
+        self._gathering = BatchWindow()
 
     def __len__(self) -> int:
         return self._queued + self._outstanding

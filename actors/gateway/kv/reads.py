@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import field
 from typing import Final
 
-from trouped.actors.runtime.batch_window import Gathering
+from trouped.actors.runtime.batch_window import BatchWindow
 from trouped.api.auth.tokens import TokenAheadError
 from trouped.api.backend import Found, Serve
 from trouped.base.records import slotted
@@ -78,7 +78,7 @@ class Reads:
     _now: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)
     _parked: deque[_Parked] = field(default_factory=deque)
-    _gathering: Gathering = field(default_factory=Gathering)
+    _gathering: BatchWindow = field(default_factory=BatchWindow)
     _next_id: int = 0
     _find: Found | None = None
     """Finds what the newest read asks for."""

@@ -13,7 +13,7 @@ from trouped.actors.gateway.v2.listings import V2Listings
 from trouped.actors.gateway.v2.stats import V2Stats
 from trouped.actors.gateway.v2.watches import V2Watches
 from trouped.actors.shared.layout import GatewayMetric
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.sqlite_wal_reset import ListingGate
 from trouped.api.backend import Backend
 from trouped.api.v2.keys import KeysService
@@ -31,14 +31,14 @@ KEYS_METHODS: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
 _BELOW_KEYS: Final = KEYS + b"/"
 
 
-class V2Door:
+class V2Routes:
     """The v2 API of one gateway."""
 
     def __init__(
         self,
         backend: Backend,
         reader: Reader,
-        status: MemberWords,
+        status: SharedMemberStatus,
         stats: V2Stats,
         count: Callable[[int], None],
         *,

@@ -15,14 +15,14 @@ from typing import Any, Final
 
 from trouped.actors.metrics.histograms import round_trips
 from trouped.actors.shared.layout import PEER_SLOTS, GatewayMetric, PeerMetric, TransportMetric
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v2.members import failure
 from trouped.kv.v2.node import Action
 from trouped.kv.v2.tree import COUNTED
 from trouped.net.go_syntax import format_duration
 from trouped.net.http.http1 import Response
 from trouped.storage.read.reader import Reader
-from trouped.transport.shm.table import Board, Cell, Edge
+from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 COUNTS: Final = {
     Action.SET: "sets",
@@ -37,8 +37,10 @@ COUNTS: Final = {
 class V2Stats:
     """Answers for one member, whichever gateway is asked."""
 
-    def __init__(self, board: Board, name: str, reader: Reader, status: MemberWords) -> None:
-        self._board = board
+    def __init__(
+        self, shm: SharedTable, name: str, reader: Reader, status: SharedMemberStatus
+    ) -> None:
+        self._shm = shm
         self._name = name
         self._reader = reader
         self._status = status
@@ -61,8 +63,8 @@ class V2Stats:
         return Response(200, body, "application/json")
 
     def _self(self) -> dict[str, Any]:
-        status, board = self._status, self._board
-        started = min(board.get(name, Cell.STARTED_NS) or inf for name in board.names)
+        status, shm = self._status, self._shm
+        started = min(shm.get(name, Cell.STARTED_NS) or inf for name in shm.names)
         now = time.time()
         age = time.clock_gettime(time.CLOCK_BOOTTIME) - started / 1e9
         uptime = format_duration(int(1e9 * (now - self._leader_since))) if self._leader else ""
@@ -81,17 +83,17 @@ class V2Stats:
         }
 
     def _messages(self, sender: str, receiver: str) -> int:
-        edge = self._board.edge(sender, receiver)
-        return self._board.words[edge + Edge.SENT] + self._board.words[edge + Edge.SENT_ENDED]
+        edge = self._shm.edge(sender, receiver)
+        return self._shm.slots[edge + Edge.SENT] + self._shm.slots[edge + Edge.SENT_ENDED]
 
     def _followers(self) -> dict[str, Any]:
-        timings = round_trips(self._board)
+        timings = round_trips(self._shm)
         counted = timings.read()
         size = len(PeerMetric)
-        first = self._board.block("transport") + Cell.METRICS + TransportMetric.PEERS
+        first = self._shm.block("transport") + Cell.METRICS + TransportMetric.PEERS
         followers = {}
         for slot in range(first, first + PEER_SLOTS * size, size):
-            peer = self._board.words[slot : slot + size]
+            peer = self._shm.slots[slot : slot + size]
             if peer[PeerMetric.ID]:
                 counts, total = counted.get(peer[PeerMetric.ID], ([], 0.0))
                 latency = {"current": peer[PeerMetric.ROUND_TRIP_NS] / 1e6}
@@ -116,8 +118,8 @@ class V2Stats:
         return found | {"expireCount": counts[-1], "watchers": watchers}
 
     def _of_gateways(self, word: GatewayMetric) -> int:
-        names = [name for name in self._board.names if name.startswith("gateway-")]
-        return sum(self._board.get(name, Cell.METRICS + word) for name in names)
+        names = [name for name in self._shm.names if name.startswith("gateway-")]
+        return sum(self._shm.get(name, Cell.METRICS + word) for name in names)
 
 
 def spread(counts: Sequence[int], bounds: Sequence[float], total: float) -> dict[str, float]:

@@ -23,7 +23,7 @@ class Waiting(Protocol):
         """Tell them what is new."""
 
 
-class Following:
+class CommitSubscription:
     """Keeps GatewayState.follows, by which the applier goes."""
 
     def __init__(self, shared: GatewayStateWriter, reads: Reads, hub: WatchHub) -> None:

@@ -22,7 +22,7 @@ FEW_ROWS_BYTES: Final = 4 << 20  # before there are TURN_ROWS_MIN rows
 TURN_ROWS_MIN: Final = 16
 
 
-class Run:
+class WatchCursor:
     """Watchers that all want revision `next` next; `rows` is what to read for them at once.
 
     How many watchers a row is for is known when it has been read. So a slice is cut when it is
@@ -37,7 +37,7 @@ class Run:
         self.index = WatcherIndex()
 
 
-class Pass:
+class HistoryScan:
     """Reads from `run.next` on, in steps. `join(end)` gives the runs that start within it.
 
     Once `done`: all up to revision `end` was collected for `runs`, or `compact_revision` is set and
@@ -45,7 +45,9 @@ class Pass:
     revision while they aren't pruned: its watchers were in time when they happened.
     """
 
-    def __init__(self, run: Run, join: Callable[[int], list[Run]], *, patient: bool) -> None:
+    def __init__(
+        self, run: WatchCursor, join: Callable[[int], list[WatchCursor]], *, patient: bool
+    ) -> None:
         self.runs = [run]
         self.end = run.next - 1
         self.complete = False  # nothing was left out up to where it was to read
@@ -133,13 +135,13 @@ class Pass:
         """Whether rows that are `size` bytes to all their watchers are enough for one turn."""
         return size >= (self._bytes if rows >= TURN_ROWS_MIN else FEW_ROWS_BYTES)
 
-    def hand_out(self) -> tuple[list[tuple[Run, Watcher]], list[Sink], int]:
+    def hand_out(self) -> tuple[list[tuple[WatchCursor, Watcher]], list[Sink], int]:
         """Give everybody what was collected.
 
         Returns who could not take it, the sinks that took some and want a flush, and the number of
         events given.
         """
-        slow: list[tuple[Run, Watcher]] = []
+        slow: list[tuple[WatchCursor, Watcher]] = []
         sinks: dict[Sink, None] = {}
         given = 0
         owners = {id(run.index): run for run in self.runs}

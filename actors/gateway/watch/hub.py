@@ -17,7 +17,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final
 
-from trouped.actors.gateway.watch.history_scan import Pass, Run
+from trouped.actors.gateway.watch.history_scan import HistoryScan, WatchCursor
 from trouped.actors.runtime import failpoints
 from trouped.kv.watch import Sink, Watcher
 from trouped.storage.read.events import EventReader
@@ -53,14 +53,16 @@ class WatchHub:
         self._cursors_rest = False
         self._seen = 0  # what `revision` was at a cursor's last slice
         self._newest = 0  # the newest revision of the store that was heard of
-        self._synced = Run(0)
-        self._runs: dict[int, Run] = {}  # cursors, by the revision they want; first come first
+        self._synced = WatchCursor(0)
+        self._runs: dict[
+            int, WatchCursor
+        ] = {}  # cursors, by the revision they want; first come first
         self._parked: dict[Sink, dict[Watcher, None]] = {}
         self._future: list[tuple[int, int, Watcher]] = []
         self._gone = 0  # entries of _future that are cancelled
         self._serial = 0
-        self._live: Pass | None = None
-        self._pass: Pass | None = None
+        self._live: HistoryScan | None = None
+        self._pass: HistoryScan | None = None
         self._grown = False
         self._scheduled = False
         self._all: dict[Watcher, None] = {}
@@ -193,10 +195,10 @@ class WatchHub:
             self._serial += 1
             heapq.heappush(self._future, (watcher.next, self._serial, watcher))
 
-    def _run_at(self, revision: int) -> Run:
+    def _run_at(self, revision: int) -> WatchCursor:
         run = self._runs.get(revision)
         if run is None:
-            run = self._runs[revision] = Run(revision)
+            run = self._runs[revision] = WatchCursor(revision)
         return run
 
     # --- turns --------------------------------------------------------------------------------
@@ -283,7 +285,7 @@ class WatchHub:
         if under_way is None:
             if not synced.index and not self._skip():
                 return True
-            under_way = self._live = Pass(synced, self._join_waiting, patient=True)
+            under_way = self._live = HistoryScan(synced, self._join_waiting, patient=True)
         done = under_way.step(self._reader, None)
         self._look_at_users()
         self._newest = under_way.newest
@@ -321,19 +323,19 @@ class WatchHub:
         self._settle([])
         return first <= self._newest
 
-    def _join_waiting(self, end: int) -> list[Run]:
+    def _join_waiting(self, end: int) -> list[WatchCursor]:
         """Take out who waits for what a pass up to `end` reads."""
-        runs: dict[int, Run] = {}
+        runs: dict[int, WatchCursor] = {}
         future = self._future
         while future and future[0][0] <= end:
             start, _, watcher = heapq.heappop(future)
             if watcher in self._all:
-                runs.setdefault(start, Run(start)).index.add(watcher)
+                runs.setdefault(start, WatchCursor(start)).index.add(watcher)
             else:
                 self._gone -= 1
         return list(runs.values())
 
-    def _settle(self, runs: list[Run]) -> None:
+    def _settle(self, runs: list[WatchCursor]) -> None:
         """Place runs that a live pass took along, and who waits for what comes next."""
         synced = self._synced
         for run in (*runs, *self._join_waiting(synced.next)):
@@ -343,7 +345,7 @@ class WatchHub:
                 watcher.next = start
                 self._wait(watcher)
 
-    def _next_pass(self) -> Pass | None:
+    def _next_pass(self) -> HistoryScan | None:
         """Start a pass for the run that has waited longest."""
         for revision in list(self._runs):
             run = self._runs.pop(revision)
@@ -352,16 +354,16 @@ class WatchHub:
             if revision > self._synced.next:
                 self._runs[revision] = run
                 continue
-            return Pass(run, self._join, patient=False)
+            return HistoryScan(run, self._join, patient=False)
         return None
 
-    def _join(self, end: int) -> list[Run]:
+    def _join(self, end: int) -> list[WatchCursor]:
         """Take out the runs that a pass up to `end` meets; those before it are not met."""
         assert self._pass is not None
         start = self._pass.runs[0].next
         return [self._runs.pop(place) for place in list(self._runs) if start <= place <= end]
 
-    def _step_cursors(self, under_way: Pass) -> None:
+    def _step_cursors(self, under_way: HistoryScan) -> None:
         if not under_way.step(self._reader, self.revision):
             return
         self._look_at_users()
@@ -382,7 +384,7 @@ class WatchHub:
             self._return(run)
         _tell(sinks, cancelled, compact)
 
-    def _return(self, run: Run) -> None:
+    def _return(self, run: WatchCursor) -> None:
         """Put a run back: to the synced one when it has caught up, else among the cursors."""
         if not run.index:
             return
@@ -400,7 +402,7 @@ class WatchHub:
             watcher.next = run.next
             other.index.add(watcher)
 
-    def _hand_out(self, under_way: Pass) -> list[Sink]:
+    def _hand_out(self, under_way: HistoryScan) -> list[Sink]:
         """Give out what was read and park who could not take it; return the sinks to flush."""
         failpoints.hit("beforeSendWatchResponse")
         slow, sinks, given = under_way.hand_out()
@@ -411,7 +413,7 @@ class WatchHub:
             self._parked.setdefault(watcher.sink, {})[watcher] = None
         return sinks
 
-    def _take_all(self, run: Run) -> list[Watcher]:
+    def _take_all(self, run: WatchCursor) -> list[Watcher]:
         """Forget all watchers of a run."""
         watchers = list(run.index)
         for watcher in watchers:

@@ -9,7 +9,7 @@ from typing import Any
 from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.layout import GatewayMetric
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Backend
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService
@@ -19,13 +19,13 @@ from trouped.net.grpc.connection import Method
 from trouped.storage.read.events import EventReader
 
 
-class Watching:
+class WatchServices:
     """Hub and services of one gateway. `metric(word, value)` writes a GatewayMetric."""
 
     def __init__(
         self,
         backend: Backend,
-        status: MemberWords,
+        status: SharedMemberStatus,
         shared: GatewayStateWriter,
         metric: Callable[[int, int], None],
         *,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from trouped.actors.shared.gateway_state import gateway_states
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 PRESENT_SECONDS: Final = 1.0
 ASK_SECONDS: Final = 0.5  # half of what a leader remembers (raft_outbox.CLIENTS_SECONDS)
@@ -20,8 +20,8 @@ CONTEXT: Final = b"clients"  # of a read index nobody waits for
 class Clients:
     """See the module docstring. Knows no clock."""
 
-    def __init__(self, board: Board) -> None:
-        self._gateways = gateway_states(board)
+    def __init__(self, shm: SharedTable) -> None:
+        self._gateways = gateway_states(shm)
         self._until = self._asked = 0.0
 
     def note(self, now: float) -> None:

@@ -26,7 +26,7 @@ from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import Entry, EntryType
 
 
-class Copies:
+class ProposalDeduplicator:
     """See the module docstring. Knows no clock; for a member that leads."""
 
     __slots__ = ("_names", "_noted", "_order", "_term", "dropped")

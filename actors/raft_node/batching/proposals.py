@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
-from trouped.actors.raft_node.batching.dedup import Copies
+from trouped.actors.raft_node.batching.dedup import ProposalDeduplicator
 from trouped.raft.errors import ProposalDroppedError
 
 WAITING_BYTES_MAX: Final = 64 << 20
@@ -38,7 +38,7 @@ class Proposals:
         self._batches.insert(0 if urgent else len(self._batches), batch)
         self.size += len(batch)
 
-    def leave_out(self, copies: Copies) -> None:
+    def leave_out(self, copies: ProposalDeduplicator) -> None:
         """Forget what the leader's log holds already."""
         self._batches = copies.left_out(self._batches)
         self.size = sum(map(len, self._batches))

@@ -15,11 +15,11 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from trouped.actors.raft_node.batching.dedup import Copies
+from trouped.actors.raft_node.batching.dedup import ProposalDeduplicator
 from trouped.actors.raft_node.batching.outbox import Outbox
 from trouped.actors.raft_node.batching.proposals import Proposals
 from trouped.actors.raft_node.batching.reads import ReadsAsked
-from trouped.actors.runtime.batch_window import Gathering
+from trouped.actors.runtime.batch_window import BatchWindow
 from trouped.actors.runtime.cpu_pressure import CpuWait
 from trouped.raft.messages import Message, MsgProp, MsgReadIndex
 from trouped.raft.raw_node import RawNode
@@ -57,7 +57,7 @@ class Rounds:
         self._until = now + HOLD_SECONDS + HELD_SPACINGS * spacing
 
 
-class Intake:
+class RequestBatcher:
     """What clients ask for, here and through other members, on its way into raft.
 
     A member that does not lead passes on what it gets, but asks its leader for one read index at a
@@ -89,16 +89,16 @@ class Intake:
         self._entry_rounds = Rounds()
         self._carried = 0
         """Bytes of proposals in rounds that are not known to be over."""
-        self._gathering = Gathering()
+        self._gathering = BatchWindow()
         self._read_rounds = Rounds()
-        self.copies = Copies()
+        self.copies = ProposalDeduplicator()
         self._props: list[MsgProp] = []
         self._asked: list[MsgReadIndex] = []
         self._vouched: list[MsgReadIndex] = []
 
     @property
     def has_work(self) -> bool:
-        """Whether anything waits for `take_up`."""
+        """Whether anything waits for `submit_pending`."""
         forwarded = self._props or self._asked or self._vouched
         return bool(forwarded or self.reads.new or self.proposals)
 
@@ -122,7 +122,7 @@ class Intake:
         own = self._node.raft.id
         self._props.append(MsgProp(own, own, 0, (entry,)))
 
-    def take_up(self, now: float) -> tuple[int, float]:
+    def submit_pending(self, now: float) -> tuple[int, float]:
         """Give raft what may begin now.
 
         Returns how many proposals were dropped for lack of room, and when to call again at the

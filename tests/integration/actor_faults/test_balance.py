@@ -20,7 +20,7 @@ from trouped.actors.shared.gateway_state import GatewayState
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 pytestmark = pytest.mark.e2e
 
@@ -45,21 +45,21 @@ def eventually(condition: Callable[[], bool], what: str) -> None:
         time.sleep(0.01)
 
 
-def board_of(member: Member) -> Board:
-    return Board(Path((member.data_dir / "member" / "run").read_text().strip()) / "board")
+def shm_of(member: Member) -> SharedTable:
+    return SharedTable(Path((member.data_dir / "member" / "run").read_text().strip()) / "board")
 
 
 def connections(member: Member) -> list[int]:
     """Return what each gateway says of its clients."""
-    board = board_of(member)
-    return [board.get(f"gateway-{slot}", Cell.CONNECTIONS) for slot in range(2)]
+    shm = shm_of(member)
+    return [shm.get(f"gateway-{slot}", Cell.CONNECTIONS) for slot in range(2)]
 
 
 def serving(member: Member) -> bool:
     """Tell whether every gateway serves; a member answers as soon as one of them does."""
-    board = board_of(member)
+    shm = shm_of(member)
     ready = GatewayState.ready.cell
-    return all(board.get(f"gateway-{slot}", ready) for slot in range(2))
+    return all(shm.get(f"gateway-{slot}", ready) for slot in range(2))
 
 
 def connect(member: Member, count: int) -> list[socket.socket]:

@@ -15,15 +15,15 @@ from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.logs.crash_report import REPORTS_MAX
 from trouped.supervisor.tree import gateway
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 GATEWAY = gateway(0)
 FLAGS = ["--gateways=1", "--enable-faults"]
 
 
-def has_reached(board: Board, cell: Cell, incarnation: int) -> bool:
-    return board.get(GATEWAY.name, cell) == incarnation and board.get(GATEWAY.name, Cell.PID) != 0
+def has_reached(shm: SharedTable, cell: Cell, incarnation: int) -> bool:
+    return shm.get(GATEWAY.name, cell) == incarnation and shm.get(GATEWAY.name, Cell.PID) != 0
 
 
 @pytest.mark.parametrize(
@@ -35,17 +35,17 @@ def test_a_gateway_that_keeps_dying_does_not_stop_the_member(
     moment: Cell, number: int, tmp_path: Path
 ) -> None:
     with Member(tmp_path, flags=FLAGS) as member:
-        board, run_dir = member.view.board, member.view.run_dir
+        shm, run_dir = member.view.shm, member.view.run_dir
         files = len(os.listdir(run_dir))
 
         for incarnation in range(1, GATEWAY.restarts + 4):
-            eventually(partial(has_reached, board, moment, incarnation), "it is back")
-            os.kill(board.get(GATEWAY.name, Cell.PID), number)
-        eventually(partial(has_reached, board, Cell.ACCEPTED, incarnation + 1), "it is back")
+            eventually(partial(has_reached, shm, moment, incarnation), "it is back")
+            os.kill(shm.get(GATEWAY.name, Cell.PID), number)
+        eventually(partial(has_reached, shm, Cell.ACCEPTED, incarnation + 1), "it is back")
 
         with Client(member.endpoint) as client:
             assert client.put(b"key", b"value") == 2
-        assert board.get("raft-node", Cell.INCARNATION) == 1
+        assert shm.get("raft-node", Cell.INCARNATION) == 1
         assert len(names(crash_directory(member.data_dir))) <= REPORTS_MAX + 1
         assert len(os.listdir(run_dir)) < files + 10, sorted(os.listdir(run_dir))
 

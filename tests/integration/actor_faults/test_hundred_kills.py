@@ -40,13 +40,13 @@ def p99(seconds: list[float]) -> float:
 
 
 def nobody_is_at(member: Member, gateway: str) -> bool:
-    return not member.view.board.get(gateway, Cell.CONNECTIONS)
+    return not member.view.shm.get(gateway, Cell.CONNECTIONS)
 
 
 @contextmanager
 def loaded(member: Member) -> Iterator[tuple[Load, Counters]]:
     """Connect every client to one gateway: the other ones are frozen meanwhile."""
-    board = member.view.board
+    shm = member.view.shm
     others = [f"gateway-{slot}" for slot in range(GATEWAYS) if f"gateway-{slot}" != OWN]
     for other in others:
         # Whoever asked it whether the member is ready may not have hung up yet.
@@ -56,7 +56,7 @@ def loaded(member: Member) -> Iterator[tuple[Load, Counters]]:
     with Load(member.endpoint) as load, Counters(member.endpoint, COUNTERS) as counters:
         eventually(lambda: counters.counted > COUNTERS, "all count")
         for other in others:
-            assert board.get(other, Cell.CONNECTIONS) == 0
+            assert shm.get(other, Cell.CONNECTIONS) == 0
             member.faults.resume(other)
         yield load, counters
 

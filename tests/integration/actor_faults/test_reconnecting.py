@@ -27,7 +27,7 @@ class Connecting:
     def __init__(self, member: Member) -> None:
         host, port = member.endpoint.rsplit(":", 1)
         self.address = host, int(port)
-        self.board = member.view.board
+        self.shm = member.view.shm
         self.connected = 0
         self.without_gateway = 0
         self.refused: list[str] = []
@@ -37,8 +37,8 @@ class Connecting:
     def living(self) -> bool:
         """Whether there is a gateway that serves."""
         return (
-            self.board.get(GATEWAY, Cell.PID) != 0
-            and self.board.get(GATEWAY, Cell.STATE) == State.RUNNING
+            self.shm.get(GATEWAY, Cell.PID) != 0
+            and self.shm.get(GATEWAY, Cell.STATE) == State.RUNNING
         )
 
     def _run(self) -> None:
@@ -57,7 +57,7 @@ class Connecting:
         enough = self.connected + 10
 
         def do() -> bool:
-            later = self.board.get(GATEWAY, Cell.INCARNATION) > after
+            later = self.shm.get(GATEWAY, Cell.INCARNATION) > after
             return later and self.living() and self.connected >= enough
 
         eventually(do, "the gateway is back, and connections go on")
@@ -96,7 +96,7 @@ def test_a_connection_is_never_refused_while_the_only_gateway_is_killed_again_an
     member: Member,
 ) -> None:
     clients = Connecting(member)
-    first = clients.board.get(GATEWAY, Cell.INCARNATION)
+    first = clients.shm.get(GATEWAY, Cell.INCARNATION)
     with clients.begun():
         for incarnation in range(first, first + KILLS_MAX):
             if incarnation >= first + KILLS and clients.without_gateway:

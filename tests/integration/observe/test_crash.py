@@ -135,14 +135,14 @@ def ended(**changes: Any) -> Ended:
 
 def test_a_report_holds_recorder_mailbox_and_current_message(tmp_path: Path) -> None:
     paper = Paper(tmp_path)
-    Recorder(paper.board, "applier", 3).note(Kind.IN, 6, 2, 7, 1, 40, 70, time.monotonic_ns())
-    paper.board.words[paper.board.edge("raft-node", "applier") + 1] = 4
-    paper.board.set("applier", Cell.TAG, 6)
-    paper.board.set("applier", Cell.SINCE_NS, time.monotonic_ns())
+    Recorder(paper.shm, "applier", 3).note(Kind.IN, 6, 2, 7, 1, 40, 70, time.monotonic_ns())
+    paper.shm.slots[paper.shm.edge("raft-node", "applier") + 1] = 4
+    paper.shm.set("applier", Cell.TAG, 6)
+    paper.shm.set("applier", Cell.SINCE_NS, time.monotonic_ns())
     reporter = CrashReporter(tmp_path, tmp_path)
 
-    copy = paper.board.copy()
-    paper.board.set("applier", Cell.TAG, 0)  # the next incarnation begins
+    copy = paper.shm.copy()
+    paper.shm.set("applier", Cell.TAG, 0)  # the next incarnation begins
     name = reporter.report(ended(), copy)
     reporter.settle()
 
@@ -160,7 +160,7 @@ def test_only_so_many_reports_are_kept(tmp_path: Path) -> None:
 
     made = []
     for incarnation in range(REPORTS_MAX + 3):
-        made.append(reporter.report(ended(incarnation=100 + incarnation), paper.board))
+        made.append(reporter.report(ended(incarnation=100 + incarnation), paper.shm))
         reporter.settle()
 
     assert crash.names(crash.crash_directory(tmp_path)) == sorted(made)[3:]
@@ -172,17 +172,17 @@ def test_a_disk_that_takes_no_report_stops_nothing(tmp_path: Path) -> None:
     blocked.write_text("")
     reporter = CrashReporter(tmp_path, blocked)
 
-    assert reporter.report(ended(), paper.board.copy())
+    assert reporter.report(ended(), paper.shm.copy())
     reporter.settle()
 
     assert crash.names(crash.crash_directory(blocked)) == []
 
 
 def test_a_run_directory_that_is_gone_makes_no_report(tmp_path: Path) -> None:
-    board = Paper(tmp_path).board
+    shm = Paper(tmp_path).shm
     reporter = CrashReporter(tmp_path / "gone", tmp_path)
 
-    reporter.report(ended(), board)
+    reporter.report(ended(), shm)
     reporter.settle()
 
     assert crash.names(crash.crash_directory(tmp_path)) == []

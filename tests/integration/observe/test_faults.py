@@ -93,7 +93,7 @@ def slowest(view: MemberView, since_ns: int) -> dict[str, Any]:
 
 
 def incarnation(view: MemberView, name: str) -> int:
-    return view.board.get(name, Cell.INCARNATION)
+    return view.shm.get(name, Cell.INCARNATION)
 
 
 def until_again(view: MemberView, name: str, before: int, verb: str) -> None:
@@ -480,7 +480,7 @@ def test_heal_goes_on_behind_an_actor_that_does_not_answer(
         return None if name == "applier" else {}
 
     class View:
-        class board:  # noqa: N801 - as an attribute
+        class shm:  # noqa: N801 - as an attribute
             names = ("root", "applier", "transport", "lessor")
 
         def actors(self) -> list[str]:

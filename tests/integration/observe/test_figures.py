@@ -94,7 +94,7 @@ def scrape(member: Member) -> dict[str, dict[str, list[tuple[dict[str, str], flo
 def figures(view: MemberView, name: str) -> dict[str, float]:
     """Return by their names in Prometheus what `troupectl top` makes its columns of."""
     sample = view.sample(name)
-    edges_in = [view.edge(other, name) for other in view.board.names]
+    edges_in = [view.edge(other, name) for other in view.shm.names]
     return {
         "pid": sample.pid,
         "frozen": sample.state == "frozen",
@@ -119,18 +119,18 @@ def figures(view: MemberView, name: str) -> dict[str, float]:
 
 
 def ended(view: MemberView, name: str, word: Edge) -> int:
-    board = view.board
+    shm = view.shm
     return sum(
-        board.words[
-            (board.edge(name, other) if word is Edge.SENT_ENDED else board.edge(other, name)) + word
+        shm.slots[
+            (shm.edge(name, other) if word is Edge.SENT_ENDED else shm.edge(other, name)) + word
         ]
-        for other in board.names
+        for other in shm.names
     )
 
 
 def waits(view: MemberView) -> int:
     """Return what waits for the receiver, from all senders."""
-    return sum(view.edge(sender, RECEIVER).depth for sender in view.board.names)
+    return sum(view.edge(sender, RECEIVER).depth for sender in view.shm.names)
 
 
 def is_idle(view: MemberView) -> bool:
@@ -204,7 +204,7 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
     member: Member, view: MemberView, client: Client, capsys: pytest.CaptureFixture[str]
 ) -> None:
     eventually(lambda: client.answer(pb.PutRequest(key=b"a")).ok, "a put succeeds")
-    incarnation = view.board.get("applier", Cell.INCARNATION)
+    incarnation = view.shm.get("applier", Cell.INCARNATION)
     fault_client.inject(view, "hang", "applier", type="Apply", **{"for": 120.0})
     answers = [client.begin(pb.PutRequest(key=b"b%d" % n), timeout=60.0) for n in range(2)]
     eventually(lambda: view.sample("applier").doing_seconds > 0.05, "it hangs")
@@ -213,7 +213,7 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
     table = text(capsys, view, "top", "--once")
     peeked = ctl(capsys, view, "peek", "applier")
     explained = ctl(capsys, view, "explain", "--limit=1000")["slowest"]
-    still = view.board.get("applier", Cell.INCARNATION)
+    still = view.shm.get("applier", Cell.INCARNATION)
 
     with timing_checks():
         assert still == incarnation, "the machine was too slow to look in time"
@@ -226,7 +226,7 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
     assert any("applier" in said and "Apply, running for" in said for said in verdicts), verdicts
 
     def is_back() -> bool:
-        found = view.board.get("applier", Cell.INCARNATION) > incarnation
+        found = view.shm.get("applier", Cell.INCARNATION) > incarnation
         return found and view.sample("applier").state == "running"
 
     eventually(is_back, "it is replaced")

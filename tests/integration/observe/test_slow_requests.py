@@ -44,7 +44,7 @@ def slow(story: Story, threshold: float) -> SlowRequests:
         log_fd=-1,
         root_pid=0,
     )
-    return SlowRequests(context, story.paper.board, Logger(os.open(os.devnull, os.O_WRONLY), "x"))
+    return SlowRequests(context, story.paper.shm, Logger(os.open(os.devnull, os.O_WRONLY), "x"))
 
 
 def test_a_request_over_the_threshold_is_kept_with_its_verdict(story: Story) -> None:

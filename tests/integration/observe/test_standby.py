@@ -106,7 +106,7 @@ def settled(test: Callable[..., None]) -> Callable[..., None]:
 def all_serve(view: MemberView) -> bool:
     ready = GatewayState.ready.cell
     return all(
-        view.sample(name).state == "running" and view.board.get(name, ready)
+        view.sample(name).state == "running" and view.shm.get(name, ready)
         for name in (GATEWAY, STANDBY)
     )
 
@@ -135,7 +135,7 @@ def put(view: MemberView, member: Member) -> float:
 
 
 def clients_of(view: MemberView, name: str) -> int:
-    return view.board.get(name, Cell.CONNECTIONS)
+    return view.shm.get(name, Cell.CONNECTIONS)
 
 
 @pytest.mark.long
@@ -144,12 +144,12 @@ def clients_of(view: MemberView, name: str) -> int:
 def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     member: Member, view: MemberView, metrics: str, stick: Callable[[MemberView, str], None]
 ) -> None:
-    incarnation = view.board.get(GATEWAY, Cell.INCARNATION)
+    incarnation = view.shm.get(GATEWAY, Cell.INCARNATION)
     took: dict[str, list[float]] = {}
     states = set()
 
     stick(view, GATEWAY)
-    while view.board.get(GATEWAY, Cell.INCARNATION) == incarnation:
+    while view.shm.get(GATEWAY, Cell.INCARNATION) == incarnation:
         for page in PAGES:
             for address in (metrics, member.url):
                 found, seconds = got(view, address + page)
@@ -173,7 +173,7 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
 def test_a_suspended_gateway_says_that_it_lives_and_is_not_waited_for(
     member: Member, view: MemberView, metrics: str
 ) -> None:
-    incarnation = view.board.get(GATEWAY, Cell.INCARNATION)
+    incarnation = view.shm.get(GATEWAY, Cell.INCARNATION)
     fault_client.inject(view, "suspend", GATEWAY, **{"for": 120.0})
     began = time.monotonic()
     took = []
@@ -181,7 +181,7 @@ def test_a_suspended_gateway_says_that_it_lives_and_is_not_waited_for(
         took += [got(view, url + page)[1] for page in PAGES[:4] for url in (metrics, member.url)]
         took.append(put(view, member))
 
-    assert view.board.get(GATEWAY, Cell.INCARNATION) == incarnation
+    assert view.shm.get(GATEWAY, Cell.INCARNATION) == incarnation
     with timing_checks():
         assert max(took) < ANSWER_SECONDS_MAX
 

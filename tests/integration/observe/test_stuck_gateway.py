@@ -95,7 +95,7 @@ def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) ->
     longest = 0.0
     kinds = ["tree", "top", "edges", "explain", "peek/gateway-0", "recorder/gateway-0"]
     states = set()
-    while view.board.get("gateway-0", Cell.INCARNATION) == before.incarnation:
+    while view.shm.get("gateway-0", Cell.INCARNATION) == before.incarnation:
         for kind in kinds:
             watch = Stopwatch.of(view)
             found = page(member, kind, PATIENCE)

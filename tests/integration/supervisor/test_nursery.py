@@ -18,7 +18,7 @@ from typing import Any, Final
 import pytest
 
 from tests.support.supervisor.toys import ToyMember, eventually
-from trouped.supervisor.spawn.zygote_client import Nursery
+from trouped.supervisor.spawn.zygote_client import ZygoteClient
 
 pytestmark = pytest.mark.e2e
 
@@ -34,7 +34,7 @@ def test_without_a_process_for_a_zygote_it_is_tried_again(monkeypatch: pytest.Mo
             raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
         return real(*arguments, **options)
 
-    zygotes = Nursery(member_name="m", modules=(), descriptors=(), failed=told.append)
+    zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=told.append)
     first, descriptors = zygotes.pid, len(os.listdir("/proc/self/fd"))
     monkeypatch.setattr(subprocess, "Popen", popen)
     os.kill(first, signal.SIGKILL)
@@ -73,7 +73,7 @@ def test_a_thread_that_is_ending_holds_no_lock_in_the_zygote(
 
     monkeypatch.setattr(time, "sleep", wait)
     _thread.start_new_thread(end, ())
-    zygotes = Nursery(member_name="m", modules=(), descriptors=(), failed=lambda _: None)
+    zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=lambda _: None)
     was_held = lock.locked()
     os.kill(zygotes.pid, signal.SIGKILL)
     os.waitpid(zygotes.pid, 0)
@@ -83,7 +83,7 @@ def test_a_thread_that_is_ending_holds_no_lock_in_the_zygote(
 
 def test_an_answer_is_not_lost_when_its_zygote_ends_with_orders_unread() -> None:
     """The kernel tells of the unread order first, and of the answer after that: it was forked."""
-    zygotes = Nursery(member_name="m", modules=(), descriptors=(), failed=lambda _: None)
+    zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=lambda _: None)
     first = zygotes.pid
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     ours.setblocking(False)

@@ -81,8 +81,8 @@ def test_children_ignore_the_signals_of_the_terminal(troupe: ToyMember) -> None:
 
     os.kill(pid, signal.SIGINT)
     os.kill(pid, signal.SIGTERM)
-    loops = troupe.board.get("lessor", Cell.LOOPS)
-    eventually(lambda: troupe.board.get("lessor", Cell.LOOPS) > loops + 2, "it goes on")
+    loops = troupe.shm.get("lessor", Cell.LOOPS)
+    eventually(lambda: troupe.shm.get("lessor", Cell.LOOPS) > loops + 2, "it goes on")
 
     assert troupe.pid("lessor") == pid
 
@@ -94,9 +94,9 @@ def test_nobody_of_a_troupe_ends_by_a_signal_that_go_ignores(troupe: ToyMember) 
     for pid in pids:
         for number in IGNORED:
             os.kill(pid, number)
-    loops = {name: troupe.board.get(name, Cell.LOOPS) for name in ("root", *troupe.names)}
+    loops = {name: troupe.shm.get(name, Cell.LOOPS) for name in ("root", *troupe.names)}
     eventually(
-        lambda: all(troupe.board.get(name, Cell.LOOPS) > loops[name] + 1 for name in loops),
+        lambda: all(troupe.shm.get(name, Cell.LOOPS) > loops[name] + 1 for name in loops),
         "all go on",
     )
 
@@ -115,8 +115,8 @@ def test_a_killed_child_is_restarted_at_once_with_the_next_incarnation() -> None
         assert (line["actor"], line["reason"]) == ("applier", "killed by SIGKILL")
         assert line["delay_ms"] == 0
         assert member.told("applier")["incarnation"] == 2
-        assert member.board.get("applier", Cell.RESTARTS) == 1
-        assert member.board.get("applier", Cell.LAST_EXIT) == signal.SIGKILL
+        assert member.shm.get("applier", Cell.RESTARTS) == 1
+        assert member.shm.get("applier", Cell.LAST_EXIT) == signal.SIGKILL
         assert member.pid("lessor") == other
 
 
@@ -130,7 +130,7 @@ def test_a_child_that_raises_leaves_its_traceback_in_the_log() -> None:
         assert crash["caller"] == "applier"
         assert crash["error"] == "ToyError: as told"
         assert "in main" in crash["stack"]
-        assert os.WEXITSTATUS(member.board.get("applier", Cell.LAST_EXIT)) == 70
+        assert os.WEXITSTATUS(member.shm.get("applier", Cell.LAST_EXIT)) == 70
 
 
 @pytest.mark.parametrize("behaviour", ["crash", "return"])
@@ -145,8 +145,8 @@ def test_past_a_childs_intensity_the_member_ends_with_the_childs_exit_code(behav
         assert (line["actor"], line["ends"], line["allowed"]) == ("raft-node", 3, "2 in 30 s")
         assert line["reason"] == f"exit code {70 if behaviour == 'crash' else 0}"
         assert 0 < line["in_seconds"] <= 30
-        assert member.board.get("raft-node", Cell.RESTARTS) == 2
-        assert member.board.get("lessor", Cell.STATE) == State.STOPPED
+        assert member.shm.get("raft-node", Cell.RESTARTS) == 2
+        assert member.shm.get("lessor", Cell.STATE) == State.STOPPED
 
 
 def test_an_exit_code_that_ends_the_member_at_once_is_not_said_to_be_too_often() -> None:
@@ -259,7 +259,7 @@ def test_a_frozen_child_is_killed_and_replaced() -> None:
         stuck = [line for line in member.lines() if line["msg"] == "actor is stuck, killing it"]
         assert time.monotonic() - began > 0.2
         assert {line["actor"] for line in stuck} == {"lessor"}
-        assert member.board.get("applier", Cell.RESTARTS) == 0
+        assert member.shm.get("applier", Cell.RESTARTS) == 0
 
 
 @pytest.mark.long
@@ -284,10 +284,10 @@ def test_without_stuck_detection_a_stuck_child_is_left_alone() -> None:
     ) as member:
         member.until_up()
 
-        loops = member.board.get("root", Cell.LOOPS)
-        eventually(lambda: member.board.get("root", Cell.LOOPS) > loops + 6, "root has looked")
+        loops = member.shm.get("root", Cell.LOOPS)
+        eventually(lambda: member.shm.get("root", Cell.LOOPS) > loops + 6, "root has looked")
 
-        assert member.board.get("lessor", Cell.INCARNATION) == 1
+        assert member.shm.get("lessor", Cell.INCARNATION) == 1
 
 
 def test_a_root_that_was_frozen_kills_nobody_when_it_goes_on() -> None:
@@ -305,12 +305,12 @@ def freeze_root_and_child() -> None:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
         thawed = time.monotonic()
-        loops = member.board.get("root", Cell.LOOPS)
-        eventually(lambda: member.board.get("root", Cell.LOOPS) > loops + 5, "root has looked")
+        loops = member.shm.get("root", Cell.LOOPS)
+        eventually(lambda: member.shm.get("root", Cell.LOOPS) > loops + 5, "root has looked")
 
         with timing_checks():  # a child that stays frozen much longer than root is stuck
             assert thawed - thawing < 0.2
-        assert member.board.get("lessor", Cell.INCARNATION) == 1
+        assert member.shm.get("lessor", Cell.INCARNATION) == 1
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
@@ -367,7 +367,7 @@ def test_a_second_signal_ends_everything_at_once() -> None:
 
         member.process.send_signal(signal.SIGTERM)
         eventually(
-            lambda: member.board.get("applier", Cell.STATE) == State.STOPPING, "it is stopping"
+            lambda: member.shm.get("applier", Cell.STATE) == State.STOPPING, "it is stopping"
         )
         _, seconds = member.stop()
 
@@ -394,9 +394,9 @@ def test_lines_of_all_children_arrive_whole() -> None:
     names = [f"chatty-{number}" for number in range(3)]
     with ToyMember(*names, behaviour=dict.fromkeys(names, "chatty")) as member:
         # What each says last counts the lines it lost: there must be room for it in the pipe.
-        eventually(lambda: all(member.board.get(name, Cell.LOOPS) for name in names), "all said")
-        turns = member.board.get("root", Cell.LOOPS)
-        eventually(lambda: member.board.get("root", Cell.LOOPS) > turns + 1, "root has read it")
+        eventually(lambda: all(member.shm.get(name, Cell.LOOPS) for name in names), "all said")
+        turns = member.shm.get("root", Cell.LOOPS)
+        eventually(lambda: member.shm.get("root", Cell.LOOPS) > turns + 1, "root has read it")
         member.stop()
 
         lines = member.lines()  # raises if two were mixed
@@ -418,8 +418,8 @@ def test_a_frozen_root_holds_up_no_child_that_logs() -> None:
         eventually(lambda: member.pid("chatty") != 0, "it has been started")
 
         freeze_all([member.process.pid])
-        loops = member.board.get("chatty", Cell.LOOPS)
-        eventually(lambda: member.board.get("chatty", Cell.LOOPS) > loops + 3, "it turns")
+        loops = member.shm.get("chatty", Cell.LOOPS)
+        eventually(lambda: member.shm.get("chatty", Cell.LOOPS) > loops + 3, "it turns")
         member.process.send_signal(signal.SIGCONT)
 
         assert member.stop()[1] < 1.5

@@ -90,7 +90,7 @@ def test_tree_is_shown_from_the_board_when_root_is_frozen(
 def test_top_counts_messages_of_other_actors_and_the_requests_in_them(
     member: ToyMember, view: MemberView
 ) -> None:
-    words, edge = member.board.words, member.board.edge("gateway-0", "applier")
+    words, edge = member.shm.slots, member.shm.edge("gateway-0", "applier")
     words[edge + Edge.SENT_STREAM] = words[edge + Edge.HANDLED_STREAM] = 1
     before = top.samples(view)
 
@@ -140,13 +140,13 @@ def test_top_goes_on_until_q(
 
 
 def test_top_tells_in_which_message_an_actor_is(member: ToyMember, view: MemberView) -> None:
-    board = member.board
-    board.set("applier", Cell.SINCE_NS, 1)
-    board.set("applier", Cell.TAG, 6)
+    shm = member.shm
+    shm.set("applier", Cell.SINCE_NS, 1)
+    shm.set("applier", Cell.TAG, 6)
     try:
         sample = view.sample("applier")
     finally:
-        board.set("applier", Cell.TAG, 0)
+        shm.set("applier", Cell.TAG, 0)
 
     assert sample.doing == "Apply"
     assert sample.doing_seconds > 0
@@ -154,7 +154,7 @@ def test_top_tells_in_which_message_an_actor_is(member: ToyMember, view: MemberV
 
 
 def test_edges_tells_what_was_sent_dropped_and_lost(member: ToyMember, view: MemberView) -> None:
-    words, edge = member.board.words, member.board.edge("applier", "gateway-0")
+    words, edge = member.shm.slots, member.shm.edge("applier", "gateway-0")
     words[edge + Edge.SENT_STREAM] = words[edge + Edge.HANDLED_STREAM] = 4
     words[edge + Edge.SENT] = 7
     words[edge + Edge.HANDLED] = 5
@@ -173,7 +173,7 @@ def test_peek_at_a_frozen_actor_tells_what_waits_for_it(
     member: ToyMember, view: MemberView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peek, "TIMEOUT_SECONDS", 0.1)
-    words, edge = member.board.words, member.board.edge("root", "gateway-0")
+    words, edge = member.shm.slots, member.shm.edge("root", "gateway-0")
     words[edge + Edge.SENT] = 4
     pid = member.pid("gateway-0")
     freeze_all([pid])
@@ -306,7 +306,7 @@ def test_a_dead_actor_is_seen_dead_while_it_may_not_come_back() -> None:
         eventually(lambda: member.is_up("applier", 2), "it runs again")
         os.kill(member.pid("applier"), signal.SIGKILL)
         waits = State.BACKOFF
-        eventually(lambda: member.board.get("applier", Cell.STATE) == waits, "it waits")
+        eventually(lambda: member.shm.get("applier", Cell.STATE) == waits, "it waits")
 
         applier, lessor = tree.tree(MemberView(member.run_dir))["children"]
 

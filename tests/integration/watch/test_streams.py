@@ -195,10 +195,10 @@ def test_a_thousand_watchers_on_one_stream_are_told_each(
 def test_gateways_hear_of_what_others_write_while_somebody_watches_there(tmp_path: Path) -> None:
     follows = GatewayState.follows.cell
     with Member(tmp_path, flags=["--gateways=2"]) as member, Client(member.endpoint) as client:
-        board = member.view.board
+        shm = member.view.shm
 
         def following() -> int:
-            return sum(board.get(name, follows) for name in ("gateway-0", "gateway-1"))
+            return sum(shm.get(name, follows) for name in ("gateway-0", "gateway-1"))
 
         client.put(b"k", b"0")
         eventually(lambda: following() == 0, "nobody watches yet")

@@ -22,7 +22,7 @@ from trouped.kv.batch import Op, encode_batch
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Flush
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 SESSION = 9
 NAMES = [
@@ -38,7 +38,7 @@ class Bench:
         (folder / "data" / "member").mkdir(parents=True)
         self.log = folder / "log"
         (folder / "run").mkdir()
-        Board(folder / "run" / "board", create=NAMES)
+        SharedTable(folder / "run" / "board", create=NAMES)
         self.actor = Applier(
             ActorContext(
                 name="applier",
@@ -86,7 +86,7 @@ class Bench:
         return [batch for _, m in self.sent if isinstance(m, Applied) for batch in m.batches]
 
     def word(self, word: Slot | int) -> int:
-        return self.actor.board.get("applier", cell_of(word))
+        return self.actor.shm.get("applier", cell_of(word))
 
     def told(self) -> list[str]:
         """Who was told of what was applied."""

@@ -9,7 +9,7 @@ from trouped.actors.shared.layout import PEER_SLOTS, PeerMetric, TransportMetric
 from trouped.actors.shared.transport_state import PEER_ROWS, PeerStatus
 from trouped.base.actor_config import ActorConfig
 from trouped.transport.local.context import ActorContext
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 NAMES = [
     "root", "transport", "applier", "raft-node", "lessor", "compactor", "snapshotter",
@@ -17,25 +17,25 @@ NAMES = [
 ]  # fmt: skip
 
 
-def make_board(folder: Path) -> Board:
+def make_shm(folder: Path) -> SharedTable:
     """Make a member's board in which all actors run."""
-    board = Board(folder / "board", create=NAMES)
+    shm = SharedTable(folder / "board", create=NAMES)
     for name in NAMES:
-        board.set(name, Cell.PID, 1)
-        board.set(name, Cell.INCARNATION, 1)
-        board.set(name, Cell.STATE, State.RUNNING)
-    return board
+        shm.set(name, Cell.PID, 1)
+        shm.set(name, Cell.INCARNATION, 1)
+        shm.set(name, Cell.STATE, State.RUNNING)
+    return shm
 
 
-def set_peer(board: Board, slot: int, words: dict[PeerMetric, int]) -> None:
+def set_peer(shm: SharedTable, slot: int, words: dict[PeerMetric, int]) -> None:
     """Write what the transport tells of one peer."""
     assert slot < PEER_SLOTS
     first = Cell.METRICS + TransportMetric.PEERS + slot * len(PeerMetric)
     for word, value in words.items():
-        board.set("transport", first + word, value)
+        shm.set("transport", first + word, value)
         if word.name.lower() in PeerStatus._fields:
             cell = PEER_ROWS[slot] + PeerStatus._fields.index(word.name.lower())
-            board.set("transport", cell, value)
+            shm.set("transport", cell, value)
 
 
 def context(folder: Path, name: str, config: dict[str, Any], incarnation: int = 1) -> ActorContext:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_board
+from tests.support.actors.boards import context, make_shm
 from trouped.actors.lessor import actor as lessor_module
 from trouped.actors.lessor.actor import LessorActor
 from trouped.actors.messages import (
@@ -44,7 +44,7 @@ class Bench:
         self.now = START
         monkeypatch.setattr(lessor_module, "boottime_ns", lambda: self.now)
         self.folder = folder
-        self.board = make_board(folder)
+        self.shm = make_shm(folder)
         self._word("raft-node", RaftState.member_id, ME)
         self._word("raft-node", RaftState.leader, ME)
         (folder / "member").mkdir()
@@ -60,7 +60,7 @@ class Bench:
         self.actor.links.is_open = lambda receiver: True  # type: ignore[method-assign]
 
     def _word(self, actor: str, word: Slot | int, value: int) -> None:
-        self.board.set(actor, cell_of(word), value)
+        self.shm.set(actor, cell_of(word), value)
 
     def _catch(self, receiver: str, message: object, items: int = 1) -> bool:
         self.sent.append((receiver, message))

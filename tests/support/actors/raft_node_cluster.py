@@ -7,7 +7,7 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from tests.support.actors.boards import context, make_board
+from tests.support.actors.boards import context, make_shm
 from trouped.actors.messages import (
     Apply,
     CommittedTo,
@@ -20,7 +20,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.shared.transport_state import TransportState
 from trouped.transport.local.mailbox import Flush, Tick
-from trouped.transport.peers.frame import Standing
+from trouped.transport.peers.frame import MembershipStatus
 
 NAMES = ("m1", "m2", "m3")
 URLS = {name: [f"http://127.0.0.1:{2380 + place}"] for place, name in enumerate(NAMES)}
@@ -46,7 +46,7 @@ class Node:
         name: str,
         incarnation: int = 1,
         *,
-        standing: Standing = Standing.NEW,
+        standing: MembershipStatus = MembershipStatus.NEW,
     ) -> None:
         self.folder, self.name = folder, name
         self.actor = RaftNode(
@@ -58,22 +58,22 @@ class Node:
         self.standing(standing)
         self.actor.on_start()
         self.actor.welcome("transport", 0)
-        self.applied_word = self.actor.board.block("applier") + ApplierState.applied_index.cell
-        self.actor.welcome("applier", self.actor._words[self.applied_word])
+        self.applied_word = self.actor.shm.block("applier") + ApplierState.applied_index.cell
+        self.actor.welcome("applier", self.actor._shm_slots[self.applied_word])
         self.id = self.actor._id
 
     def _send(self, receiver: str, message: object, items: int = 1) -> bool:
         self.sent.append((receiver, message))
         return True
 
-    def standing(self, standing: Standing) -> None:
+    def standing(self, standing: MembershipStatus) -> None:
         """Have a peer tell how this member stands with it."""
         word = TransportState.standing.cell
-        self.actor.board.set("transport", word, standing)
+        self.actor.shm.set("transport", word, standing)
 
     def word(self, word: Slot | int) -> int:
         """Return a word of the board."""
-        return self.actor._words[self.actor._block + cell_of(word)]
+        return self.actor._shm_slots[self.actor._block + cell_of(word)]
 
     def turn(self) -> list[PeerMessages]:
         """Flush; wait for syncs under way; apply at once; return what goes to peers."""
@@ -95,13 +95,13 @@ class Node:
 
     def apply(self) -> None:
         """Be the applier: have done all that is committed."""
-        applied = self.actor._words[self.applied_word]
+        applied = self.actor._shm_slots[self.applied_word]
         for apply in self.take(Apply):
             assert apply.contested or apply.first_index + len(apply.datas) - 1 <= apply.committed
             applied = max(applied, apply.committed)
         for told in self.take(CommittedTo):
             applied = max(applied, told.index)
-        self.actor._words[self.applied_word] = applied
+        self.actor._shm_slots[self.applied_word] = applied
 
     def take(self, kind: type[Any]) -> list[Any]:
         """Take out the messages of one kind."""
@@ -123,7 +123,7 @@ class Bench:
         self.nodes: dict[int, Node] = {}
         for name in NAMES:
             (folder / name).mkdir()
-            make_board(folder / name)
+            make_shm(folder / name)
             node = Node(folder / name, name)
             self.nodes[node.id] = node
         self.settle()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
 
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import SimpleTokens
 from trouped.api.header import HeaderWriter
 from trouped.kv.errors import EtcdError, Status
@@ -54,7 +54,7 @@ class Backend:
     def __init__(self, view: Any = None, status: Any = None) -> None:
         self.header = HeaderWriter(CLUSTER_ID, MEMBER_ID)
         self.header.term = TERM
-        self.guard = Guard(SimpleTokens(300))
+        self.guard = Authenticator(SimpleTokens(300))
         self.view = view
         self.member_status = status or SimpleNamespace(is_learner=False, lowest_release=0)
         self.proposed: list[tuple[int, bytes, Any]] = []

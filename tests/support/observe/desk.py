@@ -11,7 +11,7 @@ from trouped.actors.wire import codec
 from trouped.observe.member_view import MemberView
 from trouped.transport.local.log import Logger
 from trouped.transport.local.streams import Links
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 NAMES = ("root", "applier", "raft-node", "gateway-0")
 
@@ -21,7 +21,7 @@ class Paper:
 
     def __init__(self, run_dir: Path, names: tuple[str, ...] = NAMES) -> None:
         self.run_dir = run_dir
-        self.board = Board(run_dir / "board", create=names)
+        self.shm = SharedTable(run_dir / "board", create=names)
         info = {
             "name": "paper",
             "data_dir": str(run_dir),
@@ -65,11 +65,11 @@ class Player:
         self, paper: Paper, name: str, neighbours: tuple[str, ...], incarnation: int
     ) -> None:
         self.name = name
-        self.board = paper.board
-        self.board.set(name, Cell.INCARNATION, incarnation)
-        self.board.set(name, Cell.STATE, State.RUNNING)
+        self.shm = paper.shm
+        self.shm.set(name, Cell.INCARNATION, incarnation)
+        self.shm.set(name, Cell.STATE, State.RUNNING)
         self.links = Links(
-            board=paper.board,
+            shm=paper.shm,
             name=name,
             incarnation=incarnation,
             run_dir=paper.run_dir,
@@ -80,7 +80,7 @@ class Player:
             clock=lambda: 0.0,
             correlations=CORRELATIONS,
         )
-        self.observer = Observer(self.links, paper.board, name)
+        self.observer = Observer(self.links, paper.shm, name)
         self.links.start()
 
     def begin(self, wait_ms: int = 2000) -> tuple[Any, int, int, int]:

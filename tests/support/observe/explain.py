@@ -23,7 +23,7 @@ class Story:
     def __init__(self, paper: Paper) -> None:
         self.paper = paper
         self.began = time.monotonic_ns() - 10_000 * MS
-        self.rings = {name: Recorder(paper.board, name, 1) for name in paper.board.names}
+        self.rings = {name: Recorder(paper.shm, name, 1) for name in paper.shm.names}
 
     def sent(
         self,
@@ -37,8 +37,8 @@ class Story:
         operations: int = 0,
     ) -> None:
         self._note(name, to, Kind.OUT, kind, at, number, sequence, items, 0, 0, operations)
-        edge = self.paper.board.edge(name, to)
-        self.paper.board.words[edge + Edge.SENT] = sequence + 1
+        edge = self.paper.shm.edge(name, to)
+        self.paper.shm.slots[edge + Edge.SENT] = sequence + 1
 
     def handled(
         self,
@@ -52,8 +52,8 @@ class Story:
         work: float = 0.001,
     ) -> None:
         self._note(name, sender, Kind.IN, kind, at, number, sequence, 1, wait, work)
-        edge = self.paper.board.edge(sender, name)
-        self.paper.board.words[edge + Edge.HANDLED] = sequence + 1
+        edge = self.paper.shm.edge(sender, name)
+        self.paper.shm.slots[edge + Edge.HANDLED] = sequence + 1
 
     def flushed(self, name: str, at: float, work: float, operations: int = 0) -> None:
         self.local(name, FLUSH, at, work, operations)
@@ -79,7 +79,7 @@ class Story:
         self.rings[name].note(
             direction,
             TAGS[kind],
-            self.paper.board.position(peer),
+            self.paper.shm.position(peer),
             sequence,
             items,
             50,

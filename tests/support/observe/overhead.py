@@ -64,10 +64,10 @@ def measure(view: MemberView, pids: list[int], seconds: float, rest: Rest) -> fl
     """
     word = Cell.METRICS + ApplierMetric.PUTS
     for _ in range(TRIES):
-        puts, cpu = view.board.get("applier", word), cpu_ns(pids)
+        puts, cpu = view.shm.get("applier", word), cpu_ns(pids)
         rest(seconds)
         spent = spent_ns(cpu, cpu_ns(pids))
-        puts = view.board.get("applier", word) - puts
+        puts = view.shm.get("applier", word) - puts
         if puts:
             return spent / 1000 / puts
     raise RuntimeError(f"no put in {TRIES} times {seconds:g} s")

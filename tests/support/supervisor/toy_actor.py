@@ -18,7 +18,7 @@ from trouped.actors.shared.gateway_state import GatewayState
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlServer
 from trouped.transport.local.log import Logger
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 LINES = 400
 LINE_TEXT = "x" * 3000
@@ -38,7 +38,7 @@ def main(context: ActorContext) -> None:
         raise ToyError("as told")
     if behaviour == "return":
         return
-    board = Board(context.run_dir / "board")
+    shm = SharedTable(context.run_dir / "board")
     asked = threading.Event()
 
     def stop(_: dict[str, object]) -> dict[str, object]:
@@ -52,24 +52,24 @@ def main(context: ActorContext) -> None:
     control.start()
     tell_of(context)
     log = Logger(context.log_fd, context.name)
-    board.set(context.name, Cell.STATE, State.RUNNING)
+    shm.set(context.name, Cell.STATE, State.RUNNING)
     if behaviour == "chatty":
         for number in range(LINES):
             log.info("chat", number=number, text=LINE_TEXT)
-    block = board.block(context.name)
+    block = shm.block(context.name)
     while behaviour == "deaf" or not asked.wait(0.01):
         if behaviour == "long" and first:
-            board.words[block + Cell.SINCE_NS] = board.words[block + Cell.SINCE_NS] or (
+            shm.slots[block + Cell.SINCE_NS] = shm.slots[block + Cell.SINCE_NS] or (
                 time.monotonic_ns()
             )
-            board.words[block + Cell.TAG] = LONG_TAG
+            shm.slots[block + Cell.TAG] = LONG_TAG
         if behaviour != "stuck" or not first:
-            board.words[block + Cell.LOOPS] += 1
+            shm.slots[block + Cell.LOOPS] += 1
         if behaviour == "deaf":
             time.sleep(0.01)
     if behaviour == "answers":
         until = time.monotonic_ns() + ANSWER_NS
-        board.set(context.name, GatewayState.answers_until.cell, until)
+        shm.set(context.name, GatewayState.answers_until.cell, until)
         time.sleep(ANSWER_NS / 1e9)
     log.info("stopping as asked")
 

@@ -17,11 +17,11 @@ from typing import Any
 import trouped.supervisor.spawn.pid1  # noqa: F401 - as a member does
 from trouped.base.actor_config import ActorConfig
 from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.root import RootActor, Surroundings
+from trouped.supervisor.root import RootActor, SupervisorEnvironment
 from trouped.supervisor.spawn.child import become_subreaper
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.member import write_info
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 
 def spec_of(fields: dict[str, Any]) -> ChildSpec:
@@ -36,7 +36,7 @@ def main() -> None:
     told = json.loads(sys.argv[1])
     run_dir = Path(told["run_dir"])
     specs = [spec_of(fields) for fields in told["children"]]
-    board = Board(run_dir / "board", create=["root", *(spec.name for spec in specs)])
+    shm = SharedTable(run_dir / "board", create=["root", *(spec.name for spec in specs)])
     sink = LogSink(level="info", log_format="json", outputs=("stderr",))
     become_subreaper()
     listener = socket.create_server(("127.0.0.1", 0))
@@ -48,7 +48,7 @@ def main() -> None:
     write_info(run_dir, specs, name="toys", data_dir=run_dir, urls={"client": [url]})
     (run_dir / "behaviour.json").write_text(json.dumps(told.get("behaviour", {})))
     (run_dir / "root.json").write_text("{}")
-    around = Surroundings(
+    around = SupervisorEnvironment(
         run_dir=run_dir,
         data_dir=run_dir,
         member_name="toys",
@@ -60,7 +60,7 @@ def main() -> None:
         stuck_detection=told.get("stuck_detection", True),
         zygote_within=told.get("zygote_within", 15.0),
     )
-    root = RootActor(specs, around, board, sink)
+    root = RootActor(specs, around, shm, sink)
     root.serve()
     if root.failure is not None:
         raise root.failure

@@ -17,7 +17,7 @@ from typing import Any, Self
 
 from tests.support.stopwatch import Stopwatch
 from trouped.transport.local.control import ControlClient
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 PATIENCE_SECONDS = 60.0
 ROOT_OF_SOURCES = Path(__file__).parents[3]
@@ -73,7 +73,7 @@ class ToyMember:
             cwd=ROOT_OF_SOURCES,
             env={**os.environ, "PYTHONPATH": str(ROOT_OF_SOURCES)},
         )
-        self._board: Board | None = None
+        self._shm: SharedTable | None = None
         self._pids: set[int] = set()
 
     def __enter__(self) -> Self:
@@ -97,30 +97,30 @@ class ToyMember:
         shutil.rmtree(self.run_dir)
 
     @property
-    def board(self) -> Board:
+    def shm(self) -> SharedTable:
         """The member's board, once there is one."""
-        if self._board is None:
+        if self._shm is None:
             eventually((self.run_dir / "board").exists, "there is a board")
-            self._board = Board(self.run_dir / "board")
-        return self._board
+            self._shm = SharedTable(self.run_dir / "board")
+        return self._shm
 
     def see(self) -> None:
         """Note the pids there are now, to kill what is left at the end."""
         if (self.run_dir / "board").exists():
-            self._pids |= {self.board.get(name, Cell.PID) for name in self.names} - {0}
+            self._pids |= {self.shm.get(name, Cell.PID) for name in self.names} - {0}
 
     def pid(self, name: str) -> int:
         """Return an actor's process id, 0 if it has none."""
         self.see()
-        return self.board.get(name, Cell.PID)
+        return self.shm.get(name, Cell.PID)
 
     def is_up(self, name: str, incarnation: int = 1) -> bool:
         """Whether this incarnation (or a later one) of an actor says it is running."""
-        board = self.board
+        shm = self.shm
         return (
-            board.get(name, Cell.INCARNATION) >= incarnation
-            and board.get(name, Cell.STATE) == State.RUNNING
-            and board.get(name, Cell.PID) != 0
+            shm.get(name, Cell.INCARNATION) >= incarnation
+            and shm.get(name, Cell.STATE) == State.RUNNING
+            and shm.get(name, Cell.PID) != 0
         )
 
     def until_up(self, incarnation: int = 1) -> float:

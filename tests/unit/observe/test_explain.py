@@ -90,11 +90,11 @@ def test_what_an_actor_carries_out_now_is_named(story: Story) -> None:
     story.sent("gateway-0", "raft-node", Propose, 0, 41, 9, operations=int(Operation.PUT))
     story.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
     story.sent("raft-node", "applier", Apply, 2, 70, 5)
-    board = story.paper.board
-    board.words[board.edge("raft-node", "applier") + Edge.HANDLED] = 5
-    board.set("applier", Cell.OPERATIONS, int(Operation.DELETE_RANGE))
-    board.set("applier", Cell.SINCE_NS, story.began)
-    board.set("applier", Cell.TAG, FLUSH)
+    shm = story.paper.shm
+    shm.slots[shm.edge("raft-node", "applier") + Edge.HANDLED] = 5
+    shm.set("applier", Cell.OPERATIONS, int(Operation.DELETE_RANGE))
+    shm.set("applier", Cell.SINCE_NS, story.began)
+    shm.set("applier", Cell.TAG, FLUSH)
 
     verdict = str(story.explained()["verdict"])
 
@@ -108,8 +108,8 @@ def led(story: Story, *, leader: int) -> None:
     words = {"member": 400, "leader": 401, "alone": 402, "sync_since_ns": 403}
     info = json.loads((story.paper.run_dir / "info.json").read_text())
     (story.paper.run_dir / "info.json").write_text(json.dumps(info | {"raft": words}))
-    story.paper.board.set("raft-node", 400, 7)
-    story.paper.board.set("raft-node", 401, leader)
+    story.paper.shm.set("raft-node", 400, 7)
+    story.paper.shm.set("raft-node", 401, leader)
     story.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
     story.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
     story.sent("raft-node", "applier", Apply, 400, 70, 5)
@@ -173,7 +173,7 @@ def test_a_sync_under_way_on_the_thread_is_told_as_such(story: Story) -> None:
     led(story, leader=7)
     story.sent("gateway-0", "raft-node", Propose, 500, 42, 10)
     story.handled("raft-node", "gateway-0", Propose, 501, 42, 10, wait=1)
-    story.paper.board.set("raft-node", 403, story.began + 502 * MS)
+    story.paper.shm.set("raft-node", 403, story.began + 502 * MS)
 
     verdict = str(explain(story.paper.view())["slowest"][0]["verdict"])
 
@@ -209,9 +209,9 @@ def test_a_sync_whose_flush_goes_on_after_the_answer_is_told_too(story: Story) -
     sent_ahead(story)
     story.sent("applier", "gateway-0", Applied, 252, 41, 3)
     story.handled("gateway-0", "applier", Applied, 253, 41, 3, wait=1, work=0.5)
-    board = story.paper.board
-    board.set("raft-node", Cell.SINCE_NS, story.began + round(1.5 * MS))
-    board.set("raft-node", Cell.TAG, FLUSH)
+    shm = story.paper.shm
+    shm.set("raft-node", Cell.SINCE_NS, story.began + round(1.5 * MS))
+    shm.set("raft-node", Cell.TAG, FLUSH)
 
     assert str(story.explained()["verdict"]).endswith("249 ms in raft-node, syncing the log")
 
@@ -233,9 +233,9 @@ def test_a_read_whose_answer_the_raft_node_has_forgotten_ended_when_its_gateway_
 
 def test_a_sync_that_goes_on_is_told_as_such(story: Story) -> None:
     sent_ahead(story)
-    board = story.paper.board
-    board.set("raft-node", Cell.SINCE_NS, story.began + round(1.5 * MS))
-    board.set("raft-node", Cell.TAG, FLUSH)
+    shm = story.paper.shm
+    shm.set("raft-node", Cell.SINCE_NS, story.began + round(1.5 * MS))
+    shm.set("raft-node", Cell.TAG, FLUSH)
 
     verdict = str(story.explained()["verdict"])
 
@@ -271,10 +271,10 @@ def test_a_request_that_an_actor_sits_on_is_explained_while_it_does(story: Story
     story.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
     story.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
     story.sent("raft-node", "applier", Apply, 2, 70, 5)
-    board = story.paper.board
-    board.words[board.edge("raft-node", "applier") + Edge.HANDLED] = 5
-    board.set("applier", Cell.SINCE_NS, story.began)
-    board.set("applier", Cell.TAG, TAGS[Apply])
+    shm = story.paper.shm
+    shm.slots[shm.edge("raft-node", "applier") + Edge.HANDLED] = 5
+    shm.set("applier", Cell.SINCE_NS, story.began)
+    shm.set("applier", Cell.TAG, TAGS[Apply])
 
     one = story.explained()
 
@@ -286,8 +286,8 @@ def test_a_request_that_an_actor_sits_on_is_explained_while_it_does(story: Story
 
 def test_what_recorders_have_forgotten_is_not_made_up(story: Story) -> None:
     story.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
-    board = story.paper.board
-    board.words[board.edge("gateway-0", "raft-node") + Edge.HANDLED] = 10
+    shm = story.paper.shm
+    shm.slots[shm.edge("gateway-0", "raft-node") + Edge.HANDLED] = 10
 
     assert explain(story.paper.view())["slowest"] == []
 
@@ -302,7 +302,7 @@ def test_what_was_answered_out_of_the_database_is_not_called_open(story: Story) 
 
 def found(story: Story, at: float, number: int) -> None:
     """The gateway looks an answer up."""
-    own = story.paper.board.position("gateway-0")
+    own = story.paper.shm.position("gateway-0")
     at_ns = story.began + round(at * MS)
     story.rings["gateway-0"].note(Kind.LOCAL, TAGS[Applied], own, 0, 1, 0, number, at_ns, work_ns=1)
 

@@ -14,7 +14,7 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG, NOTED_NS, TICK_TAG
 from trouped.observe.recorder import recorder
 from trouped.transport.shm.latency import BUCKETS, Durations, Latency, quantile, read
 from trouped.transport.shm.recorder import Kind, Recorder, records
-from trouped.transport.shm.table import RECORDS, Board
+from trouped.transport.shm.table import RECORDS, SharedTable
 
 
 @pytest.fixture
@@ -39,8 +39,8 @@ def test_a_message_is_recorded_at_both_ends(paper: Paper, pair: tuple[Player, Pl
     gateway.links.send("raft-node", Propose(7, 41, 3, b"secret"), 3)
     raft_node.handle()
 
-    sent = records(paper.board, "gateway-0")[-1]
-    received = records(paper.board, "raft-node")[-1]
+    sent = records(paper.shm, "gateway-0")[-1]
+    received = records(paper.shm, "raft-node")[-1]
     assert (sent.kind, received.kind) == (Kind.OUT, Kind.IN)
     assert (sent.correlation, received.correlation) == (41, 41)
     assert (sent.sequence, sent.items, sent.size) == (
@@ -77,37 +77,37 @@ def test_the_recorder_holds_no_payload(paper: Paper, pair: tuple[Player, Player]
 
 
 def test_the_oldest_records_make_room(paper: Paper) -> None:
-    ring = Recorder(paper.board, "applier", 1)
+    ring = Recorder(paper.shm, "applier", 1)
 
     for sequence in range(RECORDS + 10):
         ring.note(Kind.IN, 6, 2, sequence, 1, 1, 0, sequence)
 
-    found = records(paper.board, "applier")
+    found = records(paper.shm, "applier")
     assert [record.sequence for record in found] == list(range(10, RECORDS + 10))
 
 
 def test_a_new_incarnation_goes_on_where_the_dead_one_ended(paper: Paper) -> None:
-    Recorder(paper.board, "applier", 1).note(Kind.IN, 6, 2, 5, 1, 1, 0, 10)
+    Recorder(paper.shm, "applier", 1).note(Kind.IN, 6, 2, 5, 1, 1, 0, 10)
 
-    Recorder(Board(paper.run_dir / "board"), "applier", 2).note(Kind.IN, 6, 2, 0, 1, 1, 0, 20)
+    Recorder(SharedTable(paper.run_dir / "board"), "applier", 2).note(Kind.IN, 6, 2, 0, 1, 1, 0, 20)
 
-    found = records(paper.board, "applier")
+    found = records(paper.shm, "applier")
     assert [(record.number, record.incarnation) for record in found] == [(1, 1), (2, 2)]
 
 
 def test_recorders_and_histograms_of_actors_do_not_overlap(paper: Paper) -> None:
-    for name in paper.board.names:
-        first = paper.board.latency(name)
+    for name in paper.shm.names:
+        first = paper.shm.latency(name)
         for word in range(first, first + 196):
-            paper.board.words[word] = 1
-        ring = Recorder(paper.board, name, 1)
+            paper.shm.slots[word] = 1
+        ring = Recorder(paper.shm, name, 1)
         for _ in range(RECORDS):
             ring.note(Kind.OUT, 1, 1, 1, 1, 1, 1, 1)
 
-    for name in paper.board.names:
-        assert read(paper.board, name, Latency.FLUSH).counts == (1,) * BUCKETS
-        assert len(records(paper.board, name)) == RECORDS
-        assert paper.board.depth(name) == 0
+    for name in paper.shm.names:
+        assert read(paper.shm, name, Latency.FLUSH).counts == (1,) * BUCKETS
+        assert len(records(paper.shm, name)) == RECORDS
+        assert paper.shm.depth(name) == 0
 
 
 def test_waiting_and_working_are_counted_per_message(
@@ -132,36 +132,36 @@ def test_a_flush_is_recorded_when_it_ends_a_batch_or_takes_long(
     gateway, raft_node = pair
     now = time.monotonic_ns()
     raft_node.observer.ends(0, FLUSH_TAG, time.monotonic_ns())
-    before = len(records(paper.board, "raft-node"))
+    before = len(records(paper.shm, "raft-node"))
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
     raft_node.handle()
 
     raft_node.observer.ends(0, FLUSH_TAG, now)
     raft_node.observer.ends(0, TICK_TAG, now - NOTED_NS)
 
-    kinds = [(record.kind, record.tag) for record in records(paper.board, "raft-node")[before:]]
+    kinds = [(record.kind, record.tag) for record in records(paper.shm, "raft-node")[before:]]
     assert kinds == [(Kind.IN, 3), (Kind.LOCAL, FLUSH_TAG), (Kind.LOCAL, TICK_TAG)]
-    assert read(paper.board, "raft-node", Latency.FLUSH).count == 1
+    assert read(paper.shm, "raft-node", Latency.FLUSH).count == 1
 
 
 def test_nothing_is_written_while_it_is_switched_off(
     paper: Paper, pair: tuple[Player, Player]
 ) -> None:
     gateway, raft_node = pair
-    before = len(records(paper.board, "raft-node"))
+    before = len(records(paper.shm, "raft-node"))
     raft_node.observer.switch(on=False)
 
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
     raft_node.handle()
     raft_node.observer.ends(0, FLUSH_TAG, 0)
 
-    assert len(records(paper.board, "raft-node")) == before
+    assert len(records(paper.shm, "raft-node")) == before
     assert paper.view().sample("raft-node").wait.count == 0
 
     raft_node.observer.switch(on=True)
     gateway.links.send("raft-node", Propose(7, 2, 1, b""))
     raft_node.handle()
-    assert records(paper.board, "raft-node")[-1].correlation == 2
+    assert records(paper.shm, "raft-node")[-1].correlation == 2
 
 
 def test_what_an_edge_has_no_room_for_is_recorded_as_dropped(
@@ -172,7 +172,7 @@ def test_what_an_edge_has_no_room_for_is_recorded_as_dropped(
     while gateway.links.send("raft-node", CommittedTo(1)):
         pass
 
-    assert records(paper.board, "gateway-0")[-1].kind == Kind.DROPPED
+    assert records(paper.shm, "gateway-0")[-1].kind == Kind.DROPPED
     assert paper.view().sample("raft-node").dropped == 1
 
 

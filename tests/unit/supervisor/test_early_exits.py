@@ -23,7 +23,7 @@ def test_the_end_of_a_child_is_not_forgotten_for_another_ones_start(
     }
     root._pids, root._early_exits, root._stopping_since = {}, {}, None
     root._stuck = SimpleNamespace(started=lambda *_: None)
-    root._board = SimpleNamespace(set=lambda *_: None)
+    root._shm = SimpleNamespace(set=lambda *_: None)
     root._nursery = SimpleNamespace(awaits_answers=True, pids=set())
     monkeypatch.setattr(RootActor, "_note", lambda *_, **__: None)
     monkeypatch.setattr(

@@ -13,7 +13,7 @@ from typing import cast
 import pytest
 
 from trouped.supervisor.root_inbox import ChildForked, LogWritten, RootInbox
-from trouped.supervisor.spawn.zygote_client import Nursery
+from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.transport.local.mailbox import Tick
 
 HIGH = 1100  # beyond what select() can watch
@@ -67,7 +67,7 @@ def many_descriptors() -> Iterator[None]:
 @pytest.mark.usefixtures("many_descriptors")
 def test_root_goes_on_with_more_descriptors_than_select_knows() -> None:
     with _high_pipe() as (log, log_end), _high_pipe() as (zygote, zygote_end):
-        inbox = RootInbox(cast(Nursery, FakeNursery(zygote)), log)
+        inbox = RootInbox(cast(ZygoteClient, FakeNursery(zygote)), log)
         inbox.wake_at(0.0)
         assert isinstance(inbox.get().message, Tick)
         os.write(log_end, b"a line\n")

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import pytest
 
 from trouped.pytest_trouped.member import freeze_all
-from trouped.supervisor.runnable_time import OwnTime, Thread, threads
+from trouped.supervisor.runnable_time import RunnableClock, Thread, threads
 
 BUSY = "while True: pass"
 IDLE = "import time; time.sleep(60)"
@@ -34,7 +34,7 @@ def process(program: str, cpu: int | None = None) -> Iterator[int]:
 def own(pid: int, seconds: float) -> tuple[float, float]:
     """Return how much of some seconds a process could have used, and the seconds."""
     began = time.monotonic()
-    clock = OwnTime(pid, began)
+    clock = RunnableClock(pid, began)
     while time.monotonic() < began + seconds:
         time.sleep(0.05)
         clock.look(time.monotonic())
@@ -49,7 +49,7 @@ def test_who_sleeps_or_is_stopped_has_all_the_time_there_is() -> None:
         asleep, passed = own(pid, 0.5)
         freeze_all([pid])
         stopped, after = own(pid, 0.5)
-        clock = OwnTime(pid, 0.0)
+        clock = RunnableClock(pid, 0.0)
 
         assert asleep > 0.7 * passed
         assert stopped > 0.9 * after
@@ -70,7 +70,7 @@ def test_who_shares_a_processor_with_three_others_has_a_quarter() -> None:
 @pytest.mark.alone
 def test_what_it_waits_now_counts_as_well_though_no_figure_has_it_yet() -> None:
     figures = {"1": Thread("R", 1.0, 0.0)}
-    clock = OwnTime(1, 0.0, lambda _: figures)
+    clock = RunnableClock(1, 0.0, lambda _: figures)
 
     assert clock.look(10.0) == 0.0
     figures = {"1": Thread("R", 1.5, 10.0)}
@@ -79,4 +79,4 @@ def test_what_it_waits_now_counts_as_well_though_no_figure_has_it_yet() -> None:
 
 def test_of_nobody_a_clock_tells_all() -> None:
     assert threads(0) == {}
-    assert OwnTime(0, 1.0).look(3.0) == 2.0
+    assert RunnableClock(0, 1.0).look(3.0) == 2.0

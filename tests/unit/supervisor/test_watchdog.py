@@ -10,7 +10,7 @@ import pytest
 from trouped.supervisor.runnable_time import Thread
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.watchdog import NANOSECONDS, Stuck, StuckDetector
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 TAG = 6
 SPEC = ChildSpec(
@@ -26,17 +26,17 @@ Look = Callable[[float], Stuck | None]
 
 
 @pytest.fixture
-def board(tmp_path: Path) -> Board:
+def shm(tmp_path: Path) -> SharedTable:
     """A board with one child that runs."""
-    made = Board(tmp_path / "board", create=["root", "applier"])
+    made = SharedTable(tmp_path / "board", create=["root", "applier"])
     made.set("applier", Cell.STATE, State.RUNNING)
     return made
 
 
 @pytest.fixture
-def look(board: Board) -> Look:
+def look(shm: SharedTable) -> Look:
     """Look at the child four times a second up to a moment; return the last verdict."""
-    detector = StuckDetector(board)
+    detector = StuckDetector(shm)
     detector.started("applier", 100.0)
     at = [100.0]
 
@@ -51,9 +51,9 @@ def look(board: Board) -> Look:
     return until
 
 
-def test_a_child_whose_loop_turns_is_never_stuck(board: Board, look: Look) -> None:
+def test_a_child_whose_loop_turns_is_never_stuck(shm: SharedTable, look: Look) -> None:
     for second in range(101, 120):
-        board.words[board.block("applier") + Cell.LOOPS] += 1
+        shm.slots[shm.block("applier") + Cell.LOOPS] += 1
         assert look(second) is None
 
 
@@ -62,32 +62,34 @@ def test_a_child_without_a_turn_is_stuck_after_its_time(look: Look) -> None:
     assert look(105.25) == Stuck(5.25, 0)
 
 
-def test_one_more_turn_gives_it_its_time_again(board: Board, look: Look) -> None:
+def test_one_more_turn_gives_it_its_time_again(shm: SharedTable, look: Look) -> None:
     look(104.0)
-    board.words[board.block("applier") + Cell.LOOPS] += 1
+    shm.slots[shm.block("applier") + Cell.LOOPS] += 1
 
     assert look(109.0) is None
     assert look(109.75) is not None
 
 
-def test_a_message_has_the_time_its_type_is_allowed(board: Board, look: Look) -> None:
-    board.set("applier", Cell.SINCE_NS, 101 * NANOSECONDS)
-    board.set("applier", Cell.TAG, TAG)
+def test_a_message_has_the_time_its_type_is_allowed(shm: SharedTable, look: Look) -> None:
+    shm.set("applier", Cell.SINCE_NS, 101 * NANOSECONDS)
+    shm.set("applier", Cell.TAG, TAG)
 
     assert look(116.0) is None
     assert look(116.25) == Stuck(15.25, TAG)
 
 
-def test_a_message_that_is_not_in_the_table_has_the_childs_time(board: Board, look: Look) -> None:
-    board.set("applier", Cell.SINCE_NS, 101 * NANOSECONDS)
-    board.set("applier", Cell.TAG, TAG + 1)
+def test_a_message_that_is_not_in_the_table_has_the_childs_time(
+    shm: SharedTable, look: Look
+) -> None:
+    shm.set("applier", Cell.SINCE_NS, 101 * NANOSECONDS)
+    shm.set("applier", Cell.TAG, TAG + 1)
 
     assert look(106.0) is None
     assert look(106.25) == Stuck(5.25, TAG + 1)
 
 
-def test_a_child_that_is_still_starting_has_longer(board: Board, look: Look) -> None:
-    board.set("applier", Cell.STATE, State.STARTING)
+def test_a_child_that_is_still_starting_has_longer(shm: SharedTable, look: Look) -> None:
+    shm.set("applier", Cell.STATE, State.STARTING)
 
     assert look(160.0) is None
     assert look(160.25) is not None
@@ -109,11 +111,11 @@ class Processes:
             self._waited += seconds * (1 - self.share)
 
 
-def watched(board: Board, until: float, **given: object) -> float | None:
+def watched(shm: SharedTable, until: float, **given: object) -> float | None:
     """Look ten times a second at a child that shows nothing; return when it was found stuck."""
     child = Processes()
     child.__dict__.update(given)
-    detector = StuckDetector(board, child)
+    detector = StuckDetector(shm, child)
     detector.started("applier", 0.0)
     for moment in range(round(until * 10)):
         detector.look_begins(moment / 10)
@@ -123,11 +125,11 @@ def watched(board: Board, until: float, **given: object) -> float | None:
     return None
 
 
-def test_a_child_that_waits_for_a_processor_has_its_time_all_the_same(board: Board) -> None:
-    blocked = watched(board, 60.0)
-    busy = watched(board, 60.0, state="R", share=1.0)
-    slowed = watched(board, 60.0, state="R", share=0.1)
-    starved = watched(board, 600.0, state="R", share=0.0)
+def test_a_child_that_waits_for_a_processor_has_its_time_all_the_same(shm: SharedTable) -> None:
+    blocked = watched(shm, 60.0)
+    busy = watched(shm, 60.0, state="R", share=1.0)
+    slowed = watched(shm, 60.0, state="R", share=0.1)
+    starved = watched(shm, 600.0, state="R", share=0.0)
 
     assert blocked == busy == pytest.approx(5.0, abs=0.2)
     assert slowed == pytest.approx(1.25 + (5.0 - 1.25) * 10, abs=0.5)
@@ -135,17 +137,17 @@ def test_a_child_that_waits_for_a_processor_has_its_time_all_the_same(board: Boa
 
 
 def test_a_stopped_process_is_found_after_the_childs_time_whatever_it_was_doing(
-    board: Board,
+    shm: SharedTable,
 ) -> None:
-    board.set("applier", Cell.SINCE_NS, NANOSECONDS // 10)
-    board.set("applier", Cell.TAG, TAG)
+    shm.set("applier", Cell.SINCE_NS, NANOSECONDS // 10)
+    shm.set("applier", Cell.TAG, TAG)
 
-    assert watched(board, 60.0, state="T") == pytest.approx(5.0, abs=0.3)
-    assert watched(board, 60.0, state="S") == pytest.approx(15.0, abs=0.3)
+    assert watched(shm, 60.0, state="T") == pytest.approx(5.0, abs=0.3)
+    assert watched(shm, 60.0, state="S") == pytest.approx(15.0, abs=0.3)
 
 
-def test_when_root_itself_stood_still_everybodys_time_starts_again(board: Board) -> None:
-    detector = StuckDetector(board)
+def test_when_root_itself_stood_still_everybodys_time_starts_again(shm: SharedTable) -> None:
+    detector = StuckDetector(shm)
     detector.started("applier", 100.0)
     detector.look_begins(100.0)
     detector.judge(SPEC, 100.0)

@@ -2,7 +2,7 @@
 
 A member says to every peer that does not answer it who all the members are, as of some log index.
 So a member that was away while others were added learns what its own database can't tell it yet:
-one of those may lead now, and nobody else sends it the entries that tell of them (`Strangers`).
+one of those may lead now, and nobody else sends it the entries that tell of them (`UnknownPeers`).
 etcd calls them remotes.
 
 Who is no member yet asks for the same (query.py). Members of older releases don't answer,
@@ -26,7 +26,7 @@ PLACES_MAX: Final = 8
 
 
 @frozen
-class Introduction:
+class MemberAnnouncement:
     """Who the members are, as of a log index; the cluster's version is packed, 0 if not known."""
 
     index: int
@@ -43,7 +43,7 @@ class Introduction:
         return data
 
     @classmethod
-    def decode(cls, data: bytes) -> Introduction:
+    def decode(cls, data: bytes) -> MemberAnnouncement:
         """Read what `encode` has written, here or in an older release. Raises ValueError."""
         try:
             index, rows, *more = msgpack.unpackb(data)
@@ -106,7 +106,7 @@ class Question:
 
 
 @frozen
-class Invitation:
+class JoinInfo:
     """What a member that joins has to know: who it is, in which cluster, and who the others are.
 
     That of an older release names nobody.
@@ -118,15 +118,17 @@ class Invitation:
 
     def encode(self) -> bytes:
         """Return the bytes that `decode` reads."""
-        members = Introduction(0, self.members).encode()
+        members = MemberAnnouncement(0, self.members).encode()
         data: bytes = msgpack.packb((self.member_id, self.cluster_id, members))
         return data
 
     @classmethod
-    def decode(cls, data: bytes) -> Invitation:
+    def decode(cls, data: bytes) -> JoinInfo:
         """Read what `encode` has written."""
         member_id, cluster_id, *more = msgpack.unpackb(data)
-        return cls(member_id, cluster_id, Introduction.decode(more[0]).members if more else ())
+        return cls(
+            member_id, cluster_id, MemberAnnouncement.decode(more[0]).members if more else ()
+        )
 
 
 @slotted
@@ -138,7 +140,7 @@ class Stranger:
     heard: float
 
 
-class Strangers:
+class UnknownPeers:
     """Members that have introduced themselves and that the database does not list yet."""
 
     def __init__(self) -> None:

@@ -25,7 +25,7 @@ from trouped.transport.peers.zeromq.connection import (
 from trouped.transport.peers.zeromq.curve import Keys
 
 if TYPE_CHECKING:
-    from trouped.transport.peers.zeromq.tls_tunnel import Door
+    from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel
 
 VISIT_SECONDS: Final = 2.0
 VISITS_MAX: Final = 16
@@ -43,11 +43,16 @@ class Word:
     body: Callable[[], bytes]
 
 
-class Visits:
+class OneShotSender:
     """See the module docstring. Times are CLOCK_MONOTONIC in seconds."""
 
     def __init__(
-        self, context: Context, poll: Poll, timing: Timing, keys: Keys | None, door: Door | None
+        self,
+        context: Context,
+        poll: Poll,
+        timing: Timing,
+        keys: Keys | None,
+        door: TlsTunnel | None,
     ) -> None:
         self._context = context
         self._poll = poll

@@ -42,8 +42,8 @@ from trouped.transport.peers.frame import (
     decode_header,
     decode_payloads,
 )
-from trouped.transport.peers.membership.announce import STRANGERS_MAX, Introduction, Question
-from trouped.transport.peers.membership.one_shot import Visits, Word
+from trouped.transport.peers.membership.announce import STRANGERS_MAX, MemberAnnouncement, Question
+from trouped.transport.peers.membership.one_shot import OneShotSender, Word
 from trouped.transport.peers.poll_loop import PollLoop
 from trouped.transport.peers.zeromq.connection import CHANNELS, Connection, Context, Poll, Target
 from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_door
@@ -51,7 +51,7 @@ from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open
 TURN_SECONDS: Final = 0.02
 AGAIN_SECONDS: Final = 1.0
 QUESTIONS_MAX: Final = 64
-NOBODY: Final = Introduction(0, ())
+NOBODY: Final = MemberAnnouncement(0, ())
 
 
 @frozen
@@ -70,7 +70,7 @@ class Patience:
 class Heard:
     """The word that is believed, and whose cluster it is of."""
 
-    introduction: Introduction
+    introduction: MemberAnnouncement
     cluster_id: int
 
 
@@ -96,7 +96,7 @@ def ask(
     """
     loop = PollLoop()
     settings = replaced(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
-    with closing(Inquiry(settings, others, own_urls, patience, loop, log)) as inquiry:
+    with closing(MemberQuery(settings, others, own_urls, patience, loop, log)) as inquiry:
         while not inquiry.look(time.monotonic()):
             loop.turn(TURN_SECONDS)
         if inquiry.outcome().heard is None:  # else members have tried which key this one has
@@ -104,7 +104,7 @@ def ask(
         return inquiry.outcome()
 
 
-class Inquiry:
+class MemberQuery:
     """See the module docstring. Times are CLOCK_MONOTONIC in seconds."""
 
     def __init__(
@@ -140,7 +140,7 @@ class Inquiry:
         timing, keys = settings.timing, settings.keys
         self._log = log
         self._door = open_door(settings)
-        self._visits = Visits(self._context, poll, timing, keys, self._door)
+        self._visits = OneShotSender(self._context, poll, timing, keys, self._door)
         self._threads: list[threading.Thread] = []
         self._listener = Listener(self._context, settings, poll, log, self._hear, self._door)
         try:
@@ -271,11 +271,11 @@ class Inquiry:
                 word = Word((0, 0, 0, header.session), INTRODUCE, NOBODY.encode)
                 self._visits.begin(header.session, urls, key.encode(), word)
             elif header.lane == INTRODUCE:
-                self._told(header, Introduction.decode(payloads[0]), time.monotonic())
+                self._told(header, MemberAnnouncement.decode(payloads[0]), time.monotonic())
         except ValueError:
             self._listener.reject(Reason.MALFORMED, f"member {header.sender:x}")
 
-    def _told(self, header: Header, introduction: Introduction, now: float) -> None:
+    def _told(self, header: Header, introduction: MemberAnnouncement, now: float) -> None:
         heard = Heard(introduction, header.cluster_id)
         question = self._questions.get(header.session)
         if question is not None and not header.receiver:

@@ -20,7 +20,7 @@ from typing import Final
 
 from trouped.transport.peers.tcp.connection import GREETING, hand_over
 from trouped.transport.peers.zeromq.connection import Poll
-from trouped.transport.peers.zeromq.relay import NO_ROOM, Pair, Pump
+from trouped.transport.peers.zeromq.relay import NO_ROOM, Pair, SocketRelay
 
 SILENCE_SECONDS: Final = 0.05
 ACCEPTS_PER_TURN: Final = 64
@@ -30,7 +30,7 @@ ASKING_MAX: Final = 64
 """Who asks by HTTP when there are so many takes the place of the first."""
 
 
-class Usher:
+class PortMux:
     """See the module docstring. One thread uses it; the pump begins with the first who needs it."""
 
     def __init__(
@@ -47,7 +47,7 @@ class Usher:
         self._page = page
         self._silent: dict[socket.socket, float] = {}
         self._asking: dict[socket.socket, tuple[float, bytearray]] = {}
-        self._pump: Pump | None = None
+        self._pump: SocketRelay | None = None
 
     def open(self, descriptors: Sequence[int]) -> None:
         """Let others in, as soon as ZeroMQ listens at `inner`. The descriptors become its own."""
@@ -171,7 +171,7 @@ class Usher:
         """Join somebody with ZeroMQ. If there is no room for him he is let go, and dials again."""
         try:
             if self._pump is None:
-                self._pump = Pump()
+                self._pump = SocketRelay()
             inner = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         except OSError as error:
             guest.close()

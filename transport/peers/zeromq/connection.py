@@ -31,7 +31,7 @@ from trouped.transport.peers.outbox import Outbox
 from trouped.transport.peers.zeromq.curve import Keys
 
 if TYPE_CHECKING:
-    from trouped.transport.peers.zeromq.tls_tunnel import Door, Way
+    from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel, TunnelRoute
 
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 TRIES_PER_TARGET: Final = 2
@@ -158,7 +158,7 @@ class Connection:
         channel: Channel,
         timing: Timing,
         keys: Keys | None,
-        door: Door | None,
+        door: TlsTunnel | None,
         route: tuple[int, int, int, int],
     ) -> None:
         """`route` is (cluster id, from, to, session), see wire.py."""
@@ -174,7 +174,7 @@ class Connection:
         self._timing = timing
         self._keys = keys
         self._door = door
-        self._way: Way | None = None
+        self._way: TunnelRoute | None = None
         self._unreached = 0
         self._refusal = ""
         self._route = route

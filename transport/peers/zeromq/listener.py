@@ -20,12 +20,12 @@ from trouped.transport.local.streams import has_more
 from trouped.transport.peers.address import adopt, bind
 from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.reject_log import GUEST_REFUSED
-from trouped.transport.peers.tcp.port_mux import Usher
+from trouped.transport.peers.tcp.port_mux import PortMux
 from trouped.transport.peers.zeromq.connection import Context, Poll, Timing, next_event
 from trouped.transport.peers.zeromq.curve import Gate, Keys, PeerKeyError
 
 if TYPE_CHECKING:
-    from trouped.transport.peers.zeromq.tls_tunnel import Door, DoorSettings
+    from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel, TunnelSettings
 
 FRAMES_PER_TURN: Final = 256
 BYTES_PER_TURN: Final = 16 << 20
@@ -61,20 +61,20 @@ class PeerSettings:
     timing: Timing = DEFAULT_TIMING
     frame_bytes_max: int = FRAME_BYTES_MAX
     keys: Keys | None = None
-    tls: DoorSettings | None = None
+    tls: TunnelSettings | None = None
     run_dir: Path | None = None
     """Where a raft node takes connections of its own (direct.py); None if there are none."""
     page: Callable[[bytes], bytes] | None = None
     """Answers the head of an HTTP request that came in plaintext; only with `run_dir`."""
 
 
-def open_door(settings: PeerSettings) -> Door | None:
+def open_door(settings: PeerSettings) -> TlsTunnel | None:
     """Return what speaks TLS with other members, if this one does."""
     if settings.tls is None:
         return None
-    from trouped.transport.peers.zeromq.tls_tunnel import Door
+    from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel
 
-    return Door(settings.tls, settings.timing)
+    return TlsTunnel(settings.tls, settings.timing)
 
 
 class Listener:
@@ -90,7 +90,7 @@ class Listener:
         poll: Poll,
         log: Logger,
         on_frame: Callable[[bytes, str], None],
-        door: Door | None,
+        door: TlsTunnel | None,
     ) -> None:
         """`on_frame` is given each frame, and the key its sender has proved to hold ("": none)."""
         self.rejected = [0] * len(Reason)
@@ -103,7 +103,7 @@ class Listener:
         self._next_keys = self._next_log = 0.0
         self._told = self._refused = 0
         self._example = ""
-        self._usher: Usher | None = None
+        self._usher: PortMux | None = None
         self._gate = Gate(context, settings.keys) if settings.keys else None
         self._socket = context.socket(zmq.PULL)
         self._monitor = self._socket.get_monitor_socket(_EVENTS)
@@ -124,7 +124,7 @@ class Listener:
         if self._settings.keys is not None:
             self._settings.keys.secure_listener(self._socket)
         if self._settings.run_dir is not None and self._settings.descriptors:
-            self._usher = Usher(self._poll, self._settings.run_dir, self._settings.page)
+            self._usher = PortMux(self._poll, self._settings.run_dir, self._settings.page)
             self._socket.bind(f"ipc://{self._usher.inner}")
             self._usher.open(self._settings.descriptors)
         elif self._settings.descriptors:

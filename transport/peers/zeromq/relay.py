@@ -31,7 +31,7 @@ class Pair:
 
     __slots__ = ("_ends", "_pump", "is_open")
 
-    def __init__(self, pump: Pump, first: socket.socket, second: socket.socket) -> None:
+    def __init__(self, pump: SocketRelay, first: socket.socket, second: socket.socket) -> None:
         self.is_open = True
         self._pump = pump
         self._ends = (_End(first, pump.not_now), _End(second, pump.not_now))
@@ -113,7 +113,7 @@ class _End:
         return True
 
 
-class Pump:
+class SocketRelay:
     """See the module docstring. `call` is for any thread, all else for the pump's own."""
 
     def __init__(self, not_now: tuple[type[OSError], ...] = ()) -> None:

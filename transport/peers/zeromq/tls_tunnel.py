@@ -36,7 +36,7 @@ from trouped.transport.local.log import Logger
 from trouped.transport.peers.reject_log import GUEST_REFUSED, PEER_REFUSED, RefusalLog, remote_of
 from trouped.transport.peers.tcp.connection import GREETING, RefusedError, hand_over
 from trouped.transport.peers.zeromq.connection import Timing
-from trouped.transport.peers.zeromq.relay import NO_ROOM, PIECE_BYTES, Pair, Pump
+from trouped.transport.peers.zeromq.relay import NO_ROOM, PIECE_BYTES, Pair, SocketRelay
 
 BULK_PATIENCE: Final = 10
 BULK_SECONDS: Final = 0.3
@@ -81,7 +81,7 @@ class Security(Protocol):
 
 
 @frozen
-class DoorSettings:
+class TunnelSettings:
     """`folder` is for sockets and nobody else's; `descriptors` listen, for TLS alone."""
 
     folder: Path
@@ -97,7 +97,7 @@ class DoorSettings:
     """Where a raft node takes connections of its own (direct.py); None if there are none."""
 
 
-class Way:
+class TunnelRoute:
     """How to reach a place by TLS. The door's threads write, the actor's reads."""
 
     def __init__(
@@ -124,10 +124,10 @@ class Way:
         return self.plain is not None and self.plain.is_open
 
 
-class Door:
+class TlsTunnel:
     """See the module docstring. Public methods are for the thread that made it."""
 
-    def __init__(self, settings: DoorSettings, timing: Timing) -> None:
+    def __init__(self, settings: TunnelSettings, timing: Timing) -> None:
         self.plaintext = settings.plaintext
         self.has_http_peer = False
         self.inner = settings.folder / "tls-in"
@@ -138,7 +138,7 @@ class Door:
         self._timing = timing
         self._unit_seconds = timing.unit_ms / 1000
         self._numbers = 0
-        self._ways: dict[Way, socket.socket] = {}
+        self._ways: dict[TunnelRoute, socket.socket] = {}
         self._next_tries = time.monotonic() + TRY_TLS_SECONDS
         self._closing = threading.Event()
         self._lock = threading.Lock()  # of the next four
@@ -150,7 +150,7 @@ class Door:
         self._resting: deque[Callable[[], None]] = deque()
         self._turns: defaultdict[tuple[str, int], threading.Lock] = defaultdict(threading.Lock)
         self._failure: BaseException | None = None
-        self._pump = Pump(_NOT_NOW)
+        self._pump = SocketRelay(_NOT_NOW)
         self.inner.unlink(missing_ok=True)
 
     def open(self) -> None:
@@ -192,7 +192,7 @@ class Door:
 
     # ---- ways out ----
 
-    def way(self, place: tuple[str, str, int], patience: int) -> Way:
+    def way(self, place: tuple[str, str, int], patience: int) -> TunnelRoute:
         """Return a new way to (host name, its address, port); see Channel for `patience`."""
         self._numbers += 1
         if len(self._turns) > PLACES_MAX:  # of strangers, mostly
@@ -200,7 +200,7 @@ class Door:
         path = self._settings.folder / f"tls-{self._numbers}"
         path.unlink(missing_ok=True)
         user_timeout_ms = round(5000 * self._unit_seconds * patience)
-        way = Way(path, place, user_timeout_ms, is_bulk=patience >= BULK_PATIENCE)
+        way = TunnelRoute(path, place, user_timeout_ms, is_bulk=patience >= BULK_PATIENCE)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         listener.bind(str(path))
         listener.listen()
@@ -208,7 +208,7 @@ class Door:
         self._listen(listener, lambda near: self._lead(way, near))
         return way
 
-    def forget(self, way: Way) -> None:
+    def forget(self, way: TunnelRoute) -> None:
         """Close a way that nobody takes any more."""
         listener = self._ways.pop(way)
         way.is_open = False
@@ -225,7 +225,7 @@ class Door:
         for pair in pairs:
             self._pump.call(pair.close)
 
-    def _lead(self, way: Way, near: socket.socket) -> None:
+    def _lead(self, way: TunnelRoute, near: socket.socket) -> None:
         """Join a connection of ZeroMQ with the member that it is for."""
         near.settimeout(self._timing.handshake_seconds)
         if way.is_bulk:
@@ -252,7 +252,7 @@ class Door:
             way.plain = None if isinstance(far, ssl.SSLSocket) else pair
             self._pump.call(lambda: pair.begin(first))
 
-    def _reach(self, way: Way, near: socket.socket) -> tuple[socket.socket, bytes]:
+    def _reach(self, way: TunnelRoute, near: socket.socket) -> tuple[socket.socket, bytes]:
         """Return a connection to the other side, and what has come from there already.
 
         What ZeroMQ says first is sent: only an answer to it tells that the other side trusts us.
@@ -276,7 +276,7 @@ class Door:
                 far.sendall(greeting)
         return far, b""
 
-    def _connect(self, way: Way) -> socket.socket:
+    def _connect(self, way: TunnelRoute) -> socket.socket:
         far = socket.socket(socket.AF_INET6 if ":" in way.address else socket.AF_INET)
         far.settimeout(3 * self._unit_seconds)
         try:
@@ -290,7 +290,9 @@ class Door:
         far.settimeout(self._timing.dial_seconds)
         return far
 
-    def _greet(self, way: Way, far: socket.socket, greeting: bytes) -> tuple[ssl.SSLSocket, bytes]:
+    def _greet(
+        self, way: TunnelRoute, far: socket.socket, greeting: bytes
+    ) -> tuple[ssl.SSLSocket, bytes]:
         """Shake hands with a member, greet it, and return its answer."""
         with self._held(far, self._calls):
             tls = self._shake_hands(far, way.host)
@@ -304,7 +306,7 @@ class Door:
                     raise RefusedError(_HUNG_UP)
             return tls, first
 
-    def _try_tls(self, way: Way) -> None:
+    def _try_tls(self, way: TunnelRoute) -> None:
         """End a link without TLS if it can have one with it by now: ZeroMQ dials again."""
         with suppress(OSError, RefusedError):
             far = self._connect(way)

@@ -77,12 +77,12 @@ def test_what_takes_long_is_committed_entry_by_entry(
 
 
 def test_slow_requests_say_that_they_go_on(bench: Bench) -> None:
-    before = bench.actor.board.get("applier", Cell.LOOPS)
+    before = bench.actor.shm.get("applier", Cell.LOOPS)
     delete = DeleteRangeRequest(key=b"a", range_end=b"z").SerializeToString()
 
     bench.apply(encode_batch(SESSION, 1, 1, bytes([Op.DELETE_RANGE] * 5), [delete] * 5))
 
-    assert bench.actor.board.get("applier", Cell.LOOPS) - before >= 5
+    assert bench.actor.shm.get("applier", Cell.LOOPS) - before >= 5
 
 
 def test_large_responses_end_their_transaction(
@@ -107,7 +107,7 @@ def test_a_gateway_is_told_of_others_batches_only_while_it_asks_for_that(bench: 
     bench.actor.welcome("gateway-1", SESSION + 1)
     bench.apply(put(1, b"k", b"v"))
     assert bench.told() == ["gateway-0"]
-    bench.actor.board.set("gateway-1", GatewayState.follows.cell, 1)
+    bench.actor.shm.set("gateway-1", GatewayState.follows.cell, 1)
     bench.apply(put(2, b"k", b"w"))
 
     assert bench.told() == ["gateway-0", "gateway-0", "gateway-1"]
@@ -142,7 +142,7 @@ def test_a_polled_commit_index_commits_without_a_message(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(applier_module, "WATCH_NS", 10_000_000_000)
-    bench.actor.board.set("raft-node", RaftState.committed_index.cell, 2)
+    bench.actor.shm.set("raft-node", RaftState.committed_index.cell, 2)
 
     bench.apply(put(1, b"k", b"v"), committed=1)
 
@@ -189,7 +189,7 @@ def test_what_another_leader_may_replace_is_committed_by_message_alone(
 ) -> None:
     """The word on the board may be of the entry that has replaced it."""
     monkeypatch.setattr(applier_module, "WATCH_NS", 10_000_000_000)
-    bench.actor.board.set("raft-node", RaftState.committed_index.cell, 2)
+    bench.actor.shm.set("raft-node", RaftState.committed_index.cell, 2)
 
     bench.apply(put(1, b"k", b"v"), committed=1, contested=True)
 
@@ -374,7 +374,7 @@ def test_long_reads_rest_until_a_log_that_has_outgrown_its_limit_has_begun_anew(
     monkeypatch.setattr(sqlite_wal_reset, "LOG_BYTES_MAX", 100_000)
     monkeypatch.setattr(sqlite_wal_reset, "REST_BYTES", 200_000)
     monkeypatch.setattr(bench.actor.links, "is_open", lambda name: True)
-    rest = long_reads_rest(bench.actor.board)
+    rest = long_reads_rest(bench.actor.shm)
     reader = Reader(bench.actor._directory)
     bench.apply(put(1, b"k", b"x" * 120_000))
 
@@ -415,7 +415,7 @@ def test_a_slow_batch_is_counted_and_logged_in_etcds_words(tmp_path: Path) -> No
     quick.apply(put(1, b"k", b"v"))
 
     slow = Cell.METRICS + ApplierMetric.SLOW_APPLIES
-    assert bench.actor.board.get("applier", slow) == 1
+    assert bench.actor.shm.get("applier", slow) == 1
     assert '"msg":"apply request took too long"' in bench.log.read_text()
-    assert quick.actor.board.get("applier", slow) == 0
+    assert quick.actor.shm.get("applier", slow) == 0
     assert quick.log.read_text() == ""

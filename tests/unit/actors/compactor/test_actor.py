@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_board
+from tests.support.actors.boards import context, make_shm
 from trouped.actors.compactor.actor import Compactor
 from trouped.actors.messages import CompactionScheduled, Grant, Prune, Pruned
 from trouped.actors.metrics.histograms import compaction_pause, compaction_total
@@ -34,7 +34,7 @@ FAR = 1e12  # a time by which every pause is over
 
 class Desk:
     def __init__(self, folder: Path) -> None:
-        make_board(folder)
+        make_shm(folder)
         self.actor = Compactor(context(folder, "compactor", CONFIG))
         self.sent: list[Any] = []
         self.actor.send = self._catch  # type: ignore[method-assign]
@@ -99,7 +99,7 @@ def test_a_slice_lost_on_the_way_to_a_living_applier_is_asked_for_again(desk: De
 def test_what_a_gateway_has_yet_to_read_for_its_watchers_is_not_pruned(
     desk: Desk,
 ) -> None:
-    gateway = GatewayStateWriter(desk.actor.board, "gateway-1")
+    gateway = GatewayStateWriter(desk.actor.shm, "gateway-1")
     desk.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
 
     gateway.unread_revision = 8
@@ -113,7 +113,7 @@ def test_what_a_gateway_has_yet_to_read_for_its_watchers_is_not_pruned(
 
 
 def test_its_summary_tells_mode_and_next_run_of_a_leader(tmp_path: Path) -> None:
-    make_board(tmp_path)
+    make_shm(tmp_path)
     config = CONFIG | {"auto_compaction_revisions": 1000}
     actor = Compactor(context(tmp_path, "compactor", config))
     before = actor.stats()
@@ -128,7 +128,7 @@ def test_its_summary_tells_mode_and_next_run_of_a_leader(tmp_path: Path) -> None
 
 
 def test_revisions_are_noted_without_leadership_and_by_whoever_comes_after(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
+    shm = make_shm(tmp_path)
     config = CONFIG | {"auto_compaction_seconds": 100.0}
     sent: list[tuple[str, Any]] = []
 
@@ -143,7 +143,7 @@ def test_revisions_are_noted_without_leadership_and_by_whoever_comes_after(tmp_p
 
     actor = compactor()
     for second in range(0, 150, 10):
-        board.set("applier", ApplierState.revision.cell, 1 + second)
+        shm.set("applier", ApplierState.revision.cell, 1 + second)
         if second == 90:
             actor = compactor()
         actor.tick(Tick(second))
@@ -169,8 +169,8 @@ def test_slices_and_whole_jobs_are_timed(desk: Desk) -> None:
         desk.tick()
         desk.actor.pruned(Pruned(9, 10, 1, finished=finished))
 
-    board = desk.actor.board
-    assert compaction_pause(board).read()[0][-1][1] == 2
-    assert compaction_total(board).read()[0][-1][1] == 1
-    last = board.get("compactor", Cell.METRICS + CompactorMetric.LAST_SECONDS)
+    shm = desk.actor.shm
+    assert compaction_pause(shm).read()[0][-1][1] == 2
+    assert compaction_total(shm).read()[0][-1][1] == 1
+    last = shm.get("compactor", Cell.METRICS + CompactorMetric.LAST_SECONDS)
     assert 0 <= time.time() - last < 10

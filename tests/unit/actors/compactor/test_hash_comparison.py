@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from trouped.actors.compactor.hash_comparison import judge_at_start, judge_compacted, judge_newest
-from trouped.actors.compactor.hash_messages import Outcome, Told
+from trouped.actors.compactor.hash_messages import Outcome, PeerHashResponse
 
 LEADER, ANNA, BERT, CLEO = 1, 2, 3, 4
 
 
-def told(hashed: int, compact: int = 5, revision: int = 10) -> Told:
-    return Told(0, Outcome.HASHED, hashed, 10, compact, revision, applied_index=20)
+def told(hashed: int, compact: int = 5, revision: int = 10) -> PeerHashResponse:
+    return PeerHashResponse(0, Outcome.HASHED, hashed, 10, compact, revision, applied_index=20)
 
 
 def test_only_the_first_who_differs_from_the_leader_is_accused() -> None:
@@ -24,7 +24,7 @@ def test_only_the_first_who_differs_from_the_leader_is_accused() -> None:
 
 
 def test_who_is_silent_or_has_compacted_since_is_no_suspect() -> None:
-    away = Told(0, Outcome.COMPACTED)
+    away = PeerHashResponse(0, Outcome.COMPACTED)
     verdict = judge_newest(told(7), {ANNA: None, BERT: away, CLEO: told(8, compact=9)}, 12, 9)
 
     assert verdict.accused == ()
@@ -57,7 +57,7 @@ def test_a_revision_counts_as_checked_when_all_were_compared() -> None:
 
 
 def test_a_start_is_refused_only_by_another_hash_of_the_same_history() -> None:
-    others = {ANNA: told(8, compact=6), BERT: None, CLEO: Told(0, Outcome.FUTURE)}
+    others = {ANNA: told(8, compact=6), BERT: None, CLEO: PeerHashResponse(0, Outcome.FUTURE)}
 
     findings, good = judge_at_start(LEADER, told(7), others, {})
     _, bad = judge_at_start(LEADER, told(7), {ANNA: told(8)}, {})

@@ -5,23 +5,29 @@ from __future__ import annotations
 import pytest
 
 from trouped.actors.compactor.hash_exchange import Round
-from trouped.actors.compactor.hash_messages import Asked, HashWordError, Outcome, Told, decode
+from trouped.actors.compactor.hash_messages import (
+    HashWordError,
+    Outcome,
+    PeerHashRequest,
+    PeerHashResponse,
+    decode,
+)
 
 ANNA, BERT = 2, 3
 
 
 def test_who_works_is_waited_for_and_who_is_silent_passed_over() -> None:
     sent: list[int] = []
-    question = Asked(77, 10)
+    question = PeerHashRequest(77, 10)
     asking = Round([ANNA, BERT], question, lambda to, _: sent.append(to), patience=5.0, now=0.0)
 
     assert not asking.look(0.0)
-    asking.hear(ANNA, Told(77, Outcome.WORKS), 4.0)
+    asking.hear(ANNA, PeerHashResponse(77, Outcome.WORKS), 4.0)
     assert not asking.look(6.0)
     waits = asking.waits_for
-    asking.hear(ANNA, Told(76, Outcome.HASHED), 7.0)
+    asking.hear(ANNA, PeerHashResponse(76, Outcome.HASHED), 7.0)
     assert not asking.look(7.0)
-    answer = Told(77, Outcome.HASHED, hash=1)
+    answer = PeerHashResponse(77, Outcome.HASHED, hash=1)
     asking.hear(ANNA, answer, 8.0)
 
     assert asking.look(8.0)
@@ -34,6 +40,6 @@ def test_who_works_is_waited_for_and_who_is_silent_passed_over() -> None:
 def test_what_no_compactor_says_is_refused(payload: bytes) -> None:
     with pytest.raises(HashWordError):
         decode(payload)
-    question = Asked(1, 2, 3)
+    question = PeerHashRequest(1, 2, 3)
 
     assert decode(question.encode()) == question

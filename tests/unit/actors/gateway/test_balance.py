@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.gateway.balance import (
     LIVING_SECONDS,
     PATIENCE_SECONDS,
@@ -15,7 +15,7 @@ from trouped.actors.gateway.balance import (
     Balance,
 )
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.transport.shm.table import Board, Cell, State
+from trouped.transport.shm.table import Cell, SharedTable, State
 
 OTHER = "gateway-1"
 TURNS = GatewayState.turns.cell
@@ -25,23 +25,23 @@ STEP = LIVING_SECONDS / 5
 class Desk:
     """Gateway 0's balance; gateway 1 is words of the board."""
 
-    def __init__(self, board: Board) -> None:
-        self.board = board
+    def __init__(self, shm: SharedTable) -> None:
+        self.shm = shm
         self.now = 100.0
-        board.set(OTHER, GatewayState.ready.cell, 1)
-        self.balance = Balance(board, "gateway-0")
+        shm.set(OTHER, GatewayState.ready.cell, 1)
+        self.balance = Balance(shm, "gateway-0")
 
     def pass_time(self, turns: int, *, lives: bool = True) -> None:
         for _ in range(turns):
             self.now += STEP
             if lives:
-                self.board.words[self.board.block(OTHER) + TURNS] += 1
+                self.shm.slots[self.shm.block(OTHER) + TURNS] += 1
             self.balance.look(self.now)
 
 
 @pytest.fixture
 def desk(tmp_path: Path) -> Desk:
-    return Desk(make_board(tmp_path))
+    return Desk(make_shm(tmp_path))
 
 
 def test_a_gateway_with_clearly_more_clients_leaves_new_ones_to_the_other(desk: Desk) -> None:
@@ -52,7 +52,7 @@ def test_a_gateway_with_clearly_more_clients_leaves_new_ones_to_the_other(desk: 
 
 
 def test_the_least_loaded_gateway_always_accepts(desk: Desk) -> None:
-    desk.board.set(OTHER, Cell.CONNECTIONS, 1000)
+    desk.shm.set(OTHER, Cell.CONNECTIONS, 1000)
     desk.pass_time(3)
 
     assert desk.balance.may_accept(1000)
@@ -60,7 +60,7 @@ def test_the_least_loaded_gateway_always_accepts(desk: Desk) -> None:
 
 
 def test_slack_grows_with_the_number_of_clients(desk: Desk) -> None:
-    desk.board.set(OTHER, Cell.CONNECTIONS, 800)
+    desk.shm.set(OTHER, Cell.CONNECTIONS, 800)
     desk.pass_time(3)
 
     assert desk.balance.may_accept(900)
@@ -70,7 +70,7 @@ def test_slack_grows_with_the_number_of_clients(desk: Desk) -> None:
 def test_the_others_are_told_how_many_clients_there_are(desk: Desk) -> None:
     desk.balance.may_accept(17)
 
-    assert desk.board.get("gateway-0", Cell.CONNECTIONS) == 17
+    assert desk.shm.get("gateway-0", Cell.CONNECTIONS) == 17
 
 
 def test_nobody_waits_for_a_frozen_gateway(desk: Desk) -> None:
@@ -93,7 +93,7 @@ def test_nobody_waits_for_a_frozen_gateway(desk: Desk) -> None:
 def test_nobody_waits_for_a_gateway_that_does_not_serve(desk: Desk, cell: int, value: int) -> None:
     desk.pass_time(3)
 
-    desk.board.set(OTHER, cell, value)
+    desk.shm.set(OTHER, cell, value)
     desk.pass_time(1)
 
     assert desk.balance.may_accept(1000)
@@ -102,32 +102,32 @@ def test_nobody_waits_for_a_gateway_that_does_not_serve(desk: Desk, cell: int, v
 def test_a_successor_starts_with_no_clients(desk: Desk) -> None:
     desk.balance.may_accept(17)
 
-    Balance(desk.board, "gateway-0")
+    Balance(desk.shm, "gateway-0")
 
-    assert desk.board.get("gateway-0", Cell.CONNECTIONS) == 0
+    assert desk.shm.get("gateway-0", Cell.CONNECTIONS) == 0
 
 
 class Pair:
     """A member with one gateway and a standby, at its beginning; both are balances."""
 
-    def __init__(self, board: Board, *, shares: bool = False) -> None:
-        self.board = board
+    def __init__(self, shm: SharedTable, *, shares: bool = False) -> None:
+        self.shm = shm
         self.now = 100.0
         for name in ("gateway-0", OTHER):
-            board.set(name, Cell.STATE, State.STARTING)
-        self.gateway = Balance(board, "gateway-0", [OTHER], shares=shares)
-        self.standby = Balance(board, OTHER, [OTHER], shares=shares)
+            shm.set(name, Cell.STATE, State.STARTING)
+        self.gateway = Balance(shm, "gateway-0", [OTHER], shares=shares)
+        self.standby = Balance(shm, OTHER, [OTHER], shares=shares)
         self._look("gateway-0", OTHER)
 
     def _look(self, *living: str) -> None:
         for balance, name in ((self.gateway, "gateway-0"), (self.standby, OTHER)):
-            turns = self.board.get(name, TURNS)
+            turns = self.shm.get(name, TURNS)
             balance.look(self.now)
-            self.board.set(name, TURNS, turns + (name in living))
+            self.shm.set(name, TURNS, turns + (name in living))
 
     def pass_time(self, seconds: float, *living: str) -> None:
         for name in living:
-            self.board.set(name, Cell.STATE, State.RUNNING)
+            self.shm.set(name, Cell.STATE, State.RUNNING)
         for _ in range(round(seconds / STEP)):
             self.now += STEP
             self._look(*living)
@@ -158,15 +158,15 @@ class Pair:
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Pair:
-    return Pair(make_board(tmp_path))
+    return Pair(make_shm(tmp_path))
 
 
 @pytest.fixture
 def sharing(tmp_path: Path) -> Pair:
     """The same where both have a core; all is up."""
-    pair = Pair(make_board(tmp_path), shares=True)
+    pair = Pair(make_shm(tmp_path), shares=True)
     for name in ("gateway-0", OTHER):
-        pair.board.set(name, GatewayState.ready.cell, 1)
+        pair.shm.set(name, GatewayState.ready.cell, 1)
     pair.pass_time(1.0, "gateway-0", OTHER)
     return pair
 
@@ -196,7 +196,7 @@ def test_the_gateway_leaves_further_clients_to_a_standby_that_has_fewer(sharing:
 def test_nobody_waits_for_a_standby_that_does_not_serve(
     sharing: Pair, cell: int, value: int
 ) -> None:
-    sharing.board.set(OTHER, cell, value)
+    sharing.shm.set(OTHER, cell, value)
     sharing.pass_time(STEP, "gateway-0", OTHER)
 
     assert sharing.gateway.may_accept(1000)
@@ -209,7 +209,7 @@ def test_nobody_waits_for_a_frozen_standby(sharing: Pair) -> None:
 
 
 def test_on_one_core_the_gateway_has_all_clients(pair: Pair) -> None:
-    pair.board.set(OTHER, GatewayState.ready.cell, 1)
+    pair.shm.set(OTHER, GatewayState.ready.cell, 1)
     pair.pass_time(1.0, "gateway-0", OTHER)
 
     assert pair.arrive(100) == (100, 0)
@@ -223,7 +223,7 @@ def test_clients_are_the_gateways_and_pages_the_standbys(pair: Pair) -> None:
 
 
 def test_a_standby_needs_no_published_member_to_see_that_the_gateway_lives(pair: Pair) -> None:
-    pair.board.set("gateway-0", GatewayState.ready.cell, 0)
+    pair.shm.set("gateway-0", GatewayState.ready.cell, 0)
     pair.pass_time(2 * PATIENCE_SECONDS, "gateway-0", OTHER)
 
     assert pair.clients == (True, False)
@@ -241,7 +241,7 @@ def test_the_standby_takes_clients_while_the_gateway_stands_still(pair: Pair) ->
 def test_the_standby_takes_clients_at_once_when_the_gateway_has_died(pair: Pair) -> None:
     pair.pass_time(1.0, "gateway-0", OTHER)
 
-    pair.board.set("gateway-0", Cell.STATE, State.STARTING)
+    pair.shm.set("gateway-0", Cell.STATE, State.STARTING)
     pair.pass_time(STEP, OTHER)
 
     assert pair.clients == (True, True)
@@ -267,8 +267,8 @@ def test_a_standby_that_starts_with_the_member_waits_for_the_gateway(pair: Pair)
 
 
 def test_a_standby_that_was_restarted_waits_for_nobody(pair: Pair) -> None:
-    pair.board.set(OTHER, Cell.INCARNATION, 2)
-    heir = Balance(pair.board, OTHER, [OTHER])
+    pair.shm.set(OTHER, Cell.INCARNATION, 2)
+    heir = Balance(pair.shm, OTHER, [OTHER])
     heir.look(pair.now)
 
     assert heir.may_accept(0)
@@ -276,7 +276,7 @@ def test_a_standby_that_was_restarted_waits_for_nobody(pair: Pair) -> None:
 
 def test_the_clients_a_standby_has_do_not_keep_others_from_the_gateway(pair: Pair) -> None:
     pair.pass_time(1.0, "gateway-0", OTHER)
-    pair.board.set(OTHER, GatewayState.ready.cell, 1)
+    pair.shm.set(OTHER, GatewayState.ready.cell, 1)
 
     pair.pass_time(STEP, "gateway-0", OTHER)
 

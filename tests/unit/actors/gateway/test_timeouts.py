@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_board, set_peer
+from tests.support.actors.boards import make_shm, set_peer
 from trouped.actors.gateway.timeouts import Timeouts
 from trouped.actors.shared.layout import PeerMetric
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv.errors import (
@@ -27,16 +27,16 @@ class Member:
     """A member of three, whose links have been up since the beginning of time."""
 
     def __init__(self, folder: Path) -> None:
-        self.board = make_board(folder)
+        self.shm = make_shm(folder)
         self._raft(RaftState.member_id, OWN)
         self.leads(OTHER)
         self.link(0, OTHER, 0.1)
         self.link(1, THIRD, 0.1)
-        status = MemberWords(self.board, -1)
+        status = SharedMemberStatus(self.shm, -1)
         self.timeouts = Timeouts(status, ELECTION)
 
     def _raft(self, word: Slot | int, value: int) -> None:
-        self.board.set("raft-node", cell_of(word), value)
+        self.shm.set("raft-node", cell_of(word), value)
 
     def leads(self, member: int) -> None:
         self._raft(RaftState.leader, member)
@@ -44,7 +44,7 @@ class Member:
     def link(self, slot: int, member: int, since: float) -> None:
         """`since` 0: it does not answer."""
         since_ns = int(since * 1e9)
-        set_peer(self.board, slot, {PeerMetric.ID: member, PeerMetric.ACTIVE_SINCE_NS: since_ns})
+        set_peer(self.shm, slot, {PeerMetric.ID: member, PeerMetric.ACTIVE_SINCE_NS: since_ns})
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 from tests.support.actors.lessor_actor import OTHER, TERM, Bench
 from tests.support.actors.lessor_actor import bench as bench
 from trouped.actors.lessor.peer_messages import (
-    Asked,
-    Told,
+    LeaseRequest,
+    LeaseResponse,
     decode_lease_peer,
     encode_asked,
     encode_told,
@@ -334,15 +334,15 @@ def test_what_no_lessor_says_is_counted_and_dropped(bench: Bench, payload: bytes
     bench.flush()
 
     assert bench.sent == []
-    assert bench.board.get("lessor", Cell.METRICS + LessorMetric.REFUSED) == 1
+    assert bench.shm.get("lessor", Cell.METRICS + LessorMetric.REFUSED) == 1
 
 
 def test_what_lessors_say_to_each_other_can_be_read_again() -> None:
     asked = decode_lease_peer(encode_asked("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02"))
     told = decode_lease_peer(encode_told("gateway-0", [1], [-1]))
 
-    assert asked == Asked("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02")
-    assert told == Told("gateway-0", [1], [-1])
+    assert asked == LeaseRequest("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02")
+    assert told == LeaseResponse("gateway-0", [1], [-1])
 
 
 def test_its_summary_names_the_leases_that_run_out_next(bench: Bench) -> None:

@@ -40,7 +40,7 @@ def told(bench: Bench) -> list[LeaseFacts]:
 
 
 def samples(bench: Bench) -> dict[str, float]:
-    families: list[Metric] = list(lease_families(bench.actor.board))
+    families: list[Metric] = list(lease_families(bench.actor.shm))
     return {
         sample.name + sample.labels.get("le", ""): sample.value
         for family in families
@@ -60,7 +60,7 @@ def test_the_lessor_is_told_once_for_all_entries_of_a_transaction(bench: Bench) 
             [1, 1, 1],
         )
     ]
-    assert bench.actor.board.get("applier", ApplierState.lease_index.cell) == 2
+    assert bench.actor.shm.get("applier", ApplierState.lease_index.cell) == 2
 
 
 def test_nothing_is_told_before_the_commit(bench: Bench) -> None:
@@ -79,8 +79,8 @@ def test_nothing_is_told_of_transactions_without_leases(bench: Bench) -> None:
 
 def test_metrics_have_etcds_names_and_buckets(bench: Bench) -> None:
     bench.apply(granting(5, ttl=2), granting(6, ttl=3), granting(7, ttl=9_000_000_000), revoking(5))
-    bench.actor.board.set("lessor", Cell.METRICS + LessorMetric.RENEWED, 70)
-    bench.actor.board.set("lessor", Cell.METRICS + LessorMetric.EXPIRED, 4)
+    bench.actor.shm.set("lessor", Cell.METRICS + LessorMetric.RENEWED, 70)
+    bench.actor.shm.set("lessor", Cell.METRICS + LessorMetric.EXPIRED, 4)
 
     found = samples(bench)
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.metrics.apply import ApplyTimes, apply_family
 from trouped.kv.batch import Op
 
 
 def test_each_request_has_its_share_and_the_refused_are_told_apart(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    times = ApplyTimes(board)
+    shm = make_shm(tmp_path)
+    times = ApplyTimes(shm)
     times.begins(bytes((Op.TXN,)))
     times.forget()  # it was rolled back
 
@@ -26,7 +26,7 @@ def test_each_request_has_its_share_and_the_refused_are_told_apart(tmp_path: Pat
             sample.labels["success"],
             sample.name.rpartition("_")[2],
         ): sample.value
-        for sample in apply_family(board).samples
+        for sample in apply_family(shm).samples
         if "le" not in sample.labels
     }
     assert found == {

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.actors.boards import make_board, set_peer
+from tests.support.actors.boards import make_shm, set_peer
 from tests.support.actors.pages_exposition import ABSENT
 from tests.support.member.scrapes import families, recorded
 from trouped.actors.metrics.apply import ApplyTimes
@@ -35,14 +35,14 @@ from trouped.actors.shared.layout import (
     RaftMetric,
     TransportMetric,
 )
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv.batch import Op
 from trouped.kv.errors import NO_LEADER, NOT_SUPPORTED_FOR_LEARNER, Code
 from trouped.net.grpc.connection import Method
 from trouped.net.grpc.interceptors import Interceptor
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 PUT, RANGE = b"/etcdserverpb.KV/Put", b"/etcdserverpb.KV/Range"
 
@@ -62,18 +62,18 @@ class Member:
     """A board, and what each of two gateways would answer."""
 
     def __init__(self, folder: Path) -> None:
-        self.board = make_board(folder)
-        self.status = MemberWords(self.board, 2 << 30)
+        self.shm = make_shm(folder)
+        self.status = SharedMemberStatus(self.shm, 2 << 30)
         self.status.cluster_version = "3.6.0"
         self.routers = [router(), router()]
         self.counts = [
-            CallCounts(self.board, f"gateway-{slot}", self.routers[slot]) for slot in range(2)
+            CallCounts(self.shm, f"gateway-{slot}", self.routers[slot]) for slot in range(2)
         ]
 
     def page(self, slot: int = 0, memory: Callable[[str], int] = lambda actor: -1) -> str:
         status, total = self.status, self.counts[slot].total
         gates = {"LeaseCheckpoint": True}
-        return exposition(MemberCollector(self.board, status, total, memory, gates=gates)).decode()
+        return exposition(MemberCollector(self.shm, status, total, memory, gates=gates)).decode()
 
 
 @pytest.fixture
@@ -90,31 +90,31 @@ def value(page: str, name: str, **labels: str) -> float:
     raise AssertionError(f"no sample {name} {labels}")
 
 
-def set_word(board: Board, name: str, word: Slot | int, value: int) -> None:
-    board.set(name, cell_of(word), value)
+def set_slot(shm: SharedTable, name: str, word: Slot | int, value: int) -> None:
+    shm.set(name, cell_of(word), value)
 
 
-def filled(board: Board) -> None:
+def filled(shm: SharedTable) -> None:
     """Have something happen of all that etcd counts only from then on."""
     for slot, peer in enumerate((0xD, 0xE)):
         words = {PeerMetric.ID: peer, PeerMetric.DISCONNECTED: 1}
-        set_peer(board, slot, words)
-        round_trips(board).observe(peer, 0.001)
-        for way in (sends(board), receives(board)):
+        set_peer(shm, slot, words)
+        round_trips(shm).observe(peer, 0.001)
+        for way in (sends(shm), receives(shm)):
             way.times.observe(peer, 0.1)
             way.failures.observe(peer, 0.0)
-    times = ApplyTimes(board)
+    times = ApplyTimes(shm)
     times.begins(bytes((Op.PUT,)))
     times.took(1000, b"")
     times.count()
-    ClientRequests(board, "gateway-0", Interceptor(MemberWords(board, 0)), [])
-    types, ranges, _ = gateway_timings(board, "gateway-0")
+    ClientRequests(shm, "gateway-0", Interceptor(SharedMemberStatus(shm, 0)), [])
+    types, ranges, _ = gateway_timings(shm, "gateway-0")
     types.observe(2, 0.001)
     ranges.observe(1, 0.001)
 
 
 def test_all_that_etcd_tells_is_told_with_its_types_labels_and_buckets(member: Member) -> None:
-    filled(member.board)
+    filled(member.shm)
     answer(member.routers[0][PUT], Code.OK)
     member.status.members = (1, 2)
 
@@ -133,7 +133,7 @@ def test_all_that_etcd_tells_is_told_with_its_types_labels_and_buckets(member: M
 
 
 def test_what_is_said_to_be_absent_is_and_would_be_there_in_etcd(member: Member) -> None:
-    filled(member.board)
+    filled(member.shm)
 
     assert ABSENT.keys() & families(member.page()).keys() == set()
     assert recorded().keys() >= ABSENT.keys()
@@ -147,11 +147,11 @@ def test_calls_that_nobody_made_yet_are_zero(member: Member) -> None:
 
 
 def test_compactions_and_hashes_are_told_in_etcds_buckets(member: Member) -> None:
-    compaction_pause(member.board).observe(0.003)
-    compaction_total(member.board).observe(0.15)
-    set_word(member.board, "compactor", CompactorMetric.LAST_SECONDS, 1_700_000_000)
+    compaction_pause(member.shm).observe(0.003)
+    compaction_total(member.shm).observe(0.15)
+    set_slot(member.shm, "compactor", CompactorMetric.LAST_SECONDS, 1_700_000_000)
     for slot in range(2):
-        hash_times(member.board, f"gateway-{slot}").observe(0.03)
+        hash_times(member.shm, f"gateway-{slot}").observe(0.03)
 
     page = member.page()
 
@@ -206,7 +206,7 @@ def test_a_restarted_gateway_goes_on_counting_where_its_predecessor_stopped(
     member.counts[0].publish()
 
     successor = router()
-    counts = CallCounts(member.board, "gateway-0", successor)
+    counts = CallCounts(member.shm, "gateway-0", successor)
     answer(successor[PUT], Code.OK, 2)
     counts.publish()
 
@@ -214,32 +214,32 @@ def test_a_restarted_gateway_goes_on_counting_where_its_predecessor_stopped(
 
 
 def test_what_finds_no_room_is_left_out_and_harms_nobody(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
+    shm = make_shm(tmp_path)
     many = {b"/s/m%d" % n: Method.unary(lambda call, message: None) for n in range(PAIRS_MAX)}
-    counts = CallCounts(board, "gateway-0", many)
+    counts = CallCounts(shm, "gateway-0", many)
     for method in many.values():
         answer(method, Code.OK)
 
     counts.publish()
 
     assert sum(map(len, counts.total().values())) == PAIRS_MAX
-    neighbour = board.block("gateway-1")
-    assert board.words[neighbour + Cell.INCARNATION] == 1
+    neighbour = shm.block("gateway-1")
+    assert shm.slots[neighbour + Cell.INCARNATION] == 1
 
 
 def test_gauges_and_counters_come_from_the_words_of_their_actors(member: Member) -> None:
-    board = member.board
-    set_word(board, "raft-node", RaftState.committed_index, 11)
-    set_word(board, "raft-node", RaftState.leader, 7)
-    set_word(board, "raft-node", RaftState.member_id, 0xABC)
-    set_word(board, "applier", ApplierState.revision, 12)
+    shm = member.shm
+    set_slot(shm, "raft-node", RaftState.committed_index, 11)
+    set_slot(shm, "raft-node", RaftState.leader, 7)
+    set_slot(shm, "raft-node", RaftState.member_id, 0xABC)
+    set_slot(shm, "applier", ApplierState.revision, 12)
     for slot in range(2):
-        set_word(board, f"gateway-{slot}", GatewayMetric.PENDING, 3)
-        set_word(board, f"gateway-{slot}", GatewayMetric.HEALTH_SUCCESS, 2)
-        set_word(board, f"gateway-{slot}", GatewayMetric.WATCHERS, 20)
-        set_word(board, f"gateway-{slot}", GatewayMetric.WATCH_STREAMS, 5)
-        set_word(board, f"gateway-{slot}", GatewayMetric.SLOW_WATCHERS, 1)
-        set_word(board, f"gateway-{slot}", GatewayMetric.WATCH_EVENTS, 300)
+        set_slot(shm, f"gateway-{slot}", GatewayMetric.PENDING, 3)
+        set_slot(shm, f"gateway-{slot}", GatewayMetric.HEALTH_SUCCESS, 2)
+        set_slot(shm, f"gateway-{slot}", GatewayMetric.WATCHERS, 20)
+        set_slot(shm, f"gateway-{slot}", GatewayMetric.WATCH_STREAMS, 5)
+        set_slot(shm, f"gateway-{slot}", GatewayMetric.SLOW_WATCHERS, 1)
+        set_slot(shm, f"gateway-{slot}", GatewayMetric.WATCH_EVENTS, 300)
 
     page = member.page()
 
@@ -268,16 +268,16 @@ def test_what_the_member_is_and_runs_comes_from_the_database(member: Member) -> 
 
 
 def test_links_to_other_members_are_told_one_by_one(member: Member) -> None:
-    set_word(member.board, "raft-node", RaftState.member_id, 0xABC)
+    set_slot(member.shm, "raft-node", RaftState.member_id, 0xABC)
     member.status.members = (0xABC, 0xD, 0xE)
     for slot, (peer, since, sent, received) in enumerate([(0xD, 1, 5, 6), (0xE, 0, 7, 8)]):
         first = TransportMetric.PEERS + slot * len(PeerMetric)
-        set_word(member.board, "transport", first + PeerMetric.ID, peer)
-        set_word(member.board, "transport", first + PeerMetric.ACTIVE_SINCE_NS, since)
-        set_word(member.board, "transport", first + PeerMetric.SENT_BYTES, sent)
-        set_word(member.board, "transport", first + PeerMetric.RECEIVED_BYTES, received)
-        set_word(member.board, "transport", first + PeerMetric.DROPPED, 2 * slot)
-        set_word(member.board, "transport", first + PeerMetric.FAILURES, slot)
+        set_slot(member.shm, "transport", first + PeerMetric.ID, peer)
+        set_slot(member.shm, "transport", first + PeerMetric.ACTIVE_SINCE_NS, since)
+        set_slot(member.shm, "transport", first + PeerMetric.SENT_BYTES, sent)
+        set_slot(member.shm, "transport", first + PeerMetric.RECEIVED_BYTES, received)
+        set_slot(member.shm, "transport", first + PeerMetric.DROPPED, 2 * slot)
+        set_slot(member.shm, "transport", first + PeerMetric.FAILURES, slot)
 
     page = member.page()
 
@@ -304,7 +304,7 @@ def test_requests_are_counted_by_the_clients_version_in_all_gateways(member: Mem
     watch, status = b"/etcdserverpb.Watch/Watch", member.status
     told = {b"client-api-version": b"3.7"}
     counting = [
-        ClientRequests(member.board, f"gateway-{slot}", Interceptor(status), [watch])
+        ClientRequests(member.shm, f"gateway-{slot}", Interceptor(status), [watch])
         for slot in (0, 1, 0)  # the last is the first one's successor
     ]
     for requests in counting:
@@ -332,7 +332,7 @@ def test_requests_are_counted_by_the_clients_version_in_all_gateways(member: Mem
 
 def test_a_call_like_one_that_passed_is_decided_anew_where_it_matters(member: Member) -> None:
     told = {b"client-api-version": b"3.5.1"}
-    requests = ClientRequests(member.board, "gateway-0", Interceptor(member.status), [])
+    requests = ClientRequests(member.shm, "gateway-0", Interceptor(member.status), [])
     assert requests(PUT, told) is None
     assert requests(PUT, told) is None
 
@@ -344,7 +344,7 @@ def test_a_call_like_one_that_passed_is_decided_anew_where_it_matters(member: Me
 
 
 def test_a_histogram_is_cumulative_in_etcds_buckets(member: Member) -> None:
-    histogram = Histogram(member.board, "raft-node", RaftMetric.FSYNC)
+    histogram = Histogram(member.shm, "raft-node", RaftMetric.FSYNC)
     for milliseconds in (0.5, 1.5, 10_000):
         histogram.observe(int(milliseconds * 1e6))
 

@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.metrics import memory
 from trouped.actors.metrics.memory import ActorMemory
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 
 @pytest.fixture
-def board(tmp_path: Path) -> Board:
-    made = make_board(tmp_path)
+def shm(tmp_path: Path) -> SharedTable:
+    made = make_shm(tmp_path)
     for name in made.names:
         made.set(name, Cell.PID, os.getpid())
     return made
@@ -37,9 +37,9 @@ async def fresh(read: ActorMemory) -> None:
 
 
 @pytest.mark.usefixtures("patient")
-def test_memory_is_that_of_the_process_and_is_told_again_for_a_while(board: Board) -> None:
+def test_memory_is_that_of_the_process_and_is_told_again_for_a_while(shm: SharedTable) -> None:
     async def run() -> None:
-        read = ActorMemory(board, asyncio.get_running_loop())
+        read = ActorMemory(shm, asyncio.get_running_loop())
         assert read.pss_bytes("applier") == -1
 
         await fresh(read)
@@ -54,12 +54,12 @@ def test_memory_is_that_of_the_process_and_is_told_again_for_a_while(board: Boar
 
 
 @pytest.mark.usefixtures("patient")
-def test_a_new_process_has_not_the_memory_of_the_one_before(board: Board) -> None:
+def test_a_new_process_has_not_the_memory_of_the_one_before(shm: SharedTable) -> None:
     async def run() -> None:
-        read = ActorMemory(board, asyncio.get_running_loop())
+        read = ActorMemory(shm, asyncio.get_running_loop())
         await fresh(read)
 
-        board.set("applier", Cell.PID, os.getppid())
+        shm.set("applier", Cell.PID, os.getppid())
 
         assert read.pss_bytes("applier") == -1
         assert read.pss_bytes("lessor") > 0
@@ -72,7 +72,7 @@ def test_a_new_process_has_not_the_memory_of_the_one_before(board: Board) -> Non
 
 
 def test_a_slow_kernel_holds_up_neither_the_loop_nor_a_scrape_for_long(
-    board: Board, monkeypatch: pytest.MonkeyPatch
+    shm: SharedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on = threading.Event()
     begun: list[int] = []
@@ -85,7 +85,7 @@ def test_a_slow_kernel_holds_up_neither_the_loop_nor_a_scrape_for_long(
     monkeypatch.setattr(memory, "pss_bytes", slow)
 
     async def run() -> None:
-        read = ActorMemory(board, asyncio.get_running_loop())
+        read = ActorMemory(shm, asyncio.get_running_loop())
         began = time.monotonic()
         await asyncio.gather(fresh(read), fresh(read))
         assert memory.WAIT_SECONDS <= time.monotonic() - began < 10.0

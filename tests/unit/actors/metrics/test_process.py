@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.metrics.process import descriptors, process_families, scarcest
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 HELD = """
 import resource, sys
@@ -37,10 +37,10 @@ def crowded() -> Iterator[subprocess.Popen[str]]:
         process.communicate()
 
 
-def values(board: Board, memory: int | None = None) -> dict[str, float]:
+def values(shm: SharedTable, memory: int | None = None) -> dict[str, float]:
     return {
         sample.name: sample.value
-        for family in process_families(board, memory)
+        for family in process_families(shm, memory)
         for sample in family.samples
     }
 
@@ -49,12 +49,12 @@ def values(board: Board, memory: int | None = None) -> dict[str, float]:
 def test_descriptors_are_those_of_the_process_that_has_fewest_left(
     tmp_path: Path, crowded: subprocess.Popen[str]
 ) -> None:
-    board = make_board(tmp_path)
-    for name in board.names:
-        board.set(name, Cell.PID, os.getpid())
-    board.set("lessor", Cell.PID, crowded.pid)
+    shm = make_shm(tmp_path)
+    for name in shm.names:
+        shm.set(name, Cell.PID, os.getpid())
+    shm.set("lessor", Cell.PID, crowded.pid)
 
-    found = values(board)
+    found = values(shm)
 
     assert found["process_max_fds"] == found["os_fd_limit"] == 50
     assert 43 <= found["process_open_fds"] == found["os_fd_used"] < 50
@@ -70,15 +70,15 @@ def test_a_process_without_a_limit_or_that_has_gone_is_never_the_scarcest() -> N
 
 @pytest.mark.e2e
 def test_cpu_time_is_that_of_all_processes_and_of_those_that_have_ended(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    for name in board.names:
-        board.set(name, Cell.PID, 0)
-    board.set("root", Cell.PID, os.getpid())
-    before = values(board)["process_cpu_seconds_total"]
+    shm = make_shm(tmp_path)
+    for name in shm.names:
+        shm.set(name, Cell.PID, 0)
+    shm.set("root", Cell.PID, os.getpid())
+    before = values(shm)["process_cpu_seconds_total"]
     spent = "import time\nwhile time.process_time() < 0.2: pass"
 
     subprocess.run([sys.executable, "-c", spent], check=True)
-    after = values(board, memory=7)
+    after = values(shm, memory=7)
 
     assert after["process_cpu_seconds_total"] >= before + 0.19
     assert after["process_resident_memory_bytes"] == 7

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.metrics.request import (
     Answered,
     RequestTimes,
@@ -43,12 +43,12 @@ class Gateway:
     """A gateway's router and its times."""
 
     def __init__(self, folder: Path) -> None:
-        self.board = make_board(folder)
+        self.shm = make_shm(folder)
         names = (b"Put", b"Range", b"Txn")
         self.router = {KV + name: Method.unary(lambda call, message: None) for name in names}
         self.txns = 0
         self.times = RequestTimes(
-            self.board, "gateway-1", self.router, lambda: self.txns, extensive=True
+            self.shm, "gateway-1", self.router, lambda: self.txns, extensive=True
         )
 
     def handled(self, name: bytes, code: Code, count: int = 1) -> None:
@@ -59,7 +59,7 @@ class Gateway:
         self.times.count()
         calls = [(path.decode(), "unary") for path in sorted(self.router)]
         gateways = ["gateway-0", "gateway-1"]
-        family, *_ = request_families(self.board, gateways, calls, extensive=True)
+        family, *_ = request_families(self.shm, gateways, calls, extensive=True)
         counts = {
             (s.labels["type"], s.labels["success"]): s.value
             for s in family.samples
@@ -134,7 +134,7 @@ def test_a_range_in_slices_tells_its_own_time(gateway: Gateway) -> None:
     count, seconds = gateway.told()["Range", "true"]
 
     assert (count, seconds) == (2, 3.0)
-    _, ranges, handling = gateway_timings(gateway.board, "gateway-1")
+    _, ranges, handling = gateway_timings(gateway.shm, "gateway-1")
     assert ranges.read()[2][1] == 3.0
     assert handling.read()[2][0][9] == 1  # up to 5 s
 
@@ -148,17 +148,17 @@ def test_a_range_that_was_refused_in_slices_is_none_that_went_well(gateway: Gate
 
     gateway.times.count()
 
-    _, ranges, _ = gateway_timings(gateway.board, "gateway-1")
+    _, ranges, _ = gateway_timings(gateway.shm, "gateway-1")
     told = {success: (sum(counts), seconds) for success, (counts, seconds) in ranges.read().items()}
     assert told == {1: (2, 7.0)}
 
 
 def test_histograms_go_on_with_a_successor_and_end_where_there_is_no_room(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
+    shm = make_shm(tmp_path)
     for what in (7, 8, 9):
-        Timings(board, "applier", 64, 2, (0.1, 0.2)).observe(what, 0.15, 2)
-    Timings(board, "applier", 64, 2, (0.1, 0.2)).observe(8, 1.0)
+        Timings(shm, "applier", 64, 2, (0.1, 0.2)).observe(what, 0.15, 2)
+    Timings(shm, "applier", 64, 2, (0.1, 0.2)).observe(8, 1.0)
 
-    found = Timings(board, "applier", 64, 2, (0.1, 0.2)).read()
+    found = Timings(shm, "applier", 64, 2, (0.1, 0.2)).read()
 
     assert found == {7: ([0, 2, 0], 0.3), 8: ([0, 2, 1], 1.3)}

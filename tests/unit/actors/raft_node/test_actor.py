@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_board
+from tests.support.actors.boards import context, make_shm
 from trouped.actors.messages import AppliedTo, Durable, Propose
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.log import MEMORY_BYTES_MAX, TAIL_BYTES
@@ -61,7 +61,7 @@ def stop(node: RaftNode) -> None:
 
 def test_a_log_is_made_in_a_folder_that_is_there_already_and_holds_no_log(tmp_path: Path) -> None:
     """As etcd's wal.Exist has it: a volume that is mounted at --wal-dir is empty or nearly so."""
-    make_board(tmp_path)
+    make_shm(tmp_path)
     wal_dir = tmp_path / "volume"
     (wal_dir / "lost+found").mkdir(parents=True)
     (wal_dir / "new").mkdir()  # left by a start that was cut short
@@ -83,7 +83,7 @@ def test_a_log_is_made_in_a_folder_that_is_there_already_and_holds_no_log(tmp_pa
 def test_a_new_log_whose_names_may_not_be_durable_is_not_written_to_before_they_are(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    make_board(tmp_path)
+    make_shm(tmp_path)
     wal_dir = tmp_path / "wal"
     config = CONFIG | {"wal_dir": str(wal_dir)}
 
@@ -108,7 +108,7 @@ def test_a_new_log_whose_names_may_not_be_durable_is_not_written_to_before_they_
 
 
 def test_the_only_voter_leads_once_its_configuration_is_applied(tmp_path: Path) -> None:
-    make_board(tmp_path)
+    make_shm(tmp_path)
     node, _ = start(tmp_path, 1)
     before = node.stats()["role"]
 
@@ -123,7 +123,7 @@ def test_the_only_voter_leads_once_its_configuration_is_applied(tmp_path: Path) 
 def test_a_configuration_whose_applied_notice_died_with_a_raft_node_is_taken_up(
     tmp_path: Path,
 ) -> None:
-    make_board(tmp_path)
+    make_shm(tmp_path)
     first, _ = start(tmp_path, 1)
     stop(first)  # the applier has entry 1 and tells the dead
     second, _ = start(tmp_path, 2)
@@ -139,7 +139,7 @@ def test_a_configuration_whose_applied_notice_died_with_a_raft_node_is_taken_up(
 def test_a_log_too_big_for_memory_keeps_its_newest_entries_for_those_behind(
     tmp_path: Path,
 ) -> None:
-    make_board(tmp_path)
+    make_shm(tmp_path)
     node, _ = start(tmp_path, 1)
     node.applied_to(AppliedTo(1))
     node.flush(Flush())
@@ -166,12 +166,12 @@ def test_a_log_too_big_for_memory_keeps_its_newest_entries_for_those_behind(
 
 
 def test_each_batch_is_one_observed_write_and_one_observed_sync(tmp_path: Path) -> None:
-    make_board(tmp_path)
+    make_shm(tmp_path)
     node, _ = start(tmp_path, 1)
     node.applied_to(AppliedTo(1))
     node.flush(Flush())
-    writes = Histogram(node.board, "raft-node", RaftMetric.WAL_WRITE)
-    syncs = Histogram(node.board, "raft-node", RaftMetric.FSYNC)
+    writes = Histogram(node.shm, "raft-node", RaftMetric.WAL_WRITE)
+    syncs = Histogram(node.shm, "raft-node", RaftMetric.FSYNC)
     before = sum(writes.read()[0]), sum(syncs.read()[0]), writes.read()[1]
 
     for _ in range(5):
@@ -186,7 +186,7 @@ def test_each_batch_is_one_observed_write_and_one_observed_sync(tmp_path: Path) 
 
 
 def test_expiries_are_appended_before_the_puts_of_the_same_turn(tmp_path: Path) -> None:
-    make_board(tmp_path)
+    make_shm(tmp_path)
     node, _ = start(tmp_path, 1)
     node.applied_to(AppliedTo(1))
     node.flush(Flush())
@@ -203,7 +203,7 @@ def test_expiries_are_appended_before_the_puts_of_the_same_turn(tmp_path: Path) 
 
 
 def test_it_waits_awake_for_a_lone_client_and_not_for_many(tmp_path: Path) -> None:
-    make_board(tmp_path)
+    make_shm(tmp_path)
     node, _ = start(tmp_path, 1)
     node.applied_to(AppliedTo(1))
     node.flush(Flush())

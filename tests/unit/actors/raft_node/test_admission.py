@@ -7,43 +7,45 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from tests.support.actors.raft_node_cluster import Bench, Node
 from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.joining import invite, is_invited
 from trouped.actors.shared.raft_state import RaftState
 from trouped.storage.fs.failures import LostDataError
 from trouped.transport.local.mailbox import Tick
-from trouped.transport.peers.frame import Standing
-from trouped.transport.peers.membership.announce import Invitation
+from trouped.transport.peers.frame import MembershipStatus
+from trouped.transport.peers.membership.announce import JoinInfo
 
 
 @pytest.fixture
-def standing() -> list[Standing]:
-    return [Standing.UNKNOWN]
+def standing() -> list[MembershipStatus]:
+    return [MembershipStatus.UNKNOWN]
 
 
-def test_it_waits_for_an_answer_and_asks_once(standing: list[Standing]) -> None:
+def test_it_waits_for_an_answer_and_asks_once(standing: list[MembershipStatus]) -> None:
     admission = Admission(7, lambda: standing[0], asks=True)
     assert not admission.granted()
 
-    standing[0] = Standing.NEW
+    standing[0] = MembershipStatus.NEW
     assert admission.granted()
-    standing[0] = Standing.BOOTSTRAPPED  # by now it has told its own URLs
+    standing[0] = MembershipStatus.BOOTSTRAPPED  # by now it has told its own URLs
     assert admission.granted()
 
 
-def test_who_has_been_up_and_has_no_history_is_refused_for_ever(standing: list[Standing]) -> None:
+def test_who_has_been_up_and_has_no_history_is_refused_for_ever(
+    standing: list[MembershipStatus],
+) -> None:
     admission = Admission(0xAB, lambda: standing[0], asks=True)
-    standing[0] = Standing.BOOTSTRAPPED
+    standing[0] = MembershipStatus.BOOTSTRAPPED
 
     for _ in range(2):
         with pytest.raises(LostDataError, match="member ab has already been bootstrapped"):
             admission.granted()
 
 
-def test_who_has_a_history_asks_nobody(standing: list[Standing]) -> None:
-    standing[0] = Standing.BOOTSTRAPPED
+def test_who_has_a_history_asks_nobody(standing: list[MembershipStatus]) -> None:
+    standing[0] = MembershipStatus.BOOTSTRAPPED
 
     assert Admission(7, lambda: standing[0], asks=False).granted()
 
@@ -54,7 +56,7 @@ def test_a_member_that_begins_anew_neither_votes_nor_campaigns_until_a_peer_has_
     bench = Bench(tmp_path)
     newcomer, *others = bench.nodes.values()
     newcomer.kill()
-    again = Node(newcomer.folder, newcomer.name, incarnation=2, standing=Standing.UNKNOWN)
+    again = Node(newcomer.folder, newcomer.name, incarnation=2, standing=MembershipStatus.UNKNOWN)
     bench.nodes = {again.id: again}
     for _ in range(60):
         bench.tick(again)
@@ -65,7 +67,7 @@ def test_a_member_that_begins_anew_neither_votes_nor_campaigns_until_a_peer_has_
         bench.tick(*bench.nodes.values())
     assert not any(node.word(RaftState.leader) for node in bench.nodes.values())
 
-    again.standing(Standing.NEW)
+    again.standing(MembershipStatus.NEW)
     bench.elect()
     for node in bench.nodes.values():
         node.kill()
@@ -77,7 +79,7 @@ def test_a_member_with_a_history_is_not_asked_about_it(tmp_path: Path) -> None:
     leader = bench.elect()
     follower, third = bench.others(leader)
     follower.kill()
-    again = Node(follower.folder, follower.name, 2, standing=Standing.BOOTSTRAPPED)
+    again = Node(follower.folder, follower.name, 2, standing=MembershipStatus.BOOTSTRAPPED)
     bench.nodes[again.id] = again
 
     again.actor.tick(Tick(time.monotonic() + 1.0))
@@ -90,8 +92,8 @@ def test_a_member_with_a_history_is_not_asked_about_it(tmp_path: Path) -> None:
 
 def test_who_founds_a_cluster_after_all_forgets_what_it_was_to_join(tmp_path: Path) -> None:
     (tmp_path / "member").mkdir()
-    make_board(tmp_path)
-    invite(tmp_path, Invitation(5, 7))
+    make_shm(tmp_path)
+    invite(tmp_path, JoinInfo(5, 7))
 
     Node(tmp_path, "m1").kill()
 

@@ -5,7 +5,11 @@ from __future__ import annotations
 from math import inf
 
 from trouped.actors.messages import Apply, CommittedTo, InstallSnapshot, TakeBack
-from trouped.actors.raft_node.apply_queue import UNHURRIED_SECONDS, UNHURRIED_SECONDS_MAX, Feed
+from trouped.actors.raft_node.apply_queue import (
+    UNHURRIED_SECONDS,
+    UNHURRIED_SECONDS_MAX,
+    ApplyQueue,
+)
 from trouped.raft.messages import LOCAL_APPLY_THREAD, MsgStorageApply, MsgStorageApplyResp
 from trouped.raft.state import ConfState, Entry, Snapshot, SnapshotMetadata
 from trouped.raft.storage import MemoryStorage
@@ -40,10 +44,10 @@ def log_of(count: int) -> MemoryStorage:
     return storage
 
 
-def feed_of(storage: MemoryStorage) -> tuple[Feed, Applier]:
+def feed_of(storage: MemoryStorage) -> tuple[ApplyQueue, Applier]:
     """Return a feed whose stream is open at 0."""
     applier = Applier()
-    feed = Feed(storage, applier.send, lambda: applier.open)
+    feed = ApplyQueue(storage, applier.send, lambda: applier.open)
     feed.start(0)
     return feed, applier
 

@@ -54,7 +54,7 @@ def test_a_proposal_of_any_member_is_applied_by_all(bench: Bench) -> None:
         node.actor.propose(Propose(1, 1, 1, b"batch %d" % place))
     bench.settle()
 
-    words = {node.actor._words[node.applied_word] for node in bench.nodes.values()}
+    words = {node.actor._shm_slots[node.applied_word] for node in bench.nodes.values()}
     assert words == {leader.word(RaftState.committed_index)}
     logs = [
         [entry.data for entry in node.actor._storage.entries(5, 8, 1 << 20)]
@@ -240,7 +240,7 @@ def test_refused_messages_are_told_once_a_second_at_most(
 
 def test_a_start_beside_active_peers_is_fast(bench: Bench) -> None:
     node = next(iter(bench.nodes.values()))
-    TransportStateWriter(node.actor.board).active_peers = 2
+    TransportStateWriter(node.actor.shm).active_peers = 2
 
     for _ in range(16):
         if any(n.word(RaftState.is_leader) for n in bench.nodes.values()):

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_board, set_peer
+from tests.support.actors.boards import context, make_shm, set_peer
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.admin.member_changes import order_of
 from trouped.actors.raft_node.conf_changes import ChangesTaken
 from trouped.actors.shared.layout import PeerMetric
-from trouped.actors.shared.peer_status import PeerWords
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
 from trouped.raft.state import ConfState, Entry, EntryType
@@ -39,8 +39,8 @@ class Leader:
         )
         self.leadership_to: list[int] = []
         node: Any = SimpleNamespace(raft=self.raft, transfer_leader=self.leadership_to.append)
-        self.board = make_board(folder)
-        peers = PeerWords(self.board)
+        self.shm = make_shm(folder)
+        peers = PeerStatus(self.shm)
         self.takes = ChangesTaken(node, context(folder, "raft-node", {}), peers)
 
     def apply(self, change: MemberChange) -> None:
@@ -106,7 +106,7 @@ def test_a_leader_that_is_to_go_hands_over_first(
     leader: Leader, since: dict[int, int], to: list[int]
 ) -> None:
     for slot, (peer, began) in enumerate(since.items()):
-        set_peer(leader.board, slot, {PeerMetric.ID: peer, PeerMetric.ACTIVE_SINCE_NS: began})
+        set_peer(leader.shm, slot, {PeerMetric.ID: peer, PeerMetric.ACTIVE_SINCE_NS: began})
 
     taken = leader.takes(proposed(MemberChange("remove", Member(1), 77)))
 

@@ -12,14 +12,14 @@ from typing import Any, cast
 
 import pytest
 
-from tests.sim.process import SimBoard
-from tests.support.actors.boards import make_board
+from tests.sim.process import SimTable
+from tests.support.actors.boards import make_shm
 from trouped.actors.raft_node import roles as raft_roles
 from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections
-from trouped.actors.raft_node.leader_lease import Granting, boottime_ns
-from trouped.actors.raft_node.roles import RoleWords
+from trouped.actors.raft_node.leader_lease import LeaderLease, boottime_ns
+from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.shared.layout import RaftMetric
-from trouped.actors.shared.peer_status import PeerWords
+from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.config import Config
 from trouped.raft.messages import MsgHeartbeat, MsgPreVote, MsgVote
@@ -209,7 +209,7 @@ def test_leaving_without_leadership_needs_no_waiting(tmp_path: Path) -> None:
     node = follower()
     rules = elections(node)
     assert rules.may_stop(time.monotonic()) is None
-    assert rules.leave(PeerWords(make_board(tmp_path))) == 0
+    assert rules.leave(PeerStatus(make_shm(tmp_path))) == 0
     assert rules.may_stop(time.monotonic()) == 0.0
 
 
@@ -217,14 +217,14 @@ class Words:
     """A block of the board."""
 
     def __init__(self) -> None:
-        self.shared = RaftStateWriter(cast("Any", SimBoard()))
+        self.shared = RaftStateWriter(cast("Any", SimTable()))
         self.counted: list[RaftMetric] = []
 
-    def roles(self, descriptor: int | None = None) -> RoleWords:
+    def roles(self, descriptor: int | None = None) -> RoleStatus:
         """Return the words of one incarnation, which logs to a descriptor."""
         nowhere = os.open(os.devnull, os.O_WRONLY) if descriptor is None else descriptor
         log = Logger(nowhere, "raft-node")
-        return RoleWords(self.shared, self.counted.append, log, HEARTBEAT, TIMEOUT)
+        return RoleStatus(self.shared, self.counted.append, log, HEARTBEAT, TIMEOUT)
 
 
 def led(words: Words, term: int, ago: float) -> None:
@@ -284,7 +284,7 @@ def test_a_leader_that_ticks_late_has_failed_to_send_heartbeats(
 
 
 def test_a_grant_runs_from_the_moment_its_round_was_sent() -> None:
-    granting = Granting(TIMEOUT, HEARTBEAT)
+    granting = LeaderLease(TIMEOUT, HEARTBEAT)
     before = boottime_ns()
     context = granting.ask(0.0)
     after = boottime_ns()
@@ -299,7 +299,7 @@ def test_a_grant_runs_from_the_moment_its_round_was_sent() -> None:
 
 
 def test_a_round_of_a_term_that_is_over_gives_no_grant() -> None:
-    granting = Granting(TIMEOUT, HEARTBEAT)
+    granting = LeaderLease(TIMEOUT, HEARTBEAT)
     context = granting.ask(0.0)
 
     assert granting.ended(8).deadline_ns == 0

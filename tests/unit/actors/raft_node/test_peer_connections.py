@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.messages import PeerMessages
 from trouped.actors.raft_node.peer_connections import Direct
 from trouped.actors.shared.layout import PEER_SLOTS
@@ -40,9 +40,9 @@ class Node:
         self.lost: list[int] = []
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._listener.setblocking(False)
-        board, timing = make_board(folder), Timing(0.1, 1.0)
+        shm, timing = make_shm(folder), Timing(0.1, 1.0)
         identity = (CLUSTER, member)
-        self.direct = Direct(self, loop, board, folder, identity, timing, self._no_tls)
+        self.direct = Direct(self, loop, shm, folder, identity, timing, self._no_tls)
 
     @property
     def place(self) -> Place:

@@ -35,7 +35,7 @@ def test_a_change_applied_when_a_snapshot_comes_is_not_made_on_top_of_it(
     conf_state = ConfState(voters=tuple(sorted(bench.nodes)))
     snapshot = Snapshot(b"", SnapshotMetadata(last + 10, term, conf_state))
 
-    actor._words[follower.applied_word] = last + 1
+    actor._shm_slots[follower.applied_word] = last + 1
     payload = encode_peer(MsgSnap(follower.id, leader.id, term, snapshot))
     actor.snapshot_received(SnapshotReceived(payload))
     if told_by == "a message":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.actors.runtime.batch_window import PASSED_MAX, WAIT_SECONDS_MAX, Gathering
+from trouped.actors.runtime.batch_window import PASSED_MAX, WAIT_SECONDS_MAX, BatchWindow
 
 TOOK = 1 / 256  # exact, as all times here
 WAIT = TOOK / 2
@@ -14,7 +14,7 @@ class Loop:
     """A loop that asks for each turn; `went` is what went on, and when."""
 
     def __init__(self, spacing: float = 0.0) -> None:
-        self.gathering = Gathering()
+        self.gathering = BatchWindow()
         self.spacing = spacing
         self.now = 10.0
         self.waiting = 0

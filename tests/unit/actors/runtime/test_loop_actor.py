@@ -18,7 +18,7 @@ class Turns(LoopActor):
     def __init__(self, end: Callable[[int], float]) -> None:
         self.loop = uvloop.new_event_loop()
         self._flush_scheduled = self._coming_back = False
-        self._words: Any = [0] * 100
+        self._shm_slots: Any = [0] * 100
         self._block = 0
         self.observer: Any = SimpleNamespace(ends=lambda *_: None)
         self.ended: list[float] = []

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from tests.support.api.backend import Caller
 from trouped.actors.gateway.admin.defrag_calls import FAILED, REASONS, Defragments
 from trouped.actors.messages import Vacuum, Vacuuming
@@ -29,18 +29,18 @@ class Stage:
     """Two gateways and a compactor; the clock is a number, the applier whoever runs the test."""
 
     def __init__(self, folder: Path) -> None:
-        self.board = make_board(folder)
+        self.shm = make_shm(folder)
         self.ordered: list[bool] = []
         self.now = 100.0
         self.gateways = [self.gateway(f"gateway-{number}") for number in range(2)]
         self.begin_compactor()
 
     def gateway(self, name: str) -> Defragments:
-        return Defragments(self.board, GatewayStateWriter(self.board, name))
+        return Defragments(self.shm, GatewayStateWriter(self.shm, name))
 
     def begin_compactor(self) -> None:
         log: Any = self
-        self.job = Defragmentation(self.board, self._take, log, PAUSE)
+        self.job = Defragmentation(self.shm, self._take, log, PAUSE)
 
     def _take(self, order: Vacuum) -> bool:
         self.ordered.append(order.shorten)
@@ -68,7 +68,7 @@ class Stage:
             gateway.look()
 
     def inflight(self) -> int:
-        return self.board.get("compactor", CompactorState.defrag_inflight.cell)
+        return self.shm.get("compactor", CompactorState.defrag_inflight.cell)
 
 
 @pytest.fixture
@@ -96,7 +96,7 @@ def test_pages_are_moved_then_the_file_is_shortened_then_the_caller_is_answered(
     assert caller.outcomes == [b""]
     assert stage.ordered == [False, False, True, True]
     assert stage.inflight() == 0
-    assert defragmentations(stage.board).read()[0][-1][1] == 1
+    assert defragmentations(stage.shm).read()[0][-1][1] == 1
 
 
 def test_the_file_is_shortened_now_and_then(stage: Stage) -> None:
@@ -138,7 +138,7 @@ def test_a_run_goes_on_when_its_caller_has_gone(stage: Stage) -> None:
 
     assert caller.outcomes == []
     assert len(stage.gateways[0]) == 0
-    assert CompactorState(stage.board).defrags_ended == 1
+    assert CompactorState(stage.shm).defrags_ended == 1
 
 
 def test_a_new_compactor_begins_again_what_is_still_asked_for(stage: Stage) -> None:

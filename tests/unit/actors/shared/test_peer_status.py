@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_board, set_peer
+from tests.support.actors.boards import make_shm, set_peer
 from trouped.actors.shared.layout import DirectMetric, PeerMetric, RaftMetric
-from trouped.actors.shared.peer_status import DirectWords, PeerWords
-from trouped.transport.shm.table import Board, Cell
+from trouped.actors.shared.peer_status import DirectStatus, PeerStatus
+from trouped.transport.shm.table import Cell, SharedTable
 
 
 def test_of_members_that_answer_the_longest_connected_is_found(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
+    shm = make_shm(tmp_path)
     for slot, (peer, since) in enumerate(((7, 30), (8, 10), (9, 20), (4, 0))):
-        set_peer(board, slot, {PeerMetric.ID: peer, PeerMetric.ACTIVE_SINCE_NS: since})
-    peers = PeerWords(board)
+        set_peer(shm, slot, {PeerMetric.ID: peer, PeerMetric.ACTIVE_SINCE_NS: since})
+    peers = PeerStatus(shm)
 
     assert peers.active_since() == {7: 30, 8: 10, 9: 20, 4: 0}
     assert peers.longest_active({4, 7, 9}) == 9  # 8 is a learner
@@ -22,39 +22,39 @@ def test_of_members_that_answer_the_longest_connected_is_found(tmp_path: Path) -
 
 
 def test_the_farthest_peer_counts(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    peers = PeerWords(board)
+    shm = make_shm(tmp_path)
+    peers = PeerStatus(shm)
     before = peers.longest_round_trip()
 
     for slot, (peer, seconds) in enumerate(((7, 0.02), (8, 0.15), (0, 9.0))):
-        set_peer(board, slot, {PeerMetric.ID: peer, PeerMetric.ROUND_TRIP_NS: int(seconds * 1e9)})
+        set_peer(shm, slot, {PeerMetric.ID: peer, PeerMetric.ROUND_TRIP_NS: int(seconds * 1e9)})
 
     assert before == 0.0
     assert peers.longest_round_trip() == 0.15
 
 
 def test_nobody_has_the_index_of_who_is_silent(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    set_peer(board, 0, {PeerMetric.ID: 7, PeerMetric.APPLIED_INDEX: 12})
+    shm = make_shm(tmp_path)
+    set_peer(shm, 0, {PeerMetric.ID: 7, PeerMetric.APPLIED_INDEX: 12})
 
-    assert [PeerWords(board).index_of(peer) for peer in (7, 8)] == [12, 0]
+    assert [PeerStatus(shm).index_of(peer) for peer in (7, 8)] == [12, 0]
 
 
-def set_direct(board: Board, slot: int, member: int, sent: int) -> None:
+def set_direct(shm: SharedTable, slot: int, member: int, sent: int) -> None:
     first = Cell.METRICS + RaftMetric.DIRECT + slot * len(DirectMetric)
-    board.set("raft-node", first + DirectMetric.ID, member)
-    board.set("raft-node", first + DirectMetric.SENT_BYTES, sent)
+    shm.set("raft-node", first + DirectMetric.ID, member)
+    shm.set("raft-node", first + DirectMetric.SENT_BYTES, sent)
 
 
 def test_what_raft_nodes_sent_counts_from_the_beginning_of_who_asks(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    set_direct(board, 0, 7, 100)
-    words = DirectWords(board)
+    shm = make_shm(tmp_path)
+    set_direct(shm, 0, 7, 100)
+    words = DirectStatus(shm)
 
-    set_direct(board, 0, 7, 130)
-    set_direct(board, 1, 8, 5)
+    set_direct(shm, 0, 7, 130)
+    set_direct(shm, 1, 8, 5)
 
     assert [words.of(peer)[DirectMetric.SENT_BYTES] for peer in (7, 8, 9)] == [30, 5, 0]
     assert words.totals()[DirectMetric.SENT_BYTES] == 35
-    set_direct(board, 0, 9, 1)  # in the place of a former member
+    set_direct(shm, 0, 9, 1)  # in the place of a former member
     assert words.totals()[DirectMetric.SENT_BYTES] == 36

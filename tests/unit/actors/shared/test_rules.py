@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.messages import Vacuuming
 from trouped.actors.shared import layout
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.compactor_state import CompactorState, CompactorStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.process_state import ProcessState
 from trouped.actors.shared.raft_state import HEARD_ROWS, RaftState, RaftStateWriter
 from trouped.actors.shared.slots import SharedState, Writer
@@ -30,7 +30,7 @@ from trouped.actors.shared.transport_state import (
     TransportStateWriter,
 )
 from trouped.supervisor.isolate.script import METRICS, RETIRED
-from trouped.transport.shm.table import BLOCK_WORDS, METRIC_WORDS, Cell
+from trouped.transport.shm.table import BLOCK_SLOTS, METRIC_SLOTS, Cell
 
 ROOT = Path(__file__).resolve().parents[4]
 STATES = (RaftState, ApplierState, GatewayState, TransportState, CompactorState)
@@ -110,7 +110,7 @@ def test_slots_overlap_neither_each_other_nor_the_counters(state: type[SharedSta
         cells += range(rows.start, rows.stop)
 
     assert len(cells) == len(set(cells))
-    assert max(cells) < Cell.METRICS == BLOCK_WORDS - METRIC_WORDS
+    assert max(cells) < Cell.METRICS == BLOCK_SLOTS - METRIC_SLOTS
 
 
 def test_only_the_owner_uses_a_writer() -> None:
@@ -120,9 +120,9 @@ def test_only_the_owner_uses_a_writer() -> None:
 
 
 def test_a_reader_cannot_write(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    reader: Any = RaftState(board)
-    RaftStateWriter(board).term = 3
+    shm = make_shm(tmp_path)
+    reader: Any = RaftState(shm)
+    RaftStateWriter(shm).term = 3
 
     with pytest.raises(TypeError, match="read-only"):
         reader.term = 4
@@ -163,28 +163,28 @@ def test_isolate_accepts_the_names_of_slots_and_counters() -> None:
 
 
 def test_the_end_of_a_defragmentation_and_its_outcome_are_one_value(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    compactor = CompactorStateWriter(board)
+    shm = make_shm(tmp_path)
+    compactor = CompactorStateWriter(shm)
 
     for runs, outcome in enumerate(Vacuuming, 1):
         compactor.end_defrag(outcome)
-        assert CompactorState(board).last_defrag() == (runs, outcome)
+        assert CompactorState(shm).last_defrag() == (runs, outcome)
 
 
 def test_a_removed_peer_leaves_the_peer_table(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    transport = TransportStateWriter(board)
+    shm = make_shm(tmp_path)
+    transport = TransportStateWriter(shm)
 
     transport.set_peers([PeerStatus(7, 1, 2, 3), PeerStatus(8, 4, 5, 6)])
     transport.set_peers([PeerStatus(8, 4, 5, 6)])
 
-    assert TransportState(board).peers() == [PeerStatus(8, 4, 5, 6)]
+    assert TransportState(shm).peers() == [PeerStatus(8, 4, 5, 6)]
 
 
 def test_a_sole_voter_skips_read_index_only_once_the_database_has_caught_up(tmp_path: Path) -> None:
     """The slot may become visible before the commit, or the snapshot, that it stands for."""
-    board = make_board(tmp_path)
-    status, raft = MemberWords(board, 0), RaftStateWriter(board)
+    shm = make_shm(tmp_path)
+    status, raft = SharedMemberStatus(shm, 0), RaftStateWriter(shm)
     database = SimpleNamespace(applied_index=8)
 
     @contextmanager

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_board
+from tests.support.actors.boards import context, make_shm
 from tests.support.actors.snapshotter_pair import FOLLOWER, LEADER, order
 from tests.support.storage.snapshot_bench import TERM, Database
 from trouped.actors.messages import (
@@ -45,8 +45,8 @@ class Side:
     def __init__(self, folder: Path, member_id: int) -> None:
         folder.mkdir()
         self.id = member_id
-        self.board = make_board(folder)
-        self.board.set("raft-node", RaftState.member_id.cell, member_id)
+        self.shm = make_shm(folder)
+        self.shm.set("raft-node", RaftState.member_id.cell, member_id)
         self.database = Database(folder / "member" / "db")
         self.actor = Snapshotter(context(folder, "snapshotter", {}))
         self.sent: list[tuple[str, Any]] = []
@@ -63,7 +63,7 @@ class Side:
         return found
 
     def word(self, word: SnapshotterMetric) -> int:
-        return self.board.get("snapshotter", Cell.METRICS + word)
+        return self.shm.get("snapshotter", Cell.METRICS + word)
 
     def tick(self) -> None:
         self.actor.tick(Tick(time.monotonic()))
@@ -167,7 +167,7 @@ def test_a_checkpoint_follows_what_has_grown_since_the_last(
 
     def checkpoints(size: int, entries_bytes: int = 0) -> int:
         leader.database.put(1)
-        leader.board.set("raft-node", RaftState.wal_bytes.cell, entries_bytes)
+        leader.shm.set("raft-node", RaftState.wal_bytes.cell, entries_bytes)
         leader.actor.committed(Committed(leader.database.index, size))
         leader.tick()
         return leader.word(SnapshotterMetric.CHECKPOINTS)
@@ -211,7 +211,7 @@ def test_the_old_file_is_purged_when_everybody_has_let_go(sides: dict[int, Side]
     open_installed(directory, TERM, 101).close()
     set_current(directory, f"db.{TERM}-101")
     follower.database = Database(directory)
-    follower.board.set("applier", ApplierState.applied_index.cell, 101)
+    follower.shm.set("applier", ApplierState.applied_index.cell, 101)
     follower.actor._purge()
 
     names = set(FILES.list(directory))
@@ -230,7 +230,7 @@ def test_a_checkpoint_that_finds_no_room_is_tried_again(
     monkeypatch.setenv("TROUPED_FAULT_IO", str(control))
     monkeypatch.setenv("TROUPED_ACTOR", "snapshotter")
     (tmp_path / "m").mkdir()
-    make_board(tmp_path / "m")
+    make_shm(tmp_path / "m")
     database = Database(tmp_path / "m" / "member" / "db")
     actor = Snapshotter(context(tmp_path / "m", "snapshotter", {}))
     monkeypatch.setattr(actor, "send", lambda *_: True)
@@ -249,7 +249,7 @@ def test_a_checkpoint_that_finds_no_room_is_tried_again(
 
 
 def test_an_order_before_there_is_a_database_fails_and_nothing_else(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
+    shm = make_shm(tmp_path)
     actor = Snapshotter(context(tmp_path, "snapshotter", {}))
     sent: list[object] = []
 
@@ -264,7 +264,7 @@ def test_an_order_before_there_is_a_database_fails_and_nothing_else(tmp_path: Pa
     actor.tick(Tick(time.monotonic() + 100))
 
     assert sent == [SnapshotStatus(FOLLOWER, 0, False)]
-    assert board.get("snapshotter", Cell.METRICS + SnapshotterMetric.SEND_FAILURES) == 1
+    assert shm.get("snapshotter", Cell.METRICS + SnapshotterMetric.SEND_FAILURES) == 1
     actor.links.close()
 
 

@@ -53,7 +53,7 @@ def go_on(bench: Bench, *batches: bytes) -> None:
 
 
 def word(bench: Bench, metric: Slot | int) -> int:
-    return bench.actor.board.get("applier", cell_of(metric))
+    return bench.actor.shm.get("applier", cell_of(metric))
 
 
 def test_everybody_hears_of_the_new_state(bench: Bench, tmp_path: Path) -> None:

@@ -5,15 +5,15 @@ from __future__ import annotations
 from math import inf
 from pathlib import Path
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.metrics.snapshot import snapshot_families, snapshot_times
 from trouped.actors.shared.layout import ApplierMetric, SnapshotterMetric
 from trouped.transport.shm.table import Cell
 
 
 def test_times_stand_in_etcds_buckets(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    times = snapshot_times(board, SnapshotterMetric.RECEIVE)
+    shm = make_shm(tmp_path)
+    times = snapshot_times(shm, SnapshotterMetric.RECEIVE)
 
     for seconds in (0.05, 0.3, 40.0, 1000.0):
         times.observe(seconds)
@@ -27,15 +27,15 @@ def test_times_stand_in_etcds_buckets(tmp_path: Path) -> None:
 
 
 def test_every_word_has_its_family(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    board.set("applier", Cell.METRICS + ApplierMetric.INSTALLS, 3)
+    shm = make_shm(tmp_path)
+    shm.set("applier", Cell.METRICS + ApplierMetric.INSTALLS, 3)
     for word in SnapshotterMetric:
         if word < SnapshotterMetric.CHECKPOINT:
-            board.set("snapshotter", Cell.METRICS + word, 1000 + word)
+            shm.set("snapshotter", Cell.METRICS + word, 1000 + word)
 
     values = {
         sample.value
-        for family in snapshot_families(board)
+        for family in snapshot_families(shm)
         for sample in family.samples
         if not family.name.endswith("_seconds")
     }

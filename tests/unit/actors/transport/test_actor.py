@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.support.actors.boards import context, make_board
+from tests.support.actors.boards import context, make_shm
 from tests.support.storage.database_driver import Filled, filled
 from tests.support.transport.peers_world import free_ports, url
 from trouped.actors.messages import PeerLinks, PeerMessages, PeerReceived, PeersChanged
@@ -32,9 +32,9 @@ from trouped.transport.local.control import ControlClient
 from trouped.transport.local.streams import Links
 from trouped.transport.peers.frame import Reason, pack_version
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.membership.announce import Invitation
+from trouped.transport.peers.membership.announce import JoinInfo
 from trouped.transport.peers.peer import PeerMember
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 pytestmark = pytest.mark.thorough
 
@@ -45,10 +45,10 @@ PATIENCE_SECONDS: Final = 10.0
 class Neighbour:
     """What a raft node, snapshotter or lessor is to the transport."""
 
-    def __init__(self, folder: Path, board: Board, name: str) -> None:
+    def __init__(self, folder: Path, shm: SharedTable, name: str) -> None:
         self.got: list[Any] = []
         self.links = Links(
-            board=board,
+            shm=shm,
             name=name,
             incarnation=1,
             run_dir=folder,
@@ -78,10 +78,10 @@ class Desk:
         folder.mkdir()
         self.folder = folder
         self.member_id = member_id
-        self.board = make_board(folder)
+        self.shm = make_shm(folder)
         self.database: Filled | None = None
         self.neighbours = {
-            name: Neighbour(folder, self.board, name)
+            name: Neighbour(folder, self.shm, name)
             for name in ("raft-node", "snapshotter", "lessor")
         }
         config = {
@@ -109,7 +109,7 @@ class Desk:
             (RaftState.member_id, self.member_id),
             (RaftState.cluster_id, CLUSTER),
         ):
-            self.board.set("raft-node", cell_of(word), value)
+            self.shm.set("raft-node", cell_of(word), value)
         (self.folder / "member").mkdir()
         self.database = filled(self.folder / "member")
         for member in members:
@@ -135,7 +135,7 @@ class Desk:
             neighbour.turn()
 
     def word(self, word: Slot | int) -> int:
-        return self.board.get("transport", cell_of(word))
+        return self.shm.get("transport", cell_of(word))
 
     def stop(self) -> None:
         self.control.ask("stop", PATIENCE_SECONDS)
@@ -235,7 +235,7 @@ def test_the_board_tells_who_is_active_since_when_and_the_lowest_version(
     connect(pair, members)
     first = pair[0]
     run(pair, lambda: first.word(TransportState.lowest_version))
-    run(pair, lambda: list(round_trips(first.board).read()) == [2])
+    run(pair, lambda: list(round_trips(first.shm).read()) == [2])
 
     assert first.word(TransportState.lowest_version) == pack_version(VERSION)
     assert first.word(TransportMetric.SENT_BYTES) > 0
@@ -263,7 +263,7 @@ def test_who_was_invited_hears_its_peers_before_its_database_lists_them(
     peers = tuple(PeerMember(member.id, member.name, member.peer_urls) for member in members)
     joiner.know([])
     first.know(members)
-    invite(joiner.folder, Invitation(joiner.member_id, CLUSTER, peers))
+    invite(joiner.folder, JoinInfo(joiner.member_id, CLUSTER, peers))
     run(pair, lambda: all(desk.word(TransportState.active_peers) == 1 for desk in pair))
 
     first.send("raft-node", PeerMessages([2], [Lane.APPEND], [b"entries"]))

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from trouped.api.auth import authenticator as guard_module
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.etcdpb.auth_pb2 import User
 from trouped.kv.auth.state import USER_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
@@ -28,7 +28,7 @@ class Signed:
 
 
 def test_a_signed_token_that_was_known_ends_all_the_same() -> None:
-    guard = Guard(Signed())
+    guard = Authenticator(Signed())
     guard.look(VIEW)
     call = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
 
@@ -44,7 +44,7 @@ def test_a_signed_token_that_was_known_ends_all_the_same() -> None:
 
 def test_tokens_that_strangers_bring_take_little_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(guard_module, "TOKENS_BYTES_MAX", 10_000)
-    guard = Guard(Signed())
+    guard = Authenticator(Signed())
 
     for number in range(100):
         guard.identify({b"token": b"%08d" % number * 100})
@@ -53,7 +53,7 @@ def test_tokens_that_strangers_bring_take_little_room(monkeypatch: pytest.Monkey
 
 
 def test_who_may_do_everything_is_not_held_up_by_many_keys() -> None:
-    guard = Guard(Signed())
+    guard = Authenticator(Signed())
     guard.look(VIEW)
     call = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
 
@@ -71,7 +71,7 @@ def test_a_token_ends_on_every_connection_that_has_it(monkeypatch: pytest.Monkey
                 raise EtcdError(INVALID_AUTH_TOKEN)
             return "root", None, math.inf
 
-    guard = Guard(Simple())
+    guard = Authenticator(Simple())
     guard.look(VIEW)
     first = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
     for other in (b"a", b"b"):
@@ -91,7 +91,7 @@ def test_a_token_ends_on_every_connection_that_has_it(monkeypatch: pytest.Monkey
 
 
 def test_a_token_is_told_of_however_soon_after_the_last_time_it_was_used() -> None:
-    guard = Guard(Signed())
+    guard = Authenticator(Signed())
     guard.look(VIEW)
     calls = [SimpleNamespace(identity=guard.identify({b"token": name})) for name in (b"a", b"b")]
     for call in calls:

@@ -15,7 +15,7 @@ import pytest
 from tests.support.api.json_answers import Exchange, recorded
 from tests.support.api.json_gateway import Site
 from tests.support.api.wire import Clock
-from trouped.actors.gateway.json_routes import JsonDoor
+from trouped.actors.gateway.json_routes import JsonRoutes
 from trouped.api.json.codec import pieces, to_json
 from trouped.api.json.go_errors import reason
 from trouped.etcdpb import rpc_pb2 as pb
@@ -117,7 +117,7 @@ def test_the_token_and_metadata_go_with_the_call_and_who_is_refused_is_told() ->
 
 def test_a_call_is_never_made_in_the_name_of_a_certificate() -> None:
     site = Site()
-    site.connection.shown_name = "root"
+    site.connection.peer_common_name = "root"
 
     site.post("/v3/kv/range", "{}")
 
@@ -256,7 +256,7 @@ def test_an_error_behind_a_long_value_is_found_soon_and_in_little_memory() -> No
 def test_who_comes_before_the_member_is_ready_waits() -> None:
     site = Site()
     held = [True]
-    door = JsonDoor(
+    door = JsonRoutes(
         SimpleNamespace(call_soon=None, call_later=None),
         {},
         lambda *_: None,
@@ -286,10 +286,10 @@ def test_who_shows_a_name_is_told_that_the_gateway_ignores_it(
     site = Site()
     loop = SimpleNamespace(call_soon=None, call_later=None)
     nothing = [lambda *_: None] * 2
-    door = JsonDoor(loop, {}, *nothing, 1, 1, lambda: False, lambda: users)
+    door = JsonRoutes(loop, {}, *nothing, 1, 1, lambda: False, lambda: users)
     routes = HttpRoutes()
     door.add_to(routes)
-    site.connection = Http1Connection(routes, Limits(), Clock(), shown_name=name)
+    site.connection = Http1Connection(routes, Limits(), Clock(), peer_common_name=name)
 
     answer = site.post("/v3/kv/nothing", "{}")
 

@@ -8,10 +8,18 @@ from typing import Any
 import pytest
 
 from tests.support.actors.gateway_watch_bench import Bench
-from trouped.api.auth.authenticator import Guard, Identity
+from trouped.api.auth.authenticator import Authenticator, Identity
 from trouped.api.auth.tokens import SimpleTokens
 from trouped.api.header import HeaderWriter
-from trouped.api.v3.concurrency import ROOM, CallEndedError, Cook, Recipe, Wait, Write, prefix_end
+from trouped.api.v3.concurrency import (
+    ROOM,
+    CallEndedError,
+    Recipe,
+    RecipeRunner,
+    Wait,
+    Write,
+    prefix_end,
+)
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService
 from trouped.etcdpb import election_pb2 as epb
@@ -64,7 +72,7 @@ class Kitchen:
         self.reads: list[tuple[Any, pb.RangeRequest]] = []
         self.refuse: Status | None = None
         self.bench = Bench()
-        self.guard = Guard(SimpleTokens(300))
+        self.guard = Authenticator(SimpleTokens(300))
         self.bench.hub.users_changed = self.guard.look
         self.caller = Caller()
 
@@ -79,7 +87,7 @@ class Kitchen:
 
     def cook(self, recipe: Recipe) -> None:
         parts: tuple[Any, Any, Any] = (self, self.bench.hub, self.caller)
-        Cook(*parts, recipe)
+        RecipeRunner(*parts, recipe)
 
     def answer_read(self, revision: int, *kvs: KeyValue) -> pb.RangeRequest:
         call, request = self.reads.pop(0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.net.http.header_cache import HEADS_MAX, KnownHeads
+from trouped.net.http.header_cache import HEADS_MAX, HeaderCache
 from trouped.net.http.http1 import Http1Connection, HttpRoutes, Request
 from trouped.net.http.http2 import Limits
 
@@ -42,7 +42,7 @@ class Listener(Http1Connection):
         ]
 
 
-def told(data: list[bytes], heads: KnownHeads) -> tuple[list[tuple[object, ...]], bool]:
+def told(data: list[bytes], heads: HeaderCache) -> tuple[list[tuple[object, ...]], bool]:
     listener = Listener(Everything(heads=heads), Limits(), lambda: 0.0)
     for piece in data:
         listener.receive(piece)
@@ -51,12 +51,12 @@ def told(data: list[bytes], heads: KnownHeads) -> tuple[list[tuple[object, ...]]
 
 @pytest.mark.parametrize(("line", "headers", "body"), REQUESTS)
 def test_a_known_head_says_what_the_parser_would(line: bytes, headers: bytes, body: bytes) -> None:
-    heads = KnownHeads()
+    heads = HeaderCache()
     data = b"%b\r\n%b\r\n%b" % (line, headers, body)
     for other_line, other_headers, other_body in REQUESTS:
         told([b"%b\r\n%b\r\n%b" % (other_line, other_headers, other_body)], heads)
 
-    whole, pieces = told([data], heads), told([data[:9], data[9:]], KnownHeads())
+    whole, pieces = told([data], heads), told([data[:9], data[9:]], HeaderCache())
 
     assert whole == pieces
     assert len(whole[0]) == 1
@@ -73,7 +73,7 @@ def test_a_known_head_says_what_the_parser_would(line: bytes, headers: bytes, bo
     ],
 )
 def test_what_is_not_one_whole_request_is_for_the_parser(data: bytes) -> None:
-    heads = KnownHeads()
+    heads = HeaderCache()
     told([b"PUT /a HTTP/1.1\r\n%b\r\nvalue=1" % FORM], heads)
 
     assert heads.find(data, Limits()) is None
@@ -82,13 +82,13 @@ def test_what_is_not_one_whole_request_is_for_the_parser(data: bytes) -> None:
 def test_requests_in_a_row_are_all_read_whoever_reads_them() -> None:
     one = b"PUT /a HTTP/1.1\r\n%b\r\nvalue=1" % FORM
 
-    requests, _ = told([one, one, one[:20], one[20:], one, one + one], KnownHeads())
+    requests, _ = told([one, one, one[:20], one[20:], one, one + one], HeaderCache())
 
     assert [body for *_, body, _, _ in requests] == [b"value=1"] * 6
 
 
 def test_a_few_heads_are_known_at_a_time() -> None:
-    heads = KnownHeads()
+    heads = HeaderCache()
 
     for number in range(HEADS_MAX + 1):
         heads.learn(b"GET / HTTP/1.1\r\nHost: %d\r\n\r\n" % number, {}, 0)

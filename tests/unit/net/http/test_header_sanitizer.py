@@ -15,8 +15,8 @@ from trouped.net.http.header_sanitizer import (
     CAUTION_REQUESTS,
     CAUTION_SECONDS,
     FRAME_BYTES_MAX,
-    AuthorityScreen,
-    Caution,
+    HeaderSanitizer,
+    SanitizerState,
     acceptable,
 )
 from trouped.net.http.http2 import PREFACE
@@ -52,9 +52,9 @@ def call(block: bytes, stream_id: int, *, cut: int = 0, padding: int = 0) -> byt
     return body + http2_frame(0, 1, stream_id, frame(b"%d" % stream_id))
 
 
-def screen() -> AuthorityScreen:
+def screen() -> HeaderSanitizer:
     limits = Limits()
-    return AuthorityScreen(
+    return HeaderSanitizer(
         prelude_bytes=len(PREFACE),
         header_bytes_max=limits.header_list_bytes_max,
         continuations_max=limits.continuations_max,
@@ -129,7 +129,7 @@ def frames(data: bytes) -> list[tuple[int, int, bytes]]:
 def test_a_later_call_with_such_metadata_is_sent_to_another_connection_that_looks_at_it() -> None:
     """A client repeats by itself what a GOAWAY or a refused stream says was not processed."""
     encoder = Encoder()
-    caution = Caution()
+    caution = SanitizerState()
     wire = Wire(caution=caution)
     wire.raw(call(encoder.encode(fields(b"a")), 3) + call(encoder.encode(fields(b"a")), 5))
     assert answered(wire) == [b"3", b"5"]
@@ -159,7 +159,7 @@ def test_what_no_server_takes_is_reset_once_it_has_been_looked_at() -> None:
 
 
 def test_new_connections_are_looked_at_for_some_time() -> None:
-    caution = Caution()
+    caution = SanitizerState()
     usual = caution.requests(100.0)
 
     caution.refused(100.0)

@@ -11,7 +11,7 @@ from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.url_compare import difference
 from trouped.transport.peers.frame import pack_version
-from trouped.transport.peers.membership.announce import Introduction
+from trouped.transport.peers.membership.announce import MemberAnnouncement
 from trouped.transport.peers.membership.query import Heard
 from trouped.transport.peers.peer import PeerMember
 
@@ -42,7 +42,7 @@ def config(cluster: str, *flags: str) -> Config:
 
 
 def heard(*members: PeerMember, version: str = "3.7.0") -> Heard:
-    return Heard(Introduction(9, members, pack_version(version)), 0xD52FD21BE1C2491F)
+    return Heard(MemberAnnouncement(9, members, pack_version(version)), 0xD52FD21BE1C2491F)
 
 
 def no_names(host: str) -> str:

@@ -14,7 +14,7 @@ from trouped.supervisor.bootstrap import join as bootstrap_module
 from trouped.supervisor.bootstrap.join import bootstrap
 from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import ConfigError
-from trouped.transport.peers.membership.announce import Introduction, Invitation
+from trouped.transport.peers.membership.announce import JoinInfo, MemberAnnouncement
 from trouped.transport.peers.membership.query import Heard, Outcome
 from trouped.transport.peers.peer import PeerMember
 
@@ -69,7 +69,7 @@ def config(data_dir: Path, *flags: str) -> Config:
 
 
 def told(*members: PeerMember) -> Outcome:
-    return Outcome(Heard(Introduction(9, members), 0xC1), {})
+    return Outcome(Heard(MemberAnnouncement(9, members), 0xC1), {})
 
 
 def test_founders_go_on_where_nobody_answers(begin: Begin, tmp_path: Path) -> None:
@@ -99,7 +99,7 @@ def test_who_joins_writes_down_who_it_is(begin: Begin, tmp_path: Path) -> None:
 
     begin(told(FIRST, own), "--initial-cluster-state=existing")
 
-    assert read_invitation(tmp_path) == Invitation(77, 0xC1, (FIRST, own))
+    assert read_invitation(tmp_path) == JoinInfo(77, 0xC1, (FIRST, own))
 
 
 def test_who_joins_nobody_is_refused_and_told_why(begin: Begin, tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from trouped.actors.shared.gateway_state import GatewayState
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.sd_notify import InitDaemon
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 
 @pytest.fixture(params=["path", "abstract"])
@@ -47,24 +47,24 @@ def test_the_init_daemon_hears_when_a_member_serves_and_when_it_stops(
     assert log.index("ready to serve client requests") < log.index("received signal")
 
 
-def init_daemon(tmp_path: Path, address: str) -> tuple[InitDaemon, Board, Path]:
-    board = Board(tmp_path / "board", create=["root", "gateway-0"])
+def init_daemon(tmp_path: Path, address: str) -> tuple[InitDaemon, SharedTable, Path]:
+    shm = SharedTable(tmp_path / "board", create=["root", "gateway-0"])
     log = tmp_path / "log"
     sink = LogSink(level="info", log_format="json", outputs=(str(log),))
-    return InitDaemon(address, board, sink), board, log
+    return InitDaemon(address, shm, sink), shm, log
 
 
 def test_nobody_is_told_before_a_gateway_serves(
     daemon: tuple[str, socket.socket], tmp_path: Path
 ) -> None:
     address, hears = daemon
-    told, board, _ = init_daemon(tmp_path, address)
+    told, shm, _ = init_daemon(tmp_path, address)
     hears.setblocking(False)
 
     told.look()
     with pytest.raises(BlockingIOError):
         hears.recv(100)
-    board.set("gateway-0", GatewayState.ready.cell, 1)
+    shm.set("gateway-0", GatewayState.ready.cell, 1)
     told.look()
     told.look()
 
@@ -74,8 +74,8 @@ def test_nobody_is_told_before_a_gateway_serves(
 
 
 def test_an_init_daemon_that_is_not_there_is_one_line_of_the_log(tmp_path: Path) -> None:
-    told, board, log = init_daemon(tmp_path, str(tmp_path / "nobody"))
-    board.set("gateway-0", GatewayState.ready.cell, 1)
+    told, shm, log = init_daemon(tmp_path, str(tmp_path / "nobody"))
+    shm.set("gateway-0", GatewayState.ready.cell, 1)
 
     told.look()
     told.look()
@@ -84,8 +84,8 @@ def test_an_init_daemon_that_is_not_there_is_one_line_of_the_log(tmp_path: Path)
 
 
 def test_without_an_address_nothing_is_told(tmp_path: Path) -> None:
-    told, board, log = init_daemon(tmp_path, "")
-    board.set("gateway-0", GatewayState.ready.cell, 1)
+    told, shm, log = init_daemon(tmp_path, "")
+    shm.set("gateway-0", GatewayState.ready.cell, 1)
 
     told.look()
     told.stopping()

@@ -129,7 +129,7 @@ def test_a_stream_is_opened_anew_after_it_was_broken(
     faults = EdgeFaults(lambda: 0.0, lambda: 0.0)
     faults.rules = (Rule(verb, "applier", TAG, 1.0),)
     raft_node.links.faults = faults
-    stream = applier.board.words[applier.board.edge("raft-node", "applier") + 8]
+    stream = applier.shm.slots[applier.shm.edge("raft-node", "applier") + 8]
     raft_node.links.send("applier", CommittedTo(1))
     raft_node.links.send("applier", CommittedTo(2))
     faults.rules = ()
@@ -139,7 +139,7 @@ def test_a_stream_is_opened_anew_after_it_was_broken(
     raft_node.links.send("applier", CommittedTo(4))
 
     assert applier.handle() == CommittedTo(4)
-    assert applier.board.words[applier.board.edge("raft-node", "applier") + 8] > stream
+    assert applier.shm.slots[applier.shm.edge("raft-node", "applier") + 8] > stream
 
 
 def test_what_was_delayed_is_handled_in_order(pair: tuple[Player, Player]) -> None:

@@ -19,7 +19,7 @@ from tests.support.retry import retry_if_starved
 from tests.support.timing import timing_checks
 from trouped.transport.local.mailbox import BATCH_MAX, QUEUE_MAX, Flush, Mailbox, Tick
 from trouped.transport.local.streams import has_more
-from trouped.transport.shm.table import Board, Cell
+from trouped.transport.shm.table import Cell, SharedTable
 
 SENDER = "gateway-0"
 DATAGRAM = b"hello"
@@ -57,10 +57,10 @@ class Links:
 
 class Desk:
     def __init__(self, folder: Path, tick_seconds: float) -> None:
-        self.board = Board(folder / "board", create=["root", "applier"])
+        self.shm = SharedTable(folder / "board", create=["root", "applier"])
         self.links = Links(f"inproc://{folder}")
         links: Any = self.links
-        self.mailbox = Mailbox(links, self.board, "applier", tick_seconds=tick_seconds)
+        self.mailbox = Mailbox(links, self.shm, "applier", tick_seconds=tick_seconds)
         assert type(self.take()) is Tick  # the first thing ever handed out
         assert type(self.take()) is Flush
 
@@ -177,13 +177,13 @@ def test_peek_tells_what_waits_without_taking_it(desk: Desk) -> None:
 
 def test_what_is_handed_out_is_counted(desk: Desk) -> None:
     desk.post("a", "b")
-    batches = desk.board.get("applier", Cell.BATCHES)
+    batches = desk.shm.get("applier", Cell.BATCHES)
 
     desk.take_until(Flush)
 
     assert desk.links.handled_count == 2
-    assert desk.board.get("applier", Cell.ITEMS) == 4
-    assert desk.board.get("applier", Cell.BATCHES) == batches + 1
+    assert desk.shm.get("applier", Cell.ITEMS) == 4
+    assert desk.shm.get("applier", Cell.BATCHES) == batches + 1
 
 
 def test_a_stream_that_opens_is_followed_by_a_flush(desk: Desk) -> None:
@@ -207,12 +207,12 @@ def test_ticks_come_under_load_too(tmp_path: Path) -> None:
 
 def test_an_idle_actor_ticks_and_turns_its_loop(tmp_path: Path) -> None:
     desk = Desk(tmp_path, 0.01)
-    loops = desk.board.get("applier", Cell.LOOPS)
+    loops = desk.shm.get("applier", Cell.LOOPS)
 
     taken = [desk.take() for _ in range(4)]
 
     assert [type(message) for message in taken] == [Tick, Flush, Tick, Flush]
-    assert desk.board.get("applier", Cell.LOOPS) >= loops + 2
+    assert desk.shm.get("applier", Cell.LOOPS) >= loops + 2
     desk.close()
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import trouped.kv.machine
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from tests.support.kv.driver import MemoryDriver
 from trouped.actors.messages import Apply
 from trouped.actors.wire import codec
@@ -22,7 +22,7 @@ from trouped.kv.session import Sessions
 from trouped.kv.store import Kept, Session
 from trouped.transport.local.edge_faults import EdgeFaults, Rule
 from trouped.transport.local.streams import Links
-from trouped.transport.shm.table import Board
+from trouped.transport.shm.table import SharedTable
 
 SENT = 60
 MEMBERS = (0x8E9E05C52164694D, 0x91BC3C398FB3C146)
@@ -41,7 +41,7 @@ class Bench:
     """A raft node that sends entries over a lossy edge, and an applier that takes them."""
 
     def __init__(self, folder: Path, links: type[Links]) -> None:
-        self.board: Board = make_board(folder)
+        self.shm: SharedTable = make_shm(folder)
         self.index = 0
         self.sender = self._links(folder, Links, "raft-node", "applier", lambda _: 0)
         self.receiver = self._links(folder, links, "applier", "raft-node", lambda _: self.index)
@@ -51,7 +51,7 @@ class Bench:
 
     def _links(self, folder: Path, cls: type[Links], name: str, peer: str, have: Any) -> Links:
         return cls(
-            board=self.board,
+            shm=self.shm,
             name=name,
             incarnation=1,
             run_dir=folder,

@@ -12,7 +12,7 @@ import zmq
 from trouped.actors.messages import AppliedTo, Prune
 from trouped.actors.wire import codec
 from trouped.transport.local.streams import HELLO_NEW_STREAM_AFTER, Links, Welcome
-from trouped.transport.shm.table import Board, Cell, Edge
+from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 pytestmark = pytest.mark.thorough
 
@@ -22,13 +22,13 @@ class Troupe:
 
     def __init__(self, run_dir: Path) -> None:
         self.run_dir = run_dir
-        self.board = Board(run_dir / "board", create=["root", "applier", "compactor"])
+        self.shm = SharedTable(run_dir / "board", create=["root", "applier", "compactor"])
         self.now = 0.0
         self.opened: list[tuple[str, str, int]] = []
         self.open_links: list[Links] = []
 
     def start(self, name: str, incarnation: int, have: int = 0) -> Links:
-        self.board.set(name, Cell.INCARNATION, incarnation)
+        self.shm.set(name, Cell.INCARNATION, incarnation)
         other = "compactor" if name == "applier" else "applier"
 
         def welcome(receiver: str, peer_has: int) -> list[int]:
@@ -36,7 +36,7 @@ class Troupe:
             return [peer_has]
 
         links = Links(
-            board=self.board,
+            shm=self.shm,
             name=name,
             incarnation=incarnation,
             run_dir=self.run_dir,
@@ -89,8 +89,8 @@ def test_a_sender_says_nothing_before_the_receiver_has_said_hello(troupe: Troupe
     assert not applier.is_open("compactor")
     assert not applier.send("compactor", Prune(1, 0))
 
-    edge = troupe.board.edge("applier", "compactor")
-    assert troupe.board.words[edge + Edge.DROPPED] == 1
+    edge = troupe.shm.edge("applier", "compactor")
+    assert troupe.shm.slots[edge + Edge.DROPPED] == 1
 
 
 def test_hello_opens_a_stream_whose_first_message_is_welcome(troupe: Troupe) -> None:
@@ -111,12 +111,12 @@ def test_messages_arrive_in_order_and_depth_is_what_is_not_handled(troupe: Troup
 
     for rows in range(5):
         applier.send("compactor", Prune(rows, 0))
-    depth = troupe.board.depth("compactor")
+    depth = troupe.shm.depth("compactor")
     got = receive(compactor)
 
     assert depth == 5
     assert got == [Prune(rows, 0) for rows in range(5)]
-    assert troupe.board.depth("compactor") == 0
+    assert troupe.shm.depth("compactor") == 0
 
 
 def test_a_message_for_a_dead_receiver_never_reaches_its_successor(troupe: Troupe) -> None:
@@ -143,20 +143,20 @@ def test_what_a_dead_receiver_had_before_it_is_lost_and_no_depth(troupe: Troupe)
     dead.handled("applier")
     dead.handled("applier")
     dead.close()
-    before = troupe.board.depth("compactor")
+    before = troupe.shm.depth("compactor")
 
     successor = troupe.start("compactor", 2)
-    between = troupe.board.depth("compactor"), troupe.board.lost("applier", "compactor")
+    between = troupe.shm.depth("compactor"), troupe.shm.lost("applier", "compactor")
     applier.send("compactor", Prune(7, 0))  # into the dead stream: its sender has not heard yet
     meet(troupe, applier, successor)
     applier.send("compactor", Prune(99, 0))
 
     assert before == 5
     assert between == (0, 5)
-    assert troupe.board.lost("applier", "compactor") == 6
-    assert troupe.board.depth("compactor") == 1
+    assert troupe.shm.lost("applier", "compactor") == 6
+    assert troupe.shm.depth("compactor") == 1
     assert receive(successor) == [Prune(99, 0)]
-    assert troupe.board.depth("compactor") == 0
+    assert troupe.shm.depth("compactor") == 0
 
 
 def test_what_was_accepted_before_a_stream_ended_is_no_part_of_the_next(troupe: Troupe) -> None:
@@ -177,8 +177,8 @@ def test_what_was_accepted_before_a_stream_ended_is_no_part_of_the_next(troupe: 
         compactor.handled("applier")
 
     assert accepted == 3
-    assert troupe.board.depth("compactor") == 4
-    assert troupe.board.lost("applier", "compactor") == 0
+    assert troupe.shm.depth("compactor") == 4
+    assert troupe.shm.lost("applier", "compactor") == 0
 
 
 def test_what_a_dead_sender_sent_and_was_not_taken_is_lost(troupe: Troupe) -> None:
@@ -186,14 +186,14 @@ def test_what_a_dead_sender_sent_and_was_not_taken_is_lost(troupe: Troupe) -> No
     compactor = troupe.start("compactor", 1)
     meet(troupe, first, compactor)
     first.close()
-    edge = troupe.board.edge("applier", "compactor")
-    troupe.board.words[edge + Edge.SENT] += 4  # as if four had been in its pipe when it was killed
+    edge = troupe.shm.edge("applier", "compactor")
+    troupe.shm.slots[edge + Edge.SENT] += 4  # as if four had been in its pipe when it was killed
 
     second = troupe.start("applier", 2)
     meet(troupe, second, compactor)
 
-    assert troupe.board.depth("compactor") == 0
-    assert troupe.board.lost("applier", "compactor") == 4
+    assert troupe.shm.depth("compactor") == 0
+    assert troupe.shm.lost("applier", "compactor") == 4
 
 
 def test_a_gap_is_never_passed_over(troupe: Troupe, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -212,9 +212,9 @@ def test_a_gap_is_never_passed_over(troupe: Troupe, monkeypatch: pytest.MonkeyPa
     assert before == []
     assert after == [Welcome("applier", 1, [0])]
     assert receive(compactor) == [Prune(3, 0)]
-    edge = troupe.board.edge("applier", "compactor")
-    assert troupe.board.words[edge + Edge.GAPS] == 1
-    assert troupe.board.lost("applier", "compactor") == 3
+    edge = troupe.shm.edge("applier", "compactor")
+    assert troupe.shm.slots[edge + Edge.GAPS] == 1
+    assert troupe.shm.lost("applier", "compactor") == 3
 
 
 def test_a_restarted_sender_is_asked_for_a_new_stream(troupe: Troupe) -> None:
@@ -274,6 +274,6 @@ def test_a_full_edge_drops_and_counts_and_never_waits(troupe: Troupe) -> None:
     refused = next(n for n in range(200_000) if not applier.send("compactor", message))
 
     assert refused >= 1000
-    edge = troupe.board.edge("applier", "compactor")
-    assert troupe.board.words[edge + Edge.DROPPED] >= 1
+    edge = troupe.shm.edge("applier", "compactor")
+    assert troupe.shm.slots[edge + Edge.DROPPED] >= 1
     assert out.getsockopt(zmq.LINGER) == 0

@@ -9,8 +9,8 @@ import pytest
 from trouped.transport.peers.frame import (
     HEADER,
     PROTOCOL_VERSION,
+    MembershipStatus,
     Probe,
-    Standing,
     decode_header,
     decode_payloads,
     decode_probe,
@@ -67,11 +67,13 @@ def test_damaged_frames_never_raise() -> None:
 
 
 def test_a_newer_peers_longer_probe_is_understood_and_a_short_one_is_not() -> None:
-    probe = Probe(1 << 63, 0x030701, 0x030700, Standing.BOOTSTRAPPED)
+    probe = Probe(1 << 63, 0x030701, 0x030700, MembershipStatus.BOOTSTRAPPED)
     body = probe.encode()
 
     assert decode_probe(body + b"more") == probe
-    assert decode_probe(body[:16]) == probe._replace(standing=Standing.UNKNOWN)  # of an older one
+    assert decode_probe(body[:16]) == probe._replace(
+        standing=MembershipStatus.UNKNOWN
+    )  # of an older one
     assert decode_probe(body[:15]) is None
 
 

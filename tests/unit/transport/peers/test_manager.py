@@ -15,7 +15,7 @@ from tests.support.transport.peers_world import Proxy, World, free_ports, url
 from trouped.kv.version import VERSION
 from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.address import PeerBindError, PeerUrlError
-from trouped.transport.peers.frame import Reason, Standing, pack_version
+from trouped.transport.peers.frame import MembershipStatus, Reason, pack_version
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.zeromq.connection import CHANNELS
 
@@ -238,9 +238,9 @@ def test_a_peer_tells_whether_it_knows_a_member_as_one_that_has_been_up(tmp_path
         world.run(lambda: all(world[member_id].standing for member_id in (1, 2, 3)))
 
         assert [world[member_id].standing for member_id in (1, 2, 3)] == [
-            Standing.NEW,
-            Standing.BOOTSTRAPPED,
-            Standing.NEW,
+            MembershipStatus.NEW,
+            MembershipStatus.BOOTSTRAPPED,
+            MembershipStatus.NEW,
         ]
 
 

@@ -24,7 +24,7 @@ from trouped.supervisor.config.config import parse
 from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.zeromq.tls_tunnel import DoorSettings
+from trouped.transport.peers.zeromq.tls_tunnel import TunnelSettings
 
 pytestmark = pytest.mark.thorough
 
@@ -45,7 +45,7 @@ class SecureWorld(World):
         place = self.folder / str(number)
         place.mkdir(exist_ok=True)
         config = parse(["--data-dir=d", *self.flags[number]], {}).for_actors()
-        tls = DoorSettings(
+        tls = TunnelSettings(
             folder=place,
             security=PeerTls(config, Logger(self._log_fd, "transport")),
             descriptors=(self.listeners[number].fileno(),),

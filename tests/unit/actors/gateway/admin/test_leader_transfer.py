@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from tests.support.api.backend import Caller
 from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.messages import TransferLeader
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.kv.errors import NOT_LEADER, TIMEOUT_LEADER_TRANSFER
@@ -24,13 +24,13 @@ class Stage:
     """A leader's board, and what its raft node is ordered."""
 
     def __init__(self, folder: Path) -> None:
-        self._board = make_board(folder)
+        self._shm = make_shm(folder)
         self._set(RaftState.member_id, OWN)
         self.leads(OWN)
         self.ordered: list[TransferLeader] = []
         self.logged: list[str] = []
         self.transfers = Transfers(
-            MemberWords(self._board, -1),
+            SharedMemberStatus(self._shm, -1),
             self.ordered.append,
             lambda revision: b"",
             self,  # type: ignore[arg-type]
@@ -41,7 +41,7 @@ class Stage:
         self.logged.append(msg)
 
     def _set(self, word: Slot | int, value: int) -> None:
-        self._board.set("raft-node", cell_of(word), value)
+        self._shm.set("raft-node", cell_of(word), value)
 
     def leads(self, member: int) -> None:
         self._set(RaftState.leader, member)

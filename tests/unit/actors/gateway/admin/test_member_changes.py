@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_board, set_peer
+from tests.support.actors.boards import make_shm, set_peer
 from tests.support.api.backend import Caller
 from trouped.actors.gateway.admin.member_changes import READY_SECONDS, MemberChanges
 from trouped.actors.messages import ProposeChange
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.layout import PeerMetric
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.cluster import (
     Kind,
@@ -49,9 +49,9 @@ class Stage:
     def __init__(self, folder: Path) -> None:
         self.members = {id_: Member(id_, f"m{id_}", (f"http://{id_}:1",)) for id_ in (1, 2, 3)}
         self.past = Past({})
-        self.board = make_board(folder)
-        self.board.set("raft-node", RaftState.member_id.cell, 1)
-        self.board.set("raft-node", RaftState.committed_index.cell, 100)
+        self.shm = make_shm(folder)
+        self.shm.set("raft-node", RaftState.member_id.cell, 1)
+        self.shm.set("raft-node", RaftState.committed_index.cell, 100)
         for slot, member in enumerate((2, 3)):
             self.peer(slot, member)
         self.applied(1)
@@ -61,7 +61,7 @@ class Stage:
             self,  # type: ignore[arg-type]
             self.read,
             self.ordered.append,
-            MemberWords(self.board, -1),
+            SharedMemberStatus(self.shm, -1),
             lambda began: TIMEOUT,
             timeout=TIMEOUT_SECONDS,
             strict=True,
@@ -74,17 +74,17 @@ class Stage:
             PeerMetric.ACTIVE_SINCE_NS: since,
             PeerMetric.APPLIED_INDEX: index,
         }
-        set_peer(self.board, slot, words)
+        set_peer(self.shm, slot, words)
 
     def applied(self, index: int) -> None:
-        self.board.set("applier", ApplierState.applied_index.cell, index)
+        self.shm.set("applier", ApplierState.applied_index.cell, index)
 
     @contextmanager
     def view(self) -> Iterator[Any]:
         yield SimpleNamespace(
             members=lambda: list(self.members.values()),
             past=lambda: self.past,
-            applied_index=ApplierState(self.board).applied_index,
+            applied_index=ApplierState(self.shm).applied_index,
         )
 
     def read(self, call: Any, serve: Any) -> None:
@@ -117,7 +117,7 @@ class Stage:
     def carry_out(self, change: MemberChange) -> None:
         self.past = Past(self.past.removed, (*self.past.requests, change.request))
         change_members(self.members, change)
-        self.applied(self.board.get("applier", ApplierState.applied_index.cell) + 1)
+        self.applied(self.shm.get("applier", ApplierState.applied_index.cell) + 1)
 
 
 @pytest.fixture

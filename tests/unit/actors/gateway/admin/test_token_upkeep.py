@@ -16,7 +16,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.admin import token_upkeep
 from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep, deletion
 from trouped.actors.gateway.kv.proposals import Answer
-from trouped.api.auth.authenticator import Guard
+from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import KEEP_ALL, SimpleTokens, digest, new_letters
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.auth.management import decode_used, encode_token
@@ -82,7 +82,7 @@ class Gateway:
         self.booted = world.now - 7
         self.tokens = SimpleTokens(TTL)
         self.tokens.ages.wall_clock = lambda: EPOCH + world.now + self.skew
-        self.guard = Guard(self.tokens)
+        self.guard = Authenticator(self.tokens)
         self.file = AgesFile(self.data_dir, "gateway-0", world.log)
         self.upkeep = TokenUpkeep(self.guard, self.tokens, world.driver.reader, world, self.file)
         self.upkeep.restore(7, has_run=has_run)

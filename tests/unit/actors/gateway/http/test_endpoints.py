@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from trouped.actors.gateway.http.endpoints import MemberPages
 from trouped.actors.metrics.collector import MemberCollector
 from trouped.actors.metrics.health_counts import CheckCounts
 from trouped.actors.shared.layout import GatewayMetric
-from trouped.actors.shared.member_status import MemberWords
+from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import AlarmType
 from trouped.kv.errors import TIMEOUT
@@ -61,14 +61,14 @@ class Site:
     """The pages of a member; reads are served at once, or fail."""
 
     def __init__(self, folder: Path) -> None:
-        self.board = make_board(folder)
-        self.board.set("raft-node", RaftState.leader.cell, 7)
+        self.shm = make_shm(folder)
+        self.shm.set("raft-node", RaftState.leader.cell, 7)
         self.database = Database()
         self.linearizable_fails = False
         self.reads: list[bool] = []
         self.counted: list[int] = []
-        status = MemberWords(self.board, 2 << 30)
-        collector = MemberCollector(self.board, status, dict)
+        status = SharedMemberStatus(self.shm, 2 << 30)
+        collector = MemberCollector(self.shm, status, dict)
         reader: Any = self.database
         self.status = status
         self.routes = MemberPages(
@@ -77,7 +77,7 @@ class Site:
             status,
             lambda: collector,
             self.counted.append,
-            CheckCounts(self.board, "gateway-1"),
+            CheckCounts(self.shm, "gateway-1"),
         ).routes()
 
     def _read(self, call: Any, serve: Any, *, serializable: bool) -> None:
@@ -142,7 +142,7 @@ def test_a_healthy_member_says_so_and_counts_it(site: Site) -> None:
 
 
 def test_health_may_be_asked_without_a_quorum(site: Site) -> None:
-    site.board.set("raft-node", RaftState.leader.cell, 0)
+    site.shm.set("raft-node", RaftState.leader.cell, 0)
 
     alone = site.get("/health", serializable=["true"])
     together = site.get("/health")

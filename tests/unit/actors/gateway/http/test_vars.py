@@ -21,7 +21,7 @@ def test_a_raft_node_that_only_starts_is_told_of_as_one_that_does_not_answer(
 ) -> None:
     paper, stats = Paper(tmp_path), dict[str, Any]()
     for name in ("root", "raft-node"):
-        paper.board.set(name, Cell.PID, os.getpid())
+        paper.shm.set(name, Cell.PID, os.getpid())
     with pytest.raises(ObserveError):
         expvars(paper.view())  # nobody listens yet
 

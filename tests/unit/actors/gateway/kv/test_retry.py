@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_board
+from tests.support.actors.boards import make_shm
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.kv.proposals import Proposals
@@ -17,13 +17,13 @@ LATE = 0.6
 
 
 def test_an_applier_is_at_work_that_is_in_one_message_for_a_while(tmp_path: Path) -> None:
-    board = make_board(tmp_path)
-    board.set("applier", Cell.SINCE_NS, 10 * 10**9)
+    shm = make_shm(tmp_path)
+    shm.set("applier", Cell.SINCE_NS, 10 * 10**9)
 
-    idle = applier_is_at_work(ProcessState(board, "applier"), 20.0)
-    board.set("applier", Cell.TAG, 1)
-    soon = applier_is_at_work(ProcessState(board, "applier"), 10.0 + WORK_SECONDS / 2)
-    later = applier_is_at_work(ProcessState(board, "applier"), 10.0 + WORK_SECONDS)
+    idle = applier_is_at_work(ProcessState(shm, "applier"), 20.0)
+    shm.set("applier", Cell.TAG, 1)
+    soon = applier_is_at_work(ProcessState(shm, "applier"), 10.0 + WORK_SECONDS / 2)
+    later = applier_is_at_work(ProcessState(shm, "applier"), 10.0 + WORK_SECONDS)
 
     assert (idle, soon, later) == (False, False, True)
 

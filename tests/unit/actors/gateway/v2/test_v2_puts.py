@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.api.backend import Backend
-from trouped.actors.gateway.v2.routes import V2Door
+from trouped.actors.gateway.v2.routes import V2Routes
 from trouped.kv.errors import TIMEOUT
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.node import Action, Event, Node, encode_event
@@ -61,7 +61,7 @@ class Client:
         words = SimpleNamespace(applier=lambda word: 0, **READY | status)
         self.backend = Backend(status=words)
         nobody: Any = None
-        door = V2Door(self.backend, nobody, words, nobody, lambda word: None, unguarded=False)  # type: ignore[arg-type]
+        door = V2Routes(self.backend, nobody, words, nobody, lambda word: None, unguarded=False)  # type: ignore[arg-type]
         self._routes = HttpRoutes(origins=ANY_HOST)
         door.add_to(self._routes)
         self.took: list[bool] = []

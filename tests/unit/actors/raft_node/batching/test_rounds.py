@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from trouped.actors.raft_node.batching.reads import READS_ASKED_MAX, ReadsAsked
-from trouped.actors.raft_node.batching.rounds import HOLD_SECONDS, Intake, Rounds
+from trouped.actors.raft_node.batching.rounds import HOLD_SECONDS, RequestBatcher, Rounds
 from trouped.actors.runtime.batch_window import WAIT_SECONDS_MAX
 from trouped.kv.batch import Op, batch_name, encode_batch
 from trouped.raft.errors import ProposalDroppedError
@@ -86,7 +86,7 @@ class Desk:
         self.reminders = 0
         self.spacing = 0.0
         cpu: Any = self
-        self.intake = Intake(node, outbox, core.step, self.remind, cpu)
+        self.intake = RequestBatcher(node, outbox, core.step, self.remind, cpu)
         self.proposals, self.reads = self.intake.proposals, self.intake.reads
 
     def look(self, now: float) -> None:
@@ -127,16 +127,16 @@ def test_a_leader_waits_for_those_whose_round_is_over_to_ask_again() -> None:
     desk = Desk(Core())
     desk.intake.forwarded(prop(2, b"a" * 8, b"b" * 8), NOW)
     desk.proposals.add(b"c" * 8)
-    assert desk.intake.take_up(NOW) == (0, inf)
+    assert desk.intake.submit_pending(NOW) == (0, inf)
     desk.core.committed = 8
     answered = NOW + 0.25
     desk.proposals.add(b"d" * 8)
-    assert desk.intake.take_up(answered) == (0, answered + WAIT_SECONDS_MAX)
+    assert desk.intake.submit_pending(answered) == (0, answered + WAIT_SECONDS_MAX)
     desk.intake.forwarded(prop(2, b"e" * 8), answered)
-    assert desk.intake.take_up(answered) == (0, answered + WAIT_SECONDS_MAX)
+    assert desk.intake.submit_pending(answered) == (0, answered + WAIT_SECONDS_MAX)
 
     desk.intake.forwarded(prop(3, b"f" * 8), answered)
-    assert desk.intake.take_up(answered) == (0, inf)
+    assert desk.intake.submit_pending(answered) == (0, inf)
 
     assert desk.core.proposed == [b"c" * 8, b"d" * 8]
     assert desk.core.stepped == [prop(2, b"a" * 8, b"b" * 8), prop(2, b"e" * 8), prop(3, b"f" * 8)]
@@ -146,13 +146,13 @@ def test_a_leader_does_not_wait_for_them_for_long() -> None:
     desk = Desk(Core())
     for data in (b"a" * 8, b"b" * 8):
         desk.proposals.add(data)
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
     desk.core.committed = 7
     desk.proposals.add(b"c" * 8)
-    _, due = desk.intake.take_up(LATE)
+    _, due = desk.intake.submit_pending(LATE)
     assert LATE < due <= LATE + WAIT_SECONDS_MAX
 
-    assert desk.intake.take_up(due) == (0, inf)
+    assert desk.intake.submit_pending(due) == (0, inf)
 
     assert desk.core.proposed == [b"a" * 8, b"b" * 8, b"c" * 8]
 
@@ -160,25 +160,25 @@ def test_a_leader_does_not_wait_for_them_for_long() -> None:
 def test_a_leader_waits_for_most_of_what_a_round_carried() -> None:
     desk = Desk(Core())
     desk.proposals.add(b"a" * 80)
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
     desk.core.committed = 6
     desk.proposals.add(b"b" * 69)
-    assert desk.intake.take_up(LATE)[1] > LATE
+    assert desk.intake.submit_pending(LATE)[1] > LATE
 
     desk.proposals.add(b"b")
-    assert desk.intake.take_up(LATE) == (0, inf)
+    assert desk.intake.submit_pending(LATE) == (0, inf)
 
 
 def test_rounds_that_are_not_waited_for_are_owed_together() -> None:
     desk = Desk(Core())
     desk.proposals.add(b"a" * 8)
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
     desk.proposals.add(b"b" * 8)
-    assert desk.intake.take_up(LATE) == (0, inf), "the first takes too long"
+    assert desk.intake.submit_pending(LATE) == (0, inf), "the first takes too long"
     desk.core.committed = 7
     desk.proposals.add(b"c" * 8)
 
-    assert desk.intake.take_up(LATE + 0.25) == (0, LATE + 0.25 + WAIT_SECONDS_MAX)
+    assert desk.intake.submit_pending(LATE + 0.25) == (0, LATE + 0.25 + WAIT_SECONDS_MAX)
 
 
 def test_the_only_voter_takes_up_at_once_what_comes() -> None:
@@ -187,7 +187,7 @@ def test_the_only_voter_takes_up_at_once_what_comes() -> None:
     desk.core.singleton = 1
     for data in (b"a", b"b", b"c"):
         desk.proposals.add(data)
-        assert desk.intake.take_up(NOW) == (0, inf)
+        assert desk.intake.submit_pending(NOW) == (0, inf)
 
     assert desk.core.proposed == [b"a", b"b", b"c"]
 
@@ -195,16 +195,16 @@ def test_the_only_voter_takes_up_at_once_what_comes() -> None:
 def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> None:
     desk = Desk(Core())
     desk.proposals.add(b"a")
-    assert desk.intake.take_up(NOW) == (0, inf)
+    assert desk.intake.submit_pending(NOW) == (0, inf)
     desk.proposals.add(b"b")
     desk.intake.forwarded(prop(2, b"c", b"d"), SOON)
 
-    assert desk.intake.take_up(SOON) == (0, LATE)
+    assert desk.intake.submit_pending(SOON) == (0, LATE)
     assert desk.intake.has_work
     assert desk.core.proposed == [b"a"]
 
     desk.core.committed = 6
-    assert desk.intake.take_up(SOON) == (0, inf)
+    assert desk.intake.submit_pending(SOON) == (0, inf)
 
     assert desk.core.stepped == [prop(2, b"c", b"d")]
     assert desk.core.proposed == [b"a", b"b"]
@@ -216,10 +216,10 @@ def test_proposals_wait_for_the_commit_of_those_before_and_leave_together() -> N
 def test_a_commit_that_does_not_come_holds_nobody_up_for_long() -> None:
     desk = Desk(Core())
     desk.proposals.add(b"a")
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
     desk.proposals.add(b"b")
 
-    assert desk.intake.take_up(LATE) == (0, inf)
+    assert desk.intake.submit_pending(LATE) == (0, inf)
 
     assert desk.core.proposed == [b"a", b"b"]
 
@@ -227,17 +227,17 @@ def test_a_commit_that_does_not_come_holds_nobody_up_for_long() -> None:
 def test_reads_wait_for_the_confirmation_under_way_and_entries_do_not() -> None:
     desk = Desk(Core())
     desk.reads.note("gateway-0", 1)
-    assert desk.intake.take_up(NOW) == (0, inf)
+    assert desk.intake.submit_pending(NOW) == (0, inf)
     desk.reads.note("gateway-0", 2)
     desk.intake.forwarded(MsgReadIndex(1, 3, 2, b"theirs"), SOON)
     desk.proposals.add(b"a")
 
-    assert desk.intake.take_up(SOON) == (0, LATE)
+    assert desk.intake.submit_pending(SOON) == (0, LATE)
     assert desk.core.asked == 1
     assert desk.core.proposed == [b"a"]
 
     desk.core.confirmed = 1
-    assert desk.intake.take_up(SOON) == (0, inf)
+    assert desk.intake.submit_pending(SOON) == (0, inf)
 
     assert desk.core.asked == 3
     assert not desk.intake.has_work
@@ -246,19 +246,19 @@ def test_reads_wait_for_the_confirmation_under_way_and_entries_do_not() -> None:
 def test_a_read_that_needs_no_round_is_answered_at_once_and_after_our_own() -> None:
     desk = Desk(Core())
     desk.reads.note("gateway-0", 1)
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
     request = MsgReadIndex(1, 3, 0, b"theirs", follows=2)
     desk.intake.forwarded(request, SOON)
 
     assert desk.intake.has_work
-    assert desk.intake.take_up(SOON) == (0, inf), "it does not wait for our round"
+    assert desk.intake.submit_pending(SOON) == (0, inf), "it does not wait for our round"
     assert desk.core.stepped == [request]
 
     desk.core.confirmed = 2
     desk.reads.note("gateway-0", 2)
     desk.intake.forwarded(request, LATE)
     desk.core.stepped.clear()
-    desk.intake.take_up(LATE)
+    desk.intake.submit_pending(LATE)
     assert desk.core.contexts_at_step == 2, "our own read is asked first, so the answer tells of it"
     assert desk.asks_at == []
 
@@ -277,7 +277,7 @@ def test_who_does_not_lead_passes_proposals_on_at_once() -> None:
     for data in (b"a", b"b"):
         desk.proposals.add(data)
         desk.intake.forwarded(prop(2, data), NOW)
-        assert desk.intake.take_up(NOW) == (0, inf)
+        assert desk.intake.submit_pending(NOW) == (0, inf)
 
     assert desk.core.proposed == [b"a", b"b"]
     assert desk.core.stepped == [prop(2, b"a"), prop(2, b"b")]
@@ -287,26 +287,26 @@ def test_who_does_not_lead_passes_proposals_on_at_once() -> None:
 def test_who_does_not_lead_asks_for_one_read_index_at_a_time() -> None:
     desk = Desk(Core(leads=False))
     desk.reads.note("gateway-0", 1)
-    assert desk.intake.take_up(NOW) == (0, inf)
+    assert desk.intake.submit_pending(NOW) == (0, inf)
     (context,) = desk.core.contexts
     desk.reads.note("gateway-0", 2)
     desk.reads.note("gateway-1", 1)
 
-    assert desk.intake.take_up(SOON) == (0, LATE)
+    assert desk.intake.submit_pending(SOON) == (0, LATE)
     assert desk.core.contexts == [context]
 
     assert desk.reads.answered(context) == {"gateway-0": 1}
-    assert desk.intake.take_up(SOON) == (0, inf)
+    assert desk.intake.submit_pending(SOON) == (0, inf)
     assert desk.reads.answered(desk.core.contexts[1]) == {"gateway-0": 2, "gateway-1": 1}
 
 
 def test_a_leader_that_does_not_answer_is_asked_again() -> None:
     desk = Desk(Core(leads=False))
     desk.reads.note("gateway-0", 1)
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
     desk.reads.note("gateway-0", 2)
 
-    desk.intake.take_up(LATE)
+    desk.intake.submit_pending(LATE)
 
     assert len(desk.core.contexts) == 2
 
@@ -315,7 +315,7 @@ def test_without_a_leader_proposals_wait() -> None:
     desk = Desk(Core(leads=False, refuses=True))
     desk.proposals.add(b"a")
 
-    assert desk.intake.take_up(NOW) == (0, inf)
+    assert desk.intake.submit_pending(NOW) == (0, inf)
 
     assert desk.intake.has_work
 
@@ -363,7 +363,7 @@ def test_a_leader_leaves_out_what_its_log_holds_and_has_not_applied() -> None:
         desk.proposals.add(data)
     desk.intake.forwarded(prop(4, batch(3), batch(4), batch(4)), NOW)
     desk.intake.forwarded(prop(5, batch(4)), NOW)
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
 
     assert core.proposed == [batch(1), batch(3), batch(2, session=7)]
     assert core.stepped == [prop(4, batch(4))]
@@ -377,20 +377,20 @@ def test_what_was_applied_or_lost_with_a_leadership_is_no_copy() -> None:
     desk = Desk(core)
     desk.proposals.add(batch(1))
     desk.proposals.add(batch(2))
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
     del core.held[-1]  # another leader had something else there
     core.held.append(Entry(3, core.last, b""))
     core.applied, core.term, core.committed = 6, 4, core.last
 
     desk.proposals.add(batch(1))
     desk.proposals.add(batch(2))
-    desk.intake.take_up(LATE)
+    desk.intake.submit_pending(LATE)
 
     assert core.proposed == [batch(1), batch(2)] * 2
     core.applied = core.committed = core.last
     desk.proposals.add(batch(3))
-    _, due = desk.intake.take_up(2 * LATE)  # waits for two to ask again
-    desk.intake.take_up(due)
+    _, due = desk.intake.submit_pending(2 * LATE)  # waits for two to ask again
+    desk.intake.submit_pending(due)
     desk.intake.copies.look(desk.core.raft)  # type: ignore[arg-type]
     assert len(desk.intake.copies) == 1
     assert desk.intake.copies.dropped == 0
@@ -404,7 +404,7 @@ def test_a_member_that_does_not_lead_leaves_nothing_out() -> None:
 
     desk.proposals.add(batch(1))
     desk.intake.forwarded(prop(4, batch(1)), NOW)
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
 
     assert core.proposed == [batch(1)]
     assert core.stepped == [prop(4, batch(1))]
@@ -425,6 +425,6 @@ def test_expiries_have_no_session_and_are_all_proposed() -> None:
     core.append([batch(0, session=0)])
 
     desk.proposals.add(batch(0, session=0), urgent=True)
-    desk.intake.take_up(NOW)
+    desk.intake.submit_pending(NOW)
 
     assert core.proposed == [batch(0, session=0)]

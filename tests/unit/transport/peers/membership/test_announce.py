@@ -10,9 +10,9 @@ import pytest
 
 from tests.support.transport.peers_auth import make_keys
 from tests.support.transport.peers_world import World
-from trouped.transport.peers.frame import Reason, Standing
+from trouped.transport.peers.frame import MembershipStatus, Reason
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.membership.announce import Introduction, Invitation, Question
+from trouped.transport.peers.membership.announce import JoinInfo, MemberAnnouncement, Question
 from trouped.transport.peers.peer import PeerMember
 
 pytestmark = pytest.mark.thorough
@@ -41,7 +41,7 @@ def test_members_that_know_each_other_pass_over_introductions(tmp_path: Path) ->
     ],
 )
 def test_what_is_no_introduction_is_a_value_error(payload: bytes) -> None:
-    for kind in (Introduction, Question):
+    for kind in (MemberAnnouncement, Question):
         with pytest.raises(ValueError):  # noqa: PT011 - msgpack's own have no text
             kind.decode(payload)
 
@@ -49,16 +49,16 @@ def test_what_is_no_introduction_is_a_value_error(payload: bytes) -> None:
 def test_what_older_releases_say_is_understood() -> None:
     old = msgpack.packb((5, [(1, "m1", ["http://a:1"], True)]))
 
-    assert Introduction.decode(old) == Introduction(
+    assert MemberAnnouncement.decode(old) == MemberAnnouncement(
         5, (PeerMember(1, "m1", ("http://a:1",), bootstrapped=True),)
     )
 
 
 def test_an_invitation_of_an_older_release_names_nobody() -> None:
-    told = Invitation(5, 7, (PeerMember(1, "m1", ("http://a:1",)),))
+    told = JoinInfo(5, 7, (PeerMember(1, "m1", ("http://a:1",)),))
 
-    assert Invitation.decode(told.encode()) == told
-    assert Invitation.decode(msgpack.packb((5, 7))) == Invitation(5, 7)
+    assert JoinInfo.decode(told.encode()) == told
+    assert JoinInfo.decode(msgpack.packb((5, 7))) == JoinInfo(5, 7)
 
 
 def test_the_path_of_a_socket_is_dialled_by_who_has_one() -> None:
@@ -76,7 +76,7 @@ def test_a_removed_member_that_still_speaks_is_told_so(tmp_path: Path) -> None:
         world[1].set_members(world.members[:2], {former.id: former.urls})
         world[2].set_members(world.members[:2], {former.id: former.urls})
 
-        seconds = world.run(lambda: world[3].standing == Standing.REMOVED)
+        seconds = world.run(lambda: world[3].standing == MembershipStatus.REMOVED)
         waited = world.waited
         world[3].send([1], [Lane.CONTROL], [b"vote"])
         world.run_for(0.2)
@@ -84,7 +84,7 @@ def test_a_removed_member_that_still_speaks_is_told_so(tmp_path: Path) -> None:
         assert seconds < 1.0 + waited
         assert world[1].rejected[Reason.SENDER]
         assert not world[1].received.payloads
-        assert world[1].standing != Standing.REMOVED
+        assert world[1].standing != MembershipStatus.REMOVED
 
 
 def test_a_removed_member_is_told_by_who_has_its_peers_address_now(tmp_path: Path) -> None:
@@ -93,7 +93,7 @@ def test_a_removed_member_is_told_by_who_has_its_peers_address_now(tmp_path: Pat
         heir = PeerMember(7, "heir", world.members[0].urls)
         world[1].set_members([heir], {2: world.members[1].urls})
 
-        world.run(lambda: world[2].standing == Standing.REMOVED)
+        world.run(lambda: world[2].standing == MembershipStatus.REMOVED)
 
 
 @pytest.mark.parametrize("heir", [(), ("m3",)])
@@ -108,7 +108,7 @@ def test_with_keys_a_removed_member_is_told_whoever_has_its_name(
         for number in (1, 2):
             world[number].set_members(left, {former.id: former.urls})
 
-        world.run(lambda: world[3].standing == Standing.REMOVED)
+        world.run(lambda: world[3].standing == MembershipStatus.REMOVED)
 
 
 def test_who_is_not_listed_says_who_it_is(tmp_path: Path) -> None:
@@ -137,5 +137,5 @@ def test_a_member_is_new_only_if_nobody_knows_better(tmp_path: Path) -> None:
         world.start(2).set_members([first, second, third])
         world.run(lambda: world[3].standing)
 
-        assert alone == Standing.UNKNOWN
-        assert world[3].standing == Standing.BOOTSTRAPPED
+        assert alone == MembershipStatus.UNKNOWN
+        assert world[3].standing == MembershipStatus.BOOTSTRAPPED

@@ -18,8 +18,8 @@ from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.manager import PeerSettings
 from trouped.transport.peers.membership import query as inquiry_module
-from trouped.transport.peers.membership.announce import Introduction
-from trouped.transport.peers.membership.query import Heard, Inquiry, Patience, ask
+from trouped.transport.peers.membership.announce import MemberAnnouncement
+from trouped.transport.peers.membership.query import Heard, MemberQuery, Patience, ask
 from trouped.transport.peers.peer import PeerMember
 from trouped.transport.peers.zeromq.curve import Keys
 
@@ -37,20 +37,20 @@ def newcomer(
     keys: Keys | None = None,
     patience: Patience = PATIENCE,
     own_url: str = "",
-) -> Iterator[Inquiry]:
+) -> Iterator[MemberQuery]:
     """Ask all members of a world, from a place that none of them has."""
     if others is None:
         others = {member.name: member.urls for member in world.members}
     place = url(free_ports(1)[0])
     settings = PeerSettings(0, 0, urls=(place,), keys=keys)
-    asking = Inquiry(settings, others, [own_url or place], patience, world.loop, LOG)
+    asking = MemberQuery(settings, others, [own_url or place], patience, world.loop, LOG)
     try:
         yield asking
     finally:
         asking.close()
 
 
-def finish(world: World, asking: Inquiry) -> float:
+def finish(world: World, asking: MemberQuery) -> float:
     return world.run(lambda: asking.look(time.monotonic()))
 
 
@@ -62,7 +62,7 @@ def test_who_asks_is_told_who_the_members_are(tmp_path: Path) -> None:
 
         finish(world, asking)
 
-        expected = Introduction(7, (first, *world.members[1:]), 0x30700)
+        expected = MemberAnnouncement(7, (first, *world.members[1:]), 0x30700)
         assert asking.outcome().heard == Heard(expected, CLUSTER)
         assert not any(map(any, (peers.rejected for peers in world.peers.values())))
 
@@ -162,9 +162,9 @@ def _at(
     own: PeerMember,
     others: Mapping[str, Sequence[str]],
     keys: Keys | None = None,
-) -> Iterator[Inquiry]:
+) -> Iterator[MemberQuery]:
     settings = PeerSettings(0, 0, urls=own.urls, keys=keys)
-    opened = Inquiry(settings, others, own.urls, PATIENCE, world.loop, LOG)
+    opened = MemberQuery(settings, others, own.urls, PATIENCE, world.loop, LOG)
     try:
         yield opened
     finally:
