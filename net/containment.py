@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from trouped.base.redaction import redact_bytes
 from trouped.kv.errors import Code, EtcdError, Status
 
 INTERNAL_ERROR: Final = Status(0, Code.INTERNAL, "trouped: internal error, see the server's log")
@@ -54,7 +55,7 @@ class Containment:
             return
         self._log(
             LOG_MESSAGE,
-            error=f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX],
+            error=redact_bytes(f"{type(error).__name__}: {error}")[:ERROR_CHARACTERS_MAX],
             stack="".join(traceback.format_tb(error.__traceback__, -STACK_FRAMES_MAX)),
             suppressed=self._suppressed,
         )
@@ -73,7 +74,14 @@ def install(containment: Containment | None) -> None:
 
 def contain(error: Exception) -> None:
     """Report an unexpected exception, or raise it again if it must crash the process."""
-    if _installed is None or _installed.is_fatal(error):
+    if _installed is not None and _installed.is_fatal(error):
+        raise error
+    report(error)
+
+
+def report(error: Exception) -> None:
+    """Report an exception of code that only observes, and so is never fatal. Any thread may."""
+    if _installed is None:
         raise error
     _installed.report(error)
 
