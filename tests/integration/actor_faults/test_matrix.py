@@ -212,6 +212,6 @@ def test_the_table_shows_the_declared_beside_the_measured() -> None:
 
 def test_the_guide_tells_what_is_declared() -> None:
     """If not: put what `summary()` returns between the two marks."""
-    guide = (Path(__file__).parents[3] / "docs" / "breaking.md").read_text()
+    guide = (Path(__file__).parents[3] / "docs" / "fault-injection.md").read_text()
 
     assert f"<!-- declared -->\n{summary()}<!-- /declared -->\n" in guide

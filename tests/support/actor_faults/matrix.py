@@ -4,7 +4,7 @@
 
 Runs on a member of its own and prints a line for each run of a cell, then the table: the class of
 the slowest call of clients that retry nothing, and how much slower it was than usual. Exit code 1
-if a cell is not what tests.isolation.declared says, in two of three runs. docs/breaking.md has what
+if a cell is not what tests.isolation.declared says, in two of three runs. docs/fault-injection.md has what
 is declared, in short.
 """
 
