@@ -1,6 +1,6 @@
 """What members show each other by TLS: etcd's flags, and the checks of certificates.
 
-Files are checked before each handshake, as those for clients are (net/tls/certificates.py). The rules
+Files are checked before each handshake, as for clients (net/tls/certificates.py). The rules
 for plaintext are in plaintext_fallback.py.
 """
 
@@ -30,8 +30,9 @@ from trouped.net.tls.certificates import (
 )
 from trouped.net.tls.handshake_errors import reason_of
 from trouped.transport.local.log import Logger
+from trouped.transport.peers.security import DISCONNECT_ERRORS
 from trouped.transport.peers.tcp.connection import RefusedError
-from trouped.transport.peers.zeromq.tls_tunnel import ENDED, TunnelSettings
+from trouped.transport.peers.zeromq.tls_tunnel import TunnelSettings
 
 
 def sort_listeners(
@@ -158,10 +159,10 @@ class PeerTls:
 
     def reason(self, error: OSError) -> str:
         """Say in words why TLS has failed; "" if the connection has only ended."""
-        is_refusal = isinstance(error, ssl.SSLError) and not isinstance(error, ENDED)
+        is_refusal = isinstance(error, ssl.SSLError) and not isinstance(error, DISCONNECT_ERRORS)
         return reason_of(error) if is_refusal else ""
 
-    def page(self, head: bytes) -> bytes:
+    def http_response(self, head: bytes) -> bytes:
         """Return the answer to an HTTP request."""
         return self.pages.answer(head)
 
@@ -172,7 +173,7 @@ def tunnel_settings(
     """Return how a member speaks TLS; `secure` are the sockets on which it listens for it."""
     is_unsafe = config.unsafe_peer_plaintext
     return TunnelSettings(
-        folder=folder,
+        socket_dir=folder,
         security=tls,
         descriptors=secure,
         plaintext=is_unsafe or may_fall_back(data_dir),

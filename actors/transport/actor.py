@@ -57,7 +57,7 @@ from trouped.transport.peers.frame import Reason, pack_version
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received
 from trouped.transport.peers.tcp.connection import Place
-from trouped.transport.peers.zeromq.connection import Timing
+from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.curve import Keys
 from trouped.transport.shm.table import slots_of
 

@@ -21,6 +21,10 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+GREETING: Final = b"tpd\x01"
+"""The first bytes of a direct connection between raft nodes; the peer port routes by them."""
+ZMTP_FIRST_BYTE: Final = b"\xff"
+"""The first byte of every ZeroMQ connection."""
 MAGIC: Final = b"tp"
 PROTOCOL_VERSION: Final = 1
 HEADER: Final = struct.Struct("<2sBBIQQQQQ")

@@ -52,7 +52,7 @@ from trouped.transport.peers.frame import (
     decode_probe,
     pack_version,
 )
-from trouped.transport.peers.lanes import Lane
+from trouped.transport.peers.lanes import CHANNELS, Lane
 from trouped.transport.peers.membership.announce import (
     MemberAnnouncement,
     Question,
@@ -67,7 +67,7 @@ from trouped.transport.peers.plaintext_policy import (
     reaches_plaintext_peer,
 )
 from trouped.transport.peers.tcp.connection import Place
-from trouped.transport.peers.zeromq.connection import CHANNELS, Connection, Context, Poll
+from trouped.transport.peers.zeromq.connection import Connection, Context, Poll
 from trouped.transport.peers.zeromq.listener import LOG_SECONDS, Listener, PeerSettings, open_door
 
 __all__ = ["PeerMember", "PeerSettings", "Peers", "Received"]
@@ -242,12 +242,16 @@ class Peers:
         """Whether this member listens by TLS and will not accept plaintext there again."""
         door = self._door
         listens = self.settings.tls is not None and bool(self.settings.tls.descriptors)
-        return listens and door is not None and not (door.plaintext or self._accepts_http_peers)
+        return (
+            listens
+            and door is not None
+            and not (door.fallback.is_enabled or self._accepts_http_peers)
+        )
 
     def end_fallback(self) -> None:
         """Stop falling back to plaintext: no member runs release 0.1."""
         if self._door is not None:
-            self._door.plaintext = False
+            self._door.fallback.is_enabled = False
 
     def _limit_plaintext(self) -> None:
         """Allow no more plaintext than the listed members need now."""
@@ -255,9 +259,9 @@ class Peers:
         if tls is None or door is None or tls.keeps_plaintext or not self._introduction:
             return
         links = [link for member_id, link in self.links.items() if member_id in self._listed]
-        door.plaintext = door.plaintext and may_be_first_release(links)
+        door.fallback.is_enabled = door.fallback.is_enabled and may_be_first_release(links)
         self._accepts_http_peers = self._accepts_http_peers and lists_plaintext_peer(links)
-        door.has_http_peer = self._accepts_http_peers and reaches_plaintext_peer(links)
+        door.fallback.has_http_peer = self._accepts_http_peers and reaches_plaintext_peer(links)
 
     # ---- sending ----
 

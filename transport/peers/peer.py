@@ -10,14 +10,9 @@ from urllib.parse import urlsplit
 from trouped.base.records import frozen
 from trouped.transport.peers.address import Resolver
 from trouped.transport.peers.frame import MembershipStatus, unpack_version
+from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.tcp.connection import Place
-from trouped.transport.peers.zeromq.connection import (
-    CHANNELS,
-    Connection,
-    Target,
-    next_target,
-    targets_of,
-)
+from trouped.transport.peers.zeromq.connection import Connection, Target, next_target, targets_of
 from trouped.transport.peers.zeromq.curve import Keys
 
 SESSIONS_MAX: Final = 64

@@ -21,8 +21,8 @@ from tests.support.retry import retry_if_starved
 from tests.support.stopwatch import Stopwatch
 from tests.support.timing import check_no_errors, timing_checks
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
+from trouped.transport.peers.frame import GREETING as DIRECT_GREETING
 from trouped.transport.peers.frame import encode_frame
-from trouped.transport.peers.tcp import connection
 
 pytestmark = pytest.mark.e2e
 
@@ -63,21 +63,21 @@ def huge_frame(chance: Random) -> bytes:
 
 
 def raft_node_that_is_silent(_: Random) -> bytes:
-    return connection.GREETING
+    return DIRECT_GREETING
 
 
 def raft_node_with_garbage(chance: Random) -> bytes:
-    return connection.GREETING + random_bytes(chance)
+    return DIRECT_GREETING + random_bytes(chance)
 
 
 def raft_node_with_a_huge_frame(chance: Random) -> bytes:
-    return connection.GREETING + (400 << 20).to_bytes(4, "little") + chance.randbytes(65536)
+    return DIRECT_GREETING + (400 << 20).to_bytes(4, "little") + chance.randbytes(65536)
 
 
 def raft_node_of_another_cluster(chance: Random) -> bytes:
     route = (chance.getrandbits(64), 1, 2, 3)
     frames = [encode_frame(0, route, 1, []), encode_frame(0, route, 2, [random_bytes(chance)])]
-    return connection.GREETING + b"".join(len(one).to_bytes(4, "little") + one for one in frames)
+    return DIRECT_GREETING + b"".join(len(one).to_bytes(4, "little") + one for one in frames)
 
 
 ATTACKS: tuple[Callable[[Random], bytes], ...] = (

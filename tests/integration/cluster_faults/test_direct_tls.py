@@ -14,10 +14,10 @@ import pytest
 from tests.support.certificates import Authority, Pair
 from tests.support.cluster_faults.direct_links import wait_joined
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
-from trouped.transport.peers.frame import encode_frame
+from trouped.transport.peers.frame import GREETING, encode_frame
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.reject_log import GUEST_REFUSED
-from trouped.transport.peers.tcp.connection import GREETING, TAKEN
+from trouped.transport.peers.tcp.connection import TAKEN
 
 pytestmark = pytest.mark.e2e
 

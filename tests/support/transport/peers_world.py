@@ -17,7 +17,7 @@ from trouped.pytest_trouped.member import free_port
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received
 from trouped.transport.peers.poll_loop import PollLoop
-from trouped.transport.peers.zeromq.connection import Timing
+from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.curve import Keys
 
 CLUSTER: Final = 0xC1

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 from trouped.base.records import frozen
 from trouped.transport.peers.address import Resolver
+from trouped.transport.peers.lanes import CHANNELS
+from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.connection import (
-    CHANNELS,
     Connection,
     Context,
     Poll,
-    Timing,
     next_target,
     targets_of,
 )

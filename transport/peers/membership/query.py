@@ -42,10 +42,11 @@ from trouped.transport.peers.frame import (
     decode_header,
     decode_payloads,
 )
+from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.membership.announce import STRANGERS_MAX, MemberAnnouncement, Question
 from trouped.transport.peers.membership.one_shot import OneShotSender, Word
 from trouped.transport.peers.poll_loop import PollLoop
-from trouped.transport.peers.zeromq.connection import CHANNELS, Connection, Context, Poll, Target
+from trouped.transport.peers.zeromq.connection import Connection, Context, Poll, Target
 from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_door
 
 TURN_SECONDS: Final = 0.02

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.records import frozen
+from trouped.transport.peers.frame import GREETING as GREETING
 from trouped.transport.peers.frame import (
     HEADER,
     PROTOCOL_VERSION,
@@ -29,10 +30,9 @@ from trouped.transport.peers.frame import (
     decode_payloads,
     encode_frame,
 )
+from trouped.transport.peers.lanes import CHANNELS, Channel
 from trouped.transport.peers.outbox import Outbox
-from trouped.transport.peers.zeromq.connection import CHANNELS, Channel
 
-GREETING: Final = b"tpd\x01"
 TAKEN: Final = b"\x01"
 SOCKET_NAME: Final = "raft-node.in"
 """Where in the run directory a raft node is handed the sockets that are for it."""

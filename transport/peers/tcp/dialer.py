@@ -17,19 +17,20 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
 from trouped.base.records import frozen
+from trouped.transport.peers.frame import GREETING
+from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.reject_log import GUEST_REFUSED, PEER_REFUSED, RefusalLog, remote_of
 from trouped.transport.peers.tcp.connection import (
-    GREETING,
     Inbound,
     Outbound,
     Place,
     RefusedError,
     inbox_path,
 )
-from trouped.transport.peers.zeromq.connection import CHANNELS, Timing
+from trouped.transport.peers.timing import Timing
 
 if TYPE_CHECKING:
-    from trouped.transport.peers.zeromq.tls_tunnel import Security
+    from trouped.transport.peers.security import Security
 
 GUESTS_MAX: Final = 64
 

@@ -18,7 +18,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from trouped.transport.peers.tcp.connection import GREETING, hand_over
+from trouped.transport.peers.frame import GREETING
+from trouped.transport.peers.tcp.connection import hand_over
 from trouped.transport.peers.zeromq.connection import Poll
 from trouped.transport.peers.zeromq.relay import NO_ROOM, Pair, SocketRelay
 

@@ -7,7 +7,7 @@ bytes and in time. A connection that ends takes what libzmq held with it; raft i
 
 The monitor tells when a connection is up (its handshake is done), when it ended and when a try
 failed. Every try goes to one target; after a few failures the next one is tried. To a target by TLS
-it goes through the door (tls_tunnel.py), which takes every connection and ends it if nobody is there.
+it goes through the door (tls_tunnel.py), which accepts every connection.
 
 On an overloaded machine the liveness check times out although the peer lives, and over TLS every
 new connection adds a handshake to the load. So a TLS connection that ends soon after it came up is
@@ -27,11 +27,15 @@ import zmq
 from trouped.base.records import frozen
 from trouped.transport.peers.address import Resolver, endpoint, is_secure, split_urls
 from trouped.transport.peers.frame import encode_frame
+from trouped.transport.peers.lanes import CHANNELS as CHANNELS
+from trouped.transport.peers.lanes import Channel
 from trouped.transport.peers.outbox import Outbox
+from trouped.transport.peers.timing import Timing as Timing
 from trouped.transport.peers.zeromq.curve import Keys
 
 if TYPE_CHECKING:
-    from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel, TunnelRoute
+    from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel
+    from trouped.transport.peers.zeromq.tunnel_outbound import TunnelRoute
 
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 TRIES_PER_TARGET: Final = 2
@@ -51,59 +55,6 @@ _EVENTS: Final = (
     | zmq.EVENT_DISCONNECTED
     | zmq.EVENT_HANDSHAKE_SUCCEEDED
     | _HANDSHAKE_FAILED
-)
-
-
-@frozen
-class Timing:
-    """What all times of links derive from: --heartbeat-interval and --election-timeout."""
-
-    heartbeat_seconds: float = 0.1
-    election_seconds: float = 1.0
-
-    @property
-    def unit_ms(self) -> int:
-        """A heartbeat, in milliseconds; short ones are not tightened further."""
-        return max(100, int(self.heartbeat_seconds * 1000))
-
-    @property
-    def silence_seconds(self) -> float:
-        """A connection of heartbeats over which nothing came for so long is given up."""
-        return 3 * self.unit_ms / 1000
-
-    @property
-    def handshake_seconds(self) -> float:
-        """How long a peer that has connected may take for its TLS handshake; etcd's 10 s.
-
-        A tight deadline gains nothing: on a busy machine every retry would miss it as well.
-        """
-        return 100 * self.unit_ms / 1000
-
-    @property
-    def dial_seconds(self) -> float:
-        """How long a dialled peer may take to answer over TLS; it may have to wait for DNS."""
-        return 3 * self.handshake_seconds
-
-
-@frozen
-class Channel:
-    """How one kind of connection is set. `patience` stretches the times of its liveness checks.
-
-    Bulk stands before a check in the same stream, so a busy connection gets more time. When the
-    connection of heartbeats ends the others are dialled afresh: checks of theirs may be rare.
-    """
-
-    name: str
-    messages_max: int
-    outbox_bytes: int
-    frame_bytes: int
-    patience: int
-
-
-CHANNELS: Final = (
-    Channel("control", 64, 4 << 20, 64 << 10, 1),
-    Channel("append", 16, 64 << 20, 1 << 20, 5),
-    Channel("snapshot", 4, 16 << 20, 1 << 20, 20),
 )
 
 
@@ -215,7 +166,7 @@ class Connection:
             # Only a last resort: the door has deadlines of its own, and dials one link at a time.
             socket.setsockopt(zmq.HANDSHAKE_IVL, round(2000 * self._timing.dial_seconds))
             place = (target.host, urlsplit(target.endpoint).hostname or "", target.port)
-            self._way = self._door.way(place, self.channel.patience)
+            self._way = self._door.outbound.add_route(place, self.channel.patience)
             self._unreached = 0
         socket.connect(target.endpoint if self._way is None else self._way.endpoint)
 
@@ -284,20 +235,20 @@ class Connection:
         self._socket.close(linger=0)
         self._socket = self._monitor = None
         if self._way is not None and self._door is not None:
-            self._door.forget(self._way)
+            self._door.outbound.remove_route(self._way)
             self._way = None
 
     @property
     def trouble(self) -> str:
         """Why the target can't be dialled, or what TLS has against it; runs on any thread."""
         way = self._way
-        return way.trouble if way is not None else self._refusal
+        return way.last_error if way is not None else self._refusal
 
     @property
     def protection(self) -> str:
         """What protects it: "tls", "curve" or ""; runs on any thread."""
         way = self._way
-        if way is not None and way.plain is None:
+        if way is not None and way.plaintext_pair is None:
             return "tls"
         return "curve" if self._keys is not None else ""
 
@@ -334,8 +285,8 @@ class Connection:
                 if was_up:
                     self._adapt_slack()
                     self._owner.connection_down(self)
-                elif self._way is not None and self._way.unreached > self._unreached:
-                    self._unreached = self._way.unreached
+                elif self._way is not None and self._way.connect_failures > self._unreached:
+                    self._unreached = self._way.connect_failures
                     self._owner.connection_failed(self)
             elif event == zmq.EVENT_CLOSED:
                 self._owner.connection_failed(self)

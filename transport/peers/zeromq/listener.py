@@ -21,7 +21,8 @@ from trouped.transport.peers.address import adopt, bind
 from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.reject_log import GUEST_REFUSED
 from trouped.transport.peers.tcp.port_mux import PortMux
-from trouped.transport.peers.zeromq.connection import Context, Poll, Timing, next_event
+from trouped.transport.peers.timing import Timing
+from trouped.transport.peers.zeromq.connection import Context, Poll, next_event
 from trouped.transport.peers.zeromq.curve import Gate, Keys, PeerKeyError
 
 if TYPE_CHECKING:
@@ -134,7 +135,7 @@ class Listener:
         if self._door is not None:
             patience_ms = round(1000 * self._settings.timing.handshake_seconds)
             self._socket.setsockopt(zmq.HANDSHAKE_IVL, patience_ms)  # a retry repeats TLS too
-            self._socket.bind(f"ipc://{self._door.inner}")
+            self._socket.bind(f"ipc://{self._door.zeromq_path}")
             self._door.open()
         self._poll.watch(self._socket, self._on_readable)
         self._poll.watch(self._monitor, self._on_events)
@@ -162,7 +163,7 @@ class Listener:
             self._usher.tick(now)
         if self._door is not None:
             self._door.tick(self._log)
-            refused = self._door.refused
+            refused = self._door.inbound.refused
             self.rejected[Reason.HANDSHAKE] += refused - self._refused
             self._told += refused - self._refused  # the door has said more of them
             self._refused = refused

@@ -16,8 +16,7 @@ from trouped.kv.version import VERSION
 from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.address import PeerBindError, PeerUrlError
 from trouped.transport.peers.frame import MembershipStatus, Reason, pack_version
-from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.zeromq.connection import CHANNELS
+from trouped.transport.peers.lanes import CHANNELS, Lane
 
 pytestmark = pytest.mark.thorough
 

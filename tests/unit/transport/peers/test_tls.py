@@ -46,7 +46,7 @@ class SecureWorld(World):
         place.mkdir(exist_ok=True)
         config = parse(["--data-dir=d", *self.flags[number]], {}).for_actors()
         tls = TunnelSettings(
-            folder=place,
+            socket_dir=place,
             security=PeerTls(config, Logger(self._log_fd, "transport")),
             descriptors=(self.listeners[number].fileno(),),
             plaintext=changes.pop("plaintext", False),

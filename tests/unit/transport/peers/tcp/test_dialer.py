@@ -19,10 +19,11 @@ from tests.support.transport.peers_tls import flags_of
 from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.config.config import parse
 from trouped.transport.local.log import Logger
+from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.reject_log import PEER_REFUSED
-from trouped.transport.peers.tcp.connection import GREETING, Place
+from trouped.transport.peers.tcp.connection import Place
 from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
-from trouped.transport.peers.zeromq.connection import Timing
+from trouped.transport.peers.timing import Timing
 
 PATIENCE_SECONDS = 60.0
 

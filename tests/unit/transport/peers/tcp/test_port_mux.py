@@ -13,9 +13,9 @@ import pytest
 
 from tests.support.descriptors import few_descriptors
 from tests.support.transport.peers_world import World
-from trouped.transport.peers.frame import Reason
+from trouped.transport.peers.frame import GREETING, Reason
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.tcp.connection import GREETING, inbox_path
+from trouped.transport.peers.tcp.connection import inbox_path
 from trouped.transport.peers.tcp.port_mux import HEAD_BYTES_MAX
 
 pytestmark = pytest.mark.thorough

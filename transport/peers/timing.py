@@ -1,0 +1,36 @@
+"""Timeouts of peer connections, derived from the heartbeat interval and the election timeout."""
+
+from __future__ import annotations
+
+from trouped.base.records import frozen
+
+
+@frozen
+class Timing:
+    """The values of --heartbeat-interval and --election-timeout, and the timeouts they imply."""
+
+    heartbeat_seconds: float = 0.1
+    election_seconds: float = 1.0
+
+    @property
+    def unit_ms(self) -> int:
+        """The base of all connection timeouts: the heartbeat interval, but at least 100 ms."""
+        return max(100, int(self.heartbeat_seconds * 1000))
+
+    @property
+    def silence_seconds(self) -> float:
+        """How long the control connection, which carries heartbeats, may be silent."""
+        return 3 * self.unit_ms / 1000
+
+    @property
+    def handshake_seconds(self) -> float:
+        """The timeout of an inbound TLS handshake; 10 s by default, as in etcd.
+
+        A tight deadline gains nothing: on a busy machine every retry would miss it as well.
+        """
+        return 100 * self.unit_ms / 1000
+
+    @property
+    def dial_seconds(self) -> float:
+        """How long a dialled peer may take to answer over TLS; it may have to wait for DNS."""
+        return 3 * self.handshake_seconds

@@ -1,0 +1,83 @@
+"""The TLS tunnel's plaintext fallback, needed for upgrades from 0.1 and for a move to https://.
+
+| state           | outbound plaintext | inbound plaintext |
+|-----------------|--------------------|-------------------|
+| `is_enabled`    | where TLS fails    | accepted          |
+| `has_http_peer` | never              | accepted          |
+| neither         | never              | rejected          |
+
+Plaintext connections are closed as soon as they are no longer allowed. This module only enforces
+the two flags; manager.py sets them, by the rules in actors/peering/plaintext_fallback.py.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Iterable
+from typing import Final
+
+from trouped.transport.peers.frame import ZMTP_FIRST_BYTE
+from trouped.transport.peers.zeromq.relay import Pair, SocketRelay
+
+GREETING_SECONDS: Final = 0.1
+"""How long to wait for a plaintext peer's greeting. A TLS server never sends first."""
+RETRY_TLS_SECONDS: Final = 10.0
+"""How often TLS is tried again for an outbound connection that has fallen back to plaintext."""
+
+
+class PlaintextFallback:
+    """Decides whether a TLS tunnel may use plaintext, and closes what is no longer allowed.
+
+    The thread that owns the tunnel writes the two flags; handshake threads read them.
+    """
+
+    def __init__(self, relay: SocketRelay, *, is_enabled: bool) -> None:
+        self.is_enabled = is_enabled
+        """Whether plaintext is allowed in both directions."""
+        self.has_http_peer = False
+        """Whether a peer still runs at an http:// URL, so that inbound plaintext is needed."""
+        self._relay = relay
+        self._lock = threading.Lock()  # guards `_inbound`
+        self._inbound: list[Pair] = []
+        self._next_retry = time.monotonic() + RETRY_TLS_SECONDS
+
+    @property
+    def accepts_inbound(self) -> bool:
+        """Whether a plaintext ZeroMQ connection is accepted on a TLS port."""
+        return self.is_enabled or self.has_http_peer
+
+    def track_inbound(self, pair: Pair) -> None:
+        """Remember an accepted plaintext connection for `close_forbidden`. Thread-safe."""
+        with self._lock:
+            self._inbound.append(pair)
+
+    def close_forbidden(self, outbound: Iterable[Pair]) -> None:
+        """Close the plaintext connections, tracked or in `outbound`, that are no longer allowed."""
+        with self._lock:
+            self._inbound = [pair for pair in self._inbound if pair.is_open]
+            pairs = [] if self.accepts_inbound else list(self._inbound)
+        if not self.is_enabled:
+            pairs += outbound
+        for pair in pairs:
+            self._relay.call(pair.close)
+
+    def should_retry_tls(self, now: float) -> bool:
+        """Return True once every RETRY_TLS_SECONDS while the fallback is enabled."""
+        if not self.is_enabled or now < self._next_retry:
+            return False
+        self._next_retry = now + RETRY_TLS_SECONDS
+        return True
+
+
+def greets_in_plaintext(remote: socket.socket) -> bool:
+    """Return whether a dialled peer sends ZeroMQ's greeting unprompted, and so has no TLS."""
+    timeout = remote.gettimeout()
+    remote.settimeout(GREETING_SECONDS)
+    try:
+        return remote.recv(1, socket.MSG_PEEK) == ZMTP_FIRST_BYTE
+    except TimeoutError:
+        return False
+    finally:
+        remote.settimeout(timeout)

@@ -1,0 +1,114 @@
+"""The inbound side of the TLS tunnel: routes each connection to a TLS peer port by its first bytes.
+
+| first bytes            | action                                                        |
+|------------------------|---------------------------------------------------------------|
+| ZeroMQ's greeting      | relayed to ZeroMQ, only if the plaintext fallback allows it   |
+| a raft node's GREETING | passed to the local raft node, which does the TLS handshake   |
+| a TLS handshake        | certificate checked, then relayed to ZeroMQ or served as HTTP |
+| anything else          | rejected and logged                                           |
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from trouped.transport.peers.frame import GREETING, ZMTP_FIRST_BYTE
+from trouped.transport.peers.reject_log import GUEST_REFUSED, RefusalLog, remote_of
+from trouped.transport.peers.security import Security
+from trouped.transport.peers.tcp.connection import RefusedError, hand_over
+from trouped.transport.peers.timing import Timing
+from trouped.transport.peers.zeromq.relay import PIECE_BYTES, Pair
+from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback
+from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
+
+HEAD_BYTES_MAX: Final = 16 * 1024
+_TLS_HANDSHAKE_RECORD: Final = b"\x16"
+_NO_HANDSHAKE: Final = "tls: first record does not look like a TLS handshake"
+
+
+class InboundTunnel:
+    """Authenticates inbound peer connections and relays them to the local ZeroMQ listener."""
+
+    def __init__(
+        self,
+        workers: TunnelWorkers,
+        fallback: PlaintextFallback,
+        refusals: RefusalLog,
+        *,
+        security: Security,
+        timing: Timing,
+        zeromq_path: Path,
+        run_dir: Path | None,
+    ) -> None:
+        self.refused = 0
+        """The number of connections rejected so far."""
+        self._lock = threading.Lock()  # guards `refused`
+        self._workers = workers
+        self._fallback = fallback
+        self._refusals = refusals
+        self._security = security
+        self._timing = timing
+        self._zeromq_path = zeromq_path
+        self._run_dir = run_dir
+
+    def serve(self, remote: socket.socket) -> None:
+        """Route one accepted connection, or log why it is rejected. Runs on a handshake thread."""
+        with suppress(OSError), self._workers.abortable(remote, is_inbound=True):
+            with self._workers.closing_on_error(remote):
+                remote.settimeout(self._timing.handshake_seconds)
+                remote.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            host, port = remote_of(remote)
+            try:
+                self._route(remote)
+            except RefusedError as error:
+                with self._lock:
+                    self.refused += 1
+                self._refusals.note(GUEST_REFUSED, str(error), host, port)
+
+    def _route(self, remote: socket.socket) -> None:
+        with self._workers.closing_on_error(remote):
+            first = remote.recv(1, socket.MSG_PEEK)
+            if not first:
+                raise ConnectionAbortedError  # only a check of whether the port is open
+            if first == ZMTP_FIRST_BYTE and self._fallback.accepts_inbound:
+                self._fallback.track_inbound(self._relay_to_zeromq(remote, b""))
+                return
+            run_dir = self._run_dir
+            if run_dir is not None and remote.recv(len(GREETING), socket.MSG_PEEK) == GREETING:
+                hand_over(remote, run_dir, is_secure=True)
+                return
+            if first != _TLS_HANDSHAKE_RECORD:
+                remote.recv(PIECE_BYTES)  # closing with unread data would reset the connection
+                raise RefusedError(_NO_HANDSHAKE)
+        tls = self._workers.handshake(remote, "")
+        with self._workers.closing_on_error(tls):
+            received = tls.recv(PIECE_BYTES)
+            if received.startswith(ZMTP_FIRST_BYTE):
+                self._relay_to_zeromq(tls, received)
+            else:
+                self._serve_http(tls, received)
+
+    def _serve_http(self, tls: ssl.SSLSocket, head: bytes) -> None:
+        """Read the rest of an HTTP request's headers, respond, and close the connection."""
+        deadline = time.monotonic() + self._timing.handshake_seconds
+        while b"\r\n\r\n" not in head:
+            more = tls.recv(PIECE_BYTES)
+            if not more or len(head) > HEAD_BYTES_MAX or time.monotonic() > deadline:
+                raise ConnectionAbortedError
+            head += more
+        tls.sendall(self._security.http_response(head))
+        tls.unwrap().close()
+
+    def _relay_to_zeromq(self, remote: socket.socket, already_read: bytes) -> Pair:
+        local = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        with self._workers.closing_on_error(local):
+            local.connect(str(self._zeromq_path))
+        pair = Pair(self._workers.relay, local, remote)
+        self._workers.relay.call(lambda: pair.begin(already_read))
+        return pair

@@ -1,0 +1,245 @@
+"""The outbound side of the TLS tunnel: carries ZeroMQ's connections to https:// peers.
+
+ZeroMQ connects to the private Unix socket of a `TunnelRoute` instead of the peer. The tunnel then
+dials the peer, checks its certificate and relays between the two connections.
+
+Rules:
+1. One handshake runs at a time for each peer address, and bulk connections start late, so that the
+   connection for heartbeats comes up first.
+2. An unreachable peer is distinguished from an untrusted one. `TunnelRoute.connect_failures` counts
+   only the first, because it shows that the peer is down. An untrusted peer is retried slowly.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+import ssl
+import threading
+from collections import defaultdict
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from trouped.transport.peers.frame import ZMTP_FIRST_BYTE
+from trouped.transport.peers.reject_log import PEER_REFUSED, RefusalLog
+from trouped.transport.peers.security import DISCONNECT_ERRORS
+from trouped.transport.peers.tcp.connection import RefusedError
+from trouped.transport.peers.timing import Timing
+from trouped.transport.peers.zeromq.relay import PIECE_BYTES, Pair
+from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback, greets_in_plaintext
+from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
+
+BULK_TIMEOUT_FACTOR: Final = 10
+"""A channel with at least this timeout factor counts as bulk; only the snapshot channel does."""
+BULK_DELAY_SECONDS: Final = 0.3
+"""The delay before a bulk connection is dialled, so that Raft's connections get the CPU first."""
+REFUSED_RETRY_SECONDS: Final = 0.5
+"""The delay before redialling a peer after either side has rejected the other's certificate."""
+ADDRESS_LOCKS_MAX: Final = 256
+_ZMTP_SIGNATURE: Final = ZMTP_FIRST_BYTE + bytes(8) + b"\x7f"
+_CLOSED_BY_PEER: Final = "the peer has hung up after the handshake: its log says why"
+
+
+class TunnelRoute:
+    """A private Unix socket that leads to one peer address over TLS, and its connection state.
+
+    The tunnel's threads write the state; the actor's thread reads it.
+    """
+
+    def __init__(
+        self, path: Path, destination: tuple[str, str, int], user_timeout_ms: int, *, is_bulk: bool
+    ) -> None:
+        self.endpoint = f"ipc://{path}"
+        self.path = path
+        self.host, self.address, self.port = destination
+        self.user_timeout_ms = user_timeout_ms
+        self.is_bulk = is_bulk
+        self.is_open = True
+        self.connect_failures = 0
+        """How many TCP connection attempts have failed."""
+        self.backoff_seconds = 0.0
+        """How long to hold ZeroMQ's connection open after a failed attempt.
+
+        ZeroMQ would not back off by itself, because connecting to the Unix socket always succeeds.
+        """
+        self.last_error = ""
+        """Why the last attempt failed; "" after a success."""
+        self.plaintext_pair: Pair | None = None
+        """The latest connection, open or closed, if it fell back to plaintext."""
+
+    @property
+    def uses_plaintext(self) -> bool:
+        """Whether the route has an open connection without TLS."""
+        return self.plaintext_pair is not None and self.plaintext_pair.is_open
+
+
+class OutboundTunnel:
+    """Owns the routes of a TLS tunnel and dials their peers.
+
+    Only the thread that owns the tunnel may call the public methods.
+    """
+
+    def __init__(
+        self,
+        workers: TunnelWorkers,
+        fallback: PlaintextFallback,
+        refusals: RefusalLog,
+        *,
+        timing: Timing,
+        socket_dir: Path,
+    ) -> None:
+        self._workers = workers
+        self._relay = workers.relay
+        self._fallback = fallback
+        self._refusals = refusals
+        self._timing = timing
+        self._unit_seconds = timing.unit_ms / 1000
+        self._socket_dir = socket_dir
+        self._routes_created = 0
+        self._listeners: dict[TunnelRoute, socket.socket] = {}
+        self._address_locks: dict[tuple[str, int], threading.Lock] = defaultdict(threading.Lock)
+
+    def add_route(self, destination: tuple[str, str, int], timeout_factor: int) -> TunnelRoute:
+        """Create a route to (host name, IP address, port); `timeout_factor` is the Channel's."""
+        self._routes_created += 1
+        if len(self._address_locks) > ADDRESS_LOCKS_MAX:  # mostly addresses of non-members
+            self._address_locks.clear()
+        path = self._socket_dir / f"tls-{self._routes_created}"
+        path.unlink(missing_ok=True)
+        user_timeout_ms = round(5000 * self._unit_seconds * timeout_factor)
+        is_bulk = timeout_factor >= BULK_TIMEOUT_FACTOR
+        route = TunnelRoute(path, destination, user_timeout_ms, is_bulk=is_bulk)
+        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        listener.bind(str(path))
+        listener.listen()
+        self._listeners[route] = listener
+        self._workers.listen(listener, partial(self._serve, route))
+        return route
+
+    def remove_route(self, route: TunnelRoute) -> None:
+        """Close a route that ZeroMQ no longer uses."""
+        listener = self._listeners.pop(route)
+        route.is_open = False
+        route.path.unlink(missing_ok=True)
+        self._relay.call(lambda: self._relay.end(listener))
+
+    def unlink_sockets(self) -> None:
+        """Delete the socket files of all routes."""
+        for route in self._listeners:
+            route.path.unlink(missing_ok=True)
+
+    def plaintext_pairs(self) -> list[Pair]:
+        """Return the open connections that have fallen back to plaintext."""
+        pairs = [route.plaintext_pair for route in self._listeners]
+        return [pair for pair in pairs if pair is not None and pair.is_open]
+
+    def retry_tls(self) -> None:
+        """Check in the background whether the peers reached in plaintext now accept TLS."""
+        for route in self._listeners:
+            if route.uses_plaintext:
+                self._workers.start(partial(self._upgrade, route))
+
+    # ---- on handshake threads ----
+
+    def _serve(self, route: TunnelRoute, local: socket.socket) -> None:
+        """Dial the route's peer for ZeroMQ's connection `local`, and relay between the two."""
+        local.settimeout(self._timing.handshake_seconds)
+        if route.is_bulk:
+            self._workers.sleep(BULK_DELAY_SECONDS)
+        try:
+            with self._address_locks[route.address, route.port]:
+                if not route.is_open or _is_closed_by_other_side(local):
+                    raise ConnectionAbortedError  # ZeroMQ has given up in the meantime
+                remote, already_read = self._dial(route, local)
+        except RefusedError as error:
+            route.last_error = str(error)
+            self._refusals.note(PEER_REFUSED, route.last_error, route.address, route.port)
+            self._workers.sleep(REFUSED_RETRY_SECONDS)
+            local.close()
+        except OSError as error:
+            route.last_error = error.strerror or str(error)
+            self._workers.sleep(route.backoff_seconds)
+            shortest = self._unit_seconds / 20  # the same as ZeroMQ's own reconnect interval
+            route.backoff_seconds = min(max(2 * route.backoff_seconds, shortest), 10 * shortest)
+            local.close()
+        else:
+            route.last_error, route.backoff_seconds = "", 0.0
+            pair = Pair(self._relay, local, remote)
+            route.plaintext_pair = None if isinstance(remote, ssl.SSLSocket) else pair
+            self._relay.call(lambda: pair.begin(already_read))
+
+    def _dial(self, route: TunnelRoute, local: socket.socket) -> tuple[socket.socket, bytes]:
+        """Connect to the peer; return the connection and the bytes already read from it.
+
+        The connection uses TLS, unless the plaintext fallback is enabled and TLS is not possible.
+        """
+        remote = self._connect(route)
+        with self._workers.closing_on_error(remote):
+            if self._fallback.is_enabled and greets_in_plaintext(remote):
+                return remote, b""
+            greeting = local.recv(PIECE_BYTES)
+        try:
+            return self._start_tls(route, remote, greeting)
+        except RefusedError as error:
+            if not self._fallback.is_enabled:
+                raise
+            message = "no TLS with a peer: speaking plaintext"
+            self._refusals.note(message, str(error), route.address, route.port)
+        remote = self._connect(route)
+        with self._workers.closing_on_error(remote):
+            remote.sendall(greeting)
+        return remote, b""
+
+    def _connect(self, route: TunnelRoute) -> socket.socket:
+        remote = socket.socket(socket.AF_INET6 if ":" in route.address else socket.AF_INET)
+        remote.settimeout(3 * self._unit_seconds)
+        try:
+            remote.connect((route.address, route.port))
+        except OSError:
+            route.connect_failures += 1
+            remote.close()
+            raise
+        remote.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        remote.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, route.user_timeout_ms)
+        remote.settimeout(self._timing.dial_seconds)
+        return remote
+
+    def _start_tls(
+        self, route: TunnelRoute, remote: socket.socket, greeting: bytes
+    ) -> tuple[ssl.SSLSocket, bytes]:
+        """Perform the handshake and send ZeroMQ's greeting; return the socket and the reply.
+
+        The peer may reject this member's certificate after the handshake, so only a reply proves
+        that the peer trusts this member.
+        """
+        with self._workers.abortable(remote, is_inbound=False):
+            tls = self._workers.handshake(remote, route.host)
+            with self._workers.closing_on_error(tls):
+                try:
+                    tls.sendall(greeting)
+                    reply = tls.recv(PIECE_BYTES)
+                except (*DISCONNECT_ERRORS, ConnectionError):
+                    reply = b""
+                if not reply:
+                    raise RefusedError(_CLOSED_BY_PEER)
+            return tls, reply
+
+    def _upgrade(self, route: TunnelRoute) -> None:
+        """Close a plaintext connection if its peer now accepts TLS; ZeroMQ then reconnects."""
+        with suppress(OSError, RefusedError):
+            remote = self._connect(route)
+            with self._workers.closing_on_error(remote):
+                if greets_in_plaintext(remote):
+                    raise ConnectionAbortedError
+            self._start_tls(route, remote, _ZMTP_SIGNATURE)[0].close()
+            if route.plaintext_pair is not None:
+                self._relay.call(route.plaintext_pair.close)
+
+
+def _is_closed_by_other_side(connection: socket.socket) -> bool:
+    """Return whether the other side has closed the connection, even with data still unread."""
+    poller = select.poll()
+    poller.register(connection, select.POLLRDHUP)
+    return bool(poller.poll(0))
