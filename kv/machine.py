@@ -316,6 +316,12 @@ class Machine:
     def _execute(
         self, ops: bytes, requests: list[bytes], callers: list[Caller] | None
     ) -> list[Result]:
+        """Apply the requests of a batch in order and return their results.
+
+        The general path is `_execute_one`. The two most common requests bypass it, and their fast
+        paths are inlined because they run once per request: a plain Put (which never reaches
+        `apply.apply_put`), and a v2 request that only replaces a small value.
+        """
         progress = self._progress
         results: list[Result] = []
         self._big = {}
@@ -323,9 +329,9 @@ class Machine:
         if revision + len(requests) > REVISION_MAX:
             raise RevisionOverflowError(f"revision {revision} is the last one")
         put, parse = Op.PUT, PutRequest.FromString
-        note = self._writer.changes.append
-        noted = self._writer.changes
-        guards = self._guards(callers, len(ops))
+        add_change = self._writer.changes.append
+        pending = self._writer.changes
+        guards = self._writable_ranges(callers, len(ops))
         set_value = None
         if self._v2 is not None and ops.count(Op.V2) > 1:
             changes = [data for op, data in zip(ops, requests, strict=True) if op == Op.V2]
@@ -337,8 +343,10 @@ class Machine:
                 if not (
                     request.lease or request.prev_kv or request.ignore_value or request.ignore_lease
                 ) and (guards is None or guards[len(results)].holds(request.key)):
+                    # Fast path: a plain Put reads nothing and cannot fail. It has the same effect
+                    # as `apply_put`, but goes straight into the writer's list of pending changes.
                     revision += 1
-                    note((revision << SUB_BITS, request.key, request.value, 0))
+                    add_change((revision << SUB_BITS, request.key, request.value, 0))
                     results.append(revision)
                     continue
             elif op == Op.V2 and set_value is not None and (body := set_value(data)) is not None:
@@ -352,15 +360,15 @@ class Machine:
                 self.large_bytes += len(result[1])
             results.append(result)
             revision = progress.revision
-            if self._writer.changes is not noted:
-                noted = self._writer.changes
-                note = noted.append
+            if self._writer.changes is not pending:  # the writer has flushed and started a new list
+                pending = self._writer.changes
+                add_change = pending.append
             if op == Op.AUTH:
-                guards, set_value = self._guards(callers, len(ops)), None
+                guards, set_value = self._writable_ranges(callers, len(ops)), None
         progress.revision = revision
         return results
 
-    def _guards(self, callers: list[Caller] | None, count: int) -> list[Ranges] | None:
+    def _writable_ranges(self, callers: list[Caller] | None, count: int) -> list[Ranges] | None:
         """Return what the caller of each request may put without another look; None: anything."""
         auth = self._auth.state
         if not auth.enabled:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from trouped.raft import membership
 from trouped.raft.config import DEBUG, INFO, WARN, Config, Trace
 from trouped.raft.errors import InvariantError
 from trouped.raft.inflights import Inflights
@@ -97,7 +96,10 @@ class Raft:
     )
 
     def __init__(self, config: Config) -> None:
-        """Begin as follower of nobody. Raises ConfigError, ConfChangeError."""
+        """Create a node with no members and no term. Raises ConfigError.
+
+        `RawNode` then restores the stored membership and calls `start`.
+        """
         config.validate()
         self.id = config.id
         self.trace: Trace = config.trace
@@ -125,9 +127,9 @@ class Raft:
         self.election_elapsed = self.heartbeat_elapsed = self.randomized_election_timeout = 0
         self.pending_conf_index = self.uncommitted_size = 0
 
-        hard_state, conf_state = config.storage.initial_state()
-        membership.restore(self, conf_state)
-        self._load(hard_state, config.applied)
+    def start(self, hard_state: HardState, applied: int) -> None:
+        """Load the stored state and become a follower with no known leader."""
+        self._load(hard_state, applied)
         self.become_follower(self.term, NONE)
         peers = ",".join(f"{voter:x}" for voter in sorted(self.tracker.config.all_voters()))
         self.trace(

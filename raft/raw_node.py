@@ -73,6 +73,9 @@ class RawNode:
     def __init__(self, config: Config) -> None:
         """Begin from what storage holds. Raises ConfigError, ConfChangeError."""
         self.raft = Raft(config)
+        hard_state, conf_state = config.storage.initial_state()
+        membership.restore(self.raft, conf_state)
+        self.raft.start(hard_state, config.applied)
         self._async = config.async_storage_writes
         self._storage = config.storage
         self._on_advance: list[Message] = []

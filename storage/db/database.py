@@ -20,13 +20,8 @@ from typing import Final
 import apsw
 
 from trouped.storage.db.schema import APPLICATION_ID, FORMAT, TABLES
-from trouped.storage.fs.files import (
-    Files,
-    default_files,
-    default_vfs,
-    sync_ancestors,
-    write_durably,
-)
+from trouped.storage.fs.factory import default_files, default_vfs
+from trouped.storage.fs.files import Files, sync_ancestors, write_durably
 from trouped.storage.fs.long_paths import LongPathError, sqlite_path
 
 SQLITE_VERSION_MIN: Final = (3, 51, 3)

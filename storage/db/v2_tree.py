@@ -8,8 +8,8 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, Protocol
 
 import apsw
 import msgpack
@@ -18,9 +18,6 @@ from trouped.kv.v2.node import NEVER, Node
 from trouped.kv.v2.rows import EVENTS_KEPT, FIRST_INDEX
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import V2_EXISTS
-
-if TYPE_CHECKING:
-    from trouped.storage.db.store import SqliteStore
 
 TABLES: Final = f"""
 -- Files and directories. `parent` is the path of the directory, empty for the root.
@@ -90,6 +87,13 @@ _DUE: Final = (
 )
 
 
+class SqlWriter(Protocol):
+    """The part of the writer's connection that the tree needs; `SqliteStore` provides it."""
+
+    execute: Callable[..., Any]
+    executemany: Callable[..., Any]
+
+
 class TreeReads:
     """Reads of the tree in one transaction, the caller's; implements kv.v2.rows.Reads.
 
@@ -109,7 +113,7 @@ class TreeReads:
         "_row",
     )
 
-    def __init__(self, queries: Queries) -> None:
+    def __init__(self, queries: Queries | SqlWriter) -> None:
         self._execute = queries.execute
         self._index = 0
         self._known: dict[bytes, Node | None] = {}
@@ -241,9 +245,9 @@ class TreeRows(TreeReads):
 
     __slots__ = ("_event_bytes", "_events", "_heads", "_nodes", "_write")
 
-    def __init__(self, store: SqliteStore) -> None:
-        super().__init__(store)
-        self._write = store.executemany
+    def __init__(self, writer: SqlWriter) -> None:
+        super().__init__(writer)
+        self._write = writer.executemany
         self._nodes: dict[bytes, Node] = {}
         self._heads: list[tuple[bytes, int, int]] = []
         self._events: list[bytes] = []
@@ -343,8 +347,8 @@ def tree_reads(queries: Queries) -> TreeReads | EmptyTree:
     return TreeReads(queries) if queries.has_tree else EmptyTree()
 
 
-def tree_rows(store: SqliteStore) -> TreeRows:
+def tree_rows(writer: SqlWriter) -> TreeRows:
     """Return the tables, made in the open transaction if there are none."""
-    if not store.execute(V2_EXISTS).fetchall():
-        store.execute(TABLES)
-    return TreeRows(store)
+    if not writer.execute(V2_EXISTS).fetchall():
+        writer.execute(TABLES)
+    return TreeRows(writer)

@@ -179,40 +179,6 @@ class OsFiles:
         return disk.f_bavail * disk.f_frsize
 
 
-def default_files() -> Files:
-    """Return what a member's process should use.
-
-    The operating system's files, or the layers that the durability tests ask for through the
-    environment: TROUPED_RECORD_IO names a folder for the journal of recording.py,
-    TROUPED_FAULT_IO the control file of faults.py.
-    """
-    if directory := os.environ.get(RECORD_VARIABLE):
-        from trouped.storage.fs.recording import RecordingFiles, open_journal
-
-        return RecordingFiles(open_journal(Path(directory)))
-    if control := os.environ.get(FAULT_VARIABLE):
-        from trouped.storage.fs.faults import FaultyFiles
-
-        return FaultyFiles(Path(control))
-    return OsFiles()
-
-
-def default_vfs(*, writable: bool = True) -> str | None:
-    """Return the VFS a member's process should open its database with; None is SQLite's own.
-
-    Chosen by the environment as default_files() is.
-    """
-    if directory := os.environ.get(RECORD_VARIABLE):
-        from trouped.storage.fs.recording import process_vfs
-
-        return process_vfs(directory, os.getpid())
-    if writable and (control := os.environ.get(FAULT_VARIABLE)):
-        from trouped.storage.fs.faults import faulty_vfs
-
-        return faulty_vfs(Path(control), os.environ.get(ACTOR_VARIABLE, ""))
-    return None
-
-
 def write_durably(path: Path, data: bytes, files: Files) -> None:
     """Make a small file, or replace it: whole and durable, or as it was."""
     partial = path.with_name(path.name + ".new")
@@ -249,3 +215,10 @@ def scaled(size: int) -> int:
     the files of a member in hours and gigabytes.
     """
     return max(1, size // int(os.environ.get(SCALE_VARIABLE) or 1))
+
+
+def default_files() -> Files:
+    """Forward to `factory.default_files`, for callers that still import it from here."""
+    from trouped.storage.fs import factory
+
+    return factory.default_files()

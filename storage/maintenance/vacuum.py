@@ -15,8 +15,8 @@ import apsw
 
 from trouped.storage.db.database import generation, open_writer
 from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import DISK_ERRORS, is_failed_sync
-from trouped.storage.fs.files import default_files
 from trouped.storage.maintenance.failed_sync import note_failed_sync
 from trouped.storage.read.reader import Reader
 

@@ -13,13 +13,12 @@ import apsw
 import pytest
 
 from tests.support.storage.power import Disk
+from trouped.storage.fs.factory import default_files, default_vfs
 from trouped.storage.fs.faults import FaultyFiles
 from trouped.storage.fs.files import (
     FAULT_VARIABLE,
     RECORD_VARIABLE,
     OsFiles,
-    default_files,
-    default_vfs,
 )
 from trouped.storage.fs.recording import (
     JOURNAL_NAME,
@@ -35,7 +34,7 @@ LOGGER = """
 import sys
 from pathlib import Path
 from trouped.raft.state import Entry
-from trouped.storage.fs.files import default_files
+from trouped.storage.fs.factory import default_files
 from trouped.storage.wal.log import Wal
 
 files = default_files()

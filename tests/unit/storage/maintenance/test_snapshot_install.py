@@ -21,7 +21,8 @@ from tests.support.storage.snapshot_bench import (
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.storage.db.database import generation, open_installed, set_current
 from trouped.storage.db.store import SqliteStore
-from trouped.storage.fs.files import RECORD_VARIABLE, OsFiles, default_files
+from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.files import RECORD_VARIABLE, OsFiles
 from trouped.storage.fs.recording import JOURNAL_NAME, open_journal, read_journal
 from trouped.storage.maintenance.snapshot import (
     Announced,
