@@ -16,15 +16,12 @@ import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from trouped.kv.errors import TIMEOUTS, Code, Status
 from trouped.net.containment import INTERNAL_ERROR, contain, fail_request
 from trouped.net.grpc.frames import FrameReader, percent_encode
 from trouped.net.http.http2 import ErrorCode, Http2Connection, Http2Error
-
-if TYPE_CHECKING:
-    from trouped.net.grpc.connection import GrpcConnection
 
 Payload = bytes | Sequence[bytes]
 Header = tuple[bytes, bytes]
@@ -126,6 +123,25 @@ class Method:
         return cls(kind, opened=opened)
 
 
+class CallConnection(Protocol):
+    """The parts of a GrpcConnection that its calls use."""
+
+    http2: Http2Connection
+    peer: str
+    certificate_name: str
+    dirty: bool
+    answered_early: list[int]
+
+    def mark(self) -> None:
+        """Mark the connection as having data to send."""
+
+    def is_writable(self, call: Call) -> bool:
+        """Return whether the call's send queue is below its limit."""
+
+    def take_room(self, call: Call, size: int) -> bool:
+        """Return whether a complete response of `size` bytes may be queued now."""
+
+
 class Call:
     """One call. `deadline` is in seconds of the connection's clock; None is none.
 
@@ -160,7 +176,7 @@ class Call:
 
     def __init__(
         self,
-        connection: GrpcConnection,
+        connection: CallConnection,
         stream_id: int,
         method: Method,
         path: bytes,
@@ -195,7 +211,7 @@ class Call:
         return self._connection.certificate_name
 
     @property
-    def connection(self) -> GrpcConnection:
+    def connection(self) -> CallConnection:
         """The connection the call came by."""
         return self._connection
 

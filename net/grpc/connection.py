@@ -30,7 +30,6 @@ from trouped.net.grpc.call import (
 from trouped.net.grpc.frames import FrameError, FrameReader, decompress, parse_timeout
 from trouped.net.grpc.interceptors import HAS_LEADER, requires_leader
 from trouped.net.http.header_sanitizer import SanitizerState
-from trouped.net.http.http1 import HttpRoutes
 from trouped.net.http.http2 import (
     NEVER,
     DataReceived,
@@ -44,6 +43,7 @@ from trouped.net.http.http2 import (
     TrailersReceived,
 )
 from trouped.net.http.http2_requests import HttpStreams
+from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.uploads import Uploads
 
 __all__ = ["Call", "GrpcConnection", "Kind", "Limits", "Method", "Payload", "StreamHandler"]

@@ -1,96 +1,107 @@
-"""HTTP/1.1 without sockets: health, version, metrics and, by POST, the JSON gateway.
+"""The server side of an HTTP/1.1 connection, without I/O.
 
-One request at a time is handed to its route; what a client sends ahead waits (a bounded number
-of requests, then `reading` turns False). Answers may come now or later, whole or in chunks.
-A request that is no HTTP gets 400 and the end of the connection, as does one of HTTP/1.1 without a
-Host. Clients of HTTP/1.0 get no chunks, and are told when their connection is kept. `Upgrade` is
-ignored, as etcd's plain-text port ignores curl's h2c, but for WebSocket below
-`HttpRoutes.websockets`: a connection on which it was offered speaks no HTTP after that request.
+Requests are dispatched to the router one at a time. Pipelined requests wait in a bounded queue;
+when it is full, `reading` becomes False. A handler may respond at once or later, in one piece or in
+chunks. Malformed input, or an HTTP/1.1 request without a Host header, gets a 400 response and
+closes the connection. HTTP/1.0 clients get no chunked encoding, and get an explicit keep-alive
+header if their connection stays open.
+
+`Upgrade` is ignored, just as etcd's plaintext port ignores curl's h2c offer. The exception is
+WebSocket under `HttpRoutes.websockets`: no HTTP is parsed after a request that offers it.
+
+The plain path is `_parse`, which feeds httptools. Two optimisations bypass the parser and are
+grouped at the end of the class: the header cache, and the quick route for plain v2 PUTs.
 """
 
 from __future__ import annotations
 
-import json
-import posixpath
 import re
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import field
+from enum import Enum, auto
 from functools import lru_cache
-from typing import Final, Protocol
-from urllib.parse import parse_qs, quote, unquote
+from typing import Final
+from urllib.parse import quote
 
 import httptools
 
-from trouped.base.records import frozen, replaced, slotted
-from trouped.net.containment import INTERNAL_ERROR, contain
-from trouped.net.http.header_cache import HeaderCache
 from trouped.net.http.http2 import NEVER, Limits
+from trouped.net.http.messages import (
+    NO_SNIFFING,
+    NOT_FOUND,
+    REASONS,
+    Headers,
+    Request,
+    Response,
+    Switched,
+    refusal,
+)
+from trouped.net.http.routes import (
+    ANY_HOST,
+    CORS_ANY_ORIGIN,
+    HttpRoutes,
+    clean_path,
+    method_not_allowed,
+    redirect,
+)
+
+__all__ = [
+    "ANY_HOST",
+    "NOT_FOUND",
+    "NO_SNIFFING",
+    "Http1Connection",
+    "HttpRoutes",
+    "Request",
+    "Response",
+    "clean_path",
+    "form_of",
+    "method_not_allowed",
+    "redirect",
+]
 
 PENDING_MAX: Final = 16
 _LENGTH_DIGITS_MAX: Final = 19
 _BARE_LF: Final = re.compile(rb"\n(?<!\r\n)")
 _CR: Final = ord("\r")
-_TEXT: Final = "text/plain; charset=utf-8"
-_REASONS: Final = {
-    200: "OK",
-    201: "Created",
-    204: "No Content",
-    301: "Moved Permanently",
-    307: "Temporary Redirect",
-    400: "Bad Request",
-    401: "Unauthorized",
-    403: "Forbidden",
-    404: "Not Found",
-    405: "Method Not Allowed",
-    408: "Request Timeout",
-    409: "Conflict",
-    410: "Gone",
-    412: "Precondition Failed",
-    413: "Request Entity Too Large",
-    414: "Request URI Too Long",
-    415: "Unsupported Media Type",
-    421: "Misdirected Request",
-    429: "Too Many Requests",
-    431: "Request Header Fields Too Large",
-    499: "Client Closed Request",
-    500: "Internal Server Error",
-    501: "Not Implemented",
-    503: "Service Unavailable",
-    504: "Gateway Timeout",
-    505: "HTTP Version Not Supported",
-}
+_HOST: Final = re.compile(r"[0-9A-Za-z!$%&'()*+,\-.:;=\[\]_~]*")
+"""The characters that Go's server accepts in a Host header."""
 
 
-@frozen
-class Response:
-    """A whole answer. `headers` are sent besides content-type and content-length.
+class _State(Enum):
+    """What a connection does with further input. It can be `closed` in any state.
 
-    One that `closes` ends the connection: the next request comes to who takes connections then.
-    `lines` are headers as they are sent, for those that differ from answer to answer.
+    OPEN -> LAST_REQUEST, or OPEN -> UPGRADING -> SWITCHED.
     """
 
-    status: int = 200
-    body: bytes = b""
-    content_type: str = _TEXT
-    headers: tuple[tuple[str, str], ...] = ()
-    closes: bool = False
-    lines: bytes = b""
+    OPEN = auto()
+    """Input is parsed as HTTP requests."""
+    LAST_REQUEST = auto()
+    """Input is discarded: a request has disabled keep-alive, or the client has half-closed."""
+    UPGRADING = auto()
+    """Input is buffered: a request has offered WebSocket, and its handler has not accepted yet."""
+    SWITCHED = auto()
+    """Input is passed to the protocol that took over."""
 
 
-Headers = tuple[tuple[str, str], ...]
-NO_SNIFFING: Final[Headers] = (("X-Content-Type-Options", "nosniff"),)
-NOT_FOUND: Final = Response(404, b"404 page not found\n", headers=NO_SNIFFING)
-_ESCAPED: Final = str.maketrans(
-    {"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&#34;", "'": "&#39;"}
-)
+class _Position(Enum):
+    """Where the parser is within a request: BETWEEN -> HEAD -> BODY -> BETWEEN."""
+
+    BETWEEN = auto()
+    HEAD = auto()
+    BODY = auto()
+
+
+# Module globals are faster to load than enum members, and these are used for every request.
+_OPEN: Final = _State.OPEN
+_BETWEEN: Final = _Position.BETWEEN
+_HEAD: Final = _Position.HEAD
+_BODY: Final = _Position.BODY
 
 
 @lru_cache(256)
 def _first_lines(version: str, status: int, content_type: str, headers: Headers) -> bytes:
-    """Return a head as far as one answer has it like the next."""
-    head = f"HTTP/{version} {status} {_REASONS.get(status, 'Status')}\r\n"
+    """Return the status line and the headers that many responses have in common."""
+    head = f"HTTP/{version} {status} {REASONS.get(status, 'Status')}\r\n"
     if content_type:
         head += f"Content-Type: {content_type}\r\n"
     return head.encode("latin-1", "replace") + _lines(headers)
@@ -101,407 +112,41 @@ def _lines(headers: Headers) -> bytes:
 
 
 def form_of(content_type: str) -> bytes:
-    """Return what is the same in answers to requests without a route: see Http1Connection.take."""
-    first = _first_lines("1.1", 200, content_type, _ANYBODY)
+    """Return a response template for `answer_as`, with status 200 and CORS for any origin."""
+    first = _first_lines("1.1", 200, content_type, CORS_ANY_ORIGIN)
     return first + b"%bDate: %b\r\nContent-Length: %d\r\n\r\n%b"
 
 
-_HOST: Final = re.compile(r"[0-9A-Za-z!$%&'()*+,\-.:;=\[\]_~]*")
-"""What Go takes for a Host header."""
-
-
-def host_of(header: str) -> str:
-    """Return the name in a Host header, without its port."""
-    name, colon, port = header.rpartition(":")
-    if not (colon and port.isdigit()):
-        return header
-    return name[1:-1] if name.startswith("[") and name.endswith("]") else name
-
-
-def refusal(status: int, reason: str = "") -> Response:
-    """Return the response to a request that is malformed or too large, as Go's server words it."""
-    text = f"{status} {_REASONS[status]}" + (f": {reason}" if reason else "")
-    return Response(status, text.encode())
-
-
-def method_not_allowed(allowed: str) -> Response:
-    """Answer a verb that a path does not take; `allowed` are the ones it does."""
-    return Response(405, b"Method Not Allowed\n", headers=(("Allow", allowed), *NO_SNIFFING))
-
-
-def clean_path(path: str) -> str:
-    """Return a target's path without empty parts, `.` and `..`; a slash at its end stays."""
-    if path.startswith("/") and "//" not in path and "/." not in path:
-        return path  # most are clean
-    cleaned = "/" + posixpath.normpath(path).lstrip("/")
-    return f"{cleaned}/" if path.endswith("/") and cleaned != "/" else cleaned
-
-
-def redirect(request: Request, path: str) -> Response:
-    """Send a request elsewhere, with its verb, its query and its body."""
-    target = f"{path}?{request.query_string}" if request.query_string else path
-    body, content_type = b"", ""
-    if request.method in ("GET", "HEAD"):
-        text = f'<a href="{target.translate(_ESCAPED)}">{_REASONS[307]}</a>.\n\n'
-        body, content_type = text.encode("latin-1"), "text/html; charset=utf-8"
-    return Response(307, body, content_type, headers=(("Location", target),))
-
-
-ANY_HOST: Final = frozenset(("*",))
-_CORS: Final = (
-    ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
-    ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
-)
-_ANYBODY: Final = (*_CORS, ("Access-Control-Allow-Origin", "*"))
-_OWN: Final = "/debug/actors"
-"""Pages that etcd has not: they are for who looks at them here, not for pages of others."""
-_UNKNOWN_HOST: Final = b"""
-etcd received your request, but the Host header was unrecognized.
-
-To fix this, choose one of the following options:
-- Enable TLS, then any HTTPS request will be allowed.
-- Add the hostname you want to use to the whitelist in settings.
-  - e.g. etcd --host-whitelist %b
-
-This requirement has been added to help prevent "DNS Rebinding" attacks (CVE-2018-5702).
-
-"""  # etcd's text
-
-
-class Switched(Protocol):
-    """What is spoken on a connection that has left HTTP."""
-
-    def receive(self, data: bytes) -> None:
-        """Take bytes from the peer."""
-
-    def framed(self, data: bytes) -> bytes:
-        """Return a part of the answer as the peer gets it."""
-
-    def ending(self) -> bytes:
-        """Return what is sent behind the answer."""
-
-
-class Responder(Protocol):
-    """Where a request's response goes: an HTTP/1.1 connection, or one stream of HTTP/2."""
-
-    limits: Limits
-    peer: str
-    peer_common_name: str
-
-    @property
-    def queued(self) -> int:
-        """Bytes waiting to be sent."""
-
-    def answer(self, request: Request, response: Response) -> None:
-        """Send a whole response."""
-
-    def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Send a response in a form prepared by `form_of`; False if that is not possible."""
-
-    def begin(self, request: Request, response: Response) -> None:
-        """Send the headers and first bytes of a response of unknown length."""
-
-    def write_chunk(self, request: Request, data: bytes) -> None:
-        """Send more of that response."""
-
-    def end(self, request: Request) -> None:
-        """End that response."""
-
-    def switch(self, head: bytes, protocol: Switched) -> None:
-        """Answer with this head, and continue in another protocol."""
-
-    def end_now(self) -> None:
-        """Break the response off."""
-
-
-class Request:
-    """One request: `reply` to it, or `begin`, `write`... and `end`. Header names are lower case.
-
-    `raw_path` is the target's path as it came, `path` what it means without its escapes.
-
-    `on_close()` is called once if the client goes away before the answer is whole; `on_drain()`
-    when the server wants to end: an answer without an end should end then; `on_room()` whenever
-    what was to be sent has been taken.
-    """
-
-    # Here, and not in __init__: most stay as they are, and there are many requests.
-    body = b""
-    keep_alive = True
-    is_old = False  # HTTP/1.0
-    offers_websocket = False  # set only if the parser has stopped behind it, ready for `switch`
-    is_secure = False  # whether it came over TLS
-    closed = False
-    begun = False
-    cors: tuple[tuple[str, str], ...] = ()  # what its answer says to browsers
-    on_close: Callable[[], None] | None = None
-    on_drain: Callable[[], None] | None = None
-    on_room: Callable[[], None] | None = None
-
-    def __init__(
-        self,
-        connection: Responder,
-        method: str,
-        target: bytes,
-        headers: dict[str, str],
-        body: bytes = b"",
-    ) -> None:
-        self._connection = connection
-        self.method = method
-        path, _, query = target.partition(b"?")
-        if path.startswith((b"http://", b"https://")):  # absolute form, as to a proxy
-            path = b"/" + path.split(b"/", 3)[3] if path.count(b"/") > 2 else b"/"
-        self.raw_path = path
-        self.query_string = query.decode("latin-1")
-        self.headers = headers
-        if body:
-            self.body = body
-
-    @property
-    def connection(self) -> Responder:
-        """The connection the request came by."""
-        return self._connection
-
-    @property
-    def peer(self) -> str:
-        """The other end of the connection, `host:port` or a socket's path."""
-        return self._connection.peer
-
-    @property
-    def path(self) -> str:
-        """The path without escapes."""
-        path = self.raw_path.decode("latin-1")
-        return unquote(path) if "%" in path else path
-
-    @property
-    def query(self) -> dict[str, list[str]]:
-        """The query's values by name; a name without `=` has an empty value."""
-        return parse_qs(self.query_string, keep_blank_values=True)
-
-    @property
-    def takes_gzip(self) -> bool:
-        """Whether the client names gzip among the codings it takes, and none rather than that."""
-        weights = {"gzip": 0.0, "identity": 0.0}
-        for coding in self.headers.get("accept-encoding", "").split(","):
-            name, _, weight = coding.partition(";q=")
-            with suppress(ValueError):
-                weights[name.strip()] = float(weight or 1)
-        return weights["gzip"] > 0 and weights["gzip"] >= weights["identity"]
-
-    def reply(self, response: Response) -> None:
-        """Answer; ignored when the request was answered before or its client has gone."""
-        if self.closed or self.begun:
-            return
-        self.closed = True
-        self._connection.answer(self, response)
-
-    @property
-    def writable(self) -> bool:
-        """Whether less than `stream_queue_bytes` of answers wait to be sent."""
-        return self._connection.queued < self._connection.limits.stream_queue_bytes
-
-    def begin(self, response: Response) -> None:
-        """Start an answer of unknown length with this status, headers and first bytes."""
-        if self.closed or self.begun:
-            return
-        self.begun = True
-        self._connection.begin(self, response)
-
-    def write(self, data: bytes) -> None:
-        """Send more of a begun answer."""
-        if self.begun and not self.closed:
-            self._connection.write_chunk(self, data)
-
-    def end(self) -> None:
-        """End a begun answer."""
-        if self.begun and not self.closed:
-            self.closed = True
-            self._connection.end(self)
-
-    def abort(self) -> None:
-        """End the request after an unexpected exception: with 500, or by breaking it off."""
-        if self.closed or self.begun:
-            self._connection.end_now()
-            self.cancel()
-            return
-        self._notify(self.on_close)
-        self.reply(Response(500, INTERNAL_ERROR.text.encode() + b"\n", headers=NO_SNIFFING))
-
-    def cancel(self) -> None:
-        """Tell the handler that the client has gone, unless it has answered."""
-        if not self.closed:
-            self.closed = True
-            self._notify(self.on_close)
-
-    def _notify(self, callback: Callable[[], None] | None) -> None:
-        try:
-            if callback is not None:
-                callback()
-        except Exception as error:  # noqa: BLE001
-            contain(error)
-
-    def drain(self) -> None:
-        """Tell the handler that the server is stopping."""
-        if self.on_drain is not None and not self.closed:
-            self._run(self.on_drain)
-
-    def resume(self) -> None:
-        """Tell the handler that the client has read what was queued."""
-        if self.on_room is not None:
-            self._run(self.on_room)
-
-    def _run(self, callback: Callable[[], None]) -> None:
-        try:
-            callback()
-        except Exception as error:  # noqa: BLE001
-            contain(error)
-            self.abort()
-
-    def switch(self, head: bytes, protocol: Switched) -> None:
-        """Speak another protocol from here on: the answer is written in it, more may come."""
-        if not self.closed:
-            self._connection.switch(head, protocol)
-
-
-Handler = Callable[[Request], Response | None]
-
-
-@slotted(kw_only=True)
-class HttpRoutes:
-    """Paths and what answers them: exact, or by prefix for a path that ends in `/`.
-
-    The longest prefix wins. A handler returns its answer, or None and answers later.
-    """
-
-    hosts: frozenset[str] = ANY_HOST
-    """Names by which a client without TLS may ask (--host-whitelist); `*` is any, so is none."""
-    origins: frozenset[str] | None = None
-    """Whose pages may call from a browser (--cors); `*` is any, so is none. None: not served."""
-    websockets: tuple[str, ...] = ()
-    """Prefixes of the paths below which WebSocket is spoken if a client offers it."""
-    is_secure: bool = False
-    """Whether these are the routes of TLS connections (`for_tls`)."""
-    heads: HeaderCache = field(default_factory=HeaderCache)
-    quick: Callable[[Http1Connection, bytes], bool] | None = None
-    """Is offered each request that came in one piece, before anybody reads it, where any name and
-    any page is served; tells whether he has taken it (Http1Connection.take)."""
-    _exact: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
-    _prefixes: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
-    _below: re.Pattern[str] | None = None  # the prefixes, the longest first
-    _unclean: bytes = b"\0"  # begins no path
-    _as_they_come: tuple[Handler, frozenset[str]] | None = None
-
-    @property
-    def serves_anybody(self) -> bool:
-        """Whether it matters neither by which name a client asks, nor for whose page."""
-        hosts, origins = self.hosts or ANY_HOST, self.origins
-        return "*" in hosts and origins is not None and "*" in (origins or ANY_HOST)
-
-    def for_tls(self) -> HttpRoutes:
-        """Return the same for clients of TLS, whom `hosts` is not about."""
-        return replaced(self, hosts=ANY_HOST, is_secure=True)
-
-    def add(self, path: str, handler: Handler, *methods: str) -> None:
-        """Route a path; without `methods`, GET and HEAD."""
-        table = self._prefixes if path.endswith("/") and path != "/" else self._exact
-        assert path not in table, path
-        table[path] = (handler, frozenset(methods or ("GET", "HEAD")))
-        self._below = None
-
-    def add_unclean(self, path: str, handler: Handler, *methods: str) -> None:
-        """Route a prefix below which paths are not cleaned here: the handler has its own way."""
-        self.add(path, handler, *methods)
-        self._unclean, self._as_they_come = path.encode(), self._prefixes[path]
-
-    def find(self, path: str) -> tuple[Handler, frozenset[str]] | None:
-        """Return the handler of a path and its verbs."""
-        found = self._exact.get(path)
-        if found is not None:
-            return found
-        if self._below is None:
-            prefixes = sorted(self._prefixes, key=len, reverse=True)
-            self._below = re.compile("|".join(map(re.escape, prefixes)) or "(?!)")
-        below = self._below.match(path)
-        return self._prefixes[below[0]] if below is not None else None
-
-    def handle(self, request: Request) -> None:
-        """Hand a request to its route, or to a cleaner path as Go does, or answer 404 or 405.
-
-        421 is for a name that is not allowed.
-        """
-        if self.is_secure:
-            request.is_secure = True
-        if self.hosts and "*" not in self.hosts:
-            host = host_of(request.headers.get("host", ""))
-            if host not in self.hosts:
-                request.reply(Response(421, _UNKNOWN_HOST % json.dumps(host).encode()))
-                return
-        if self.origins is not None:
-            request.cors = self._cors(request)
-            if request.method == "OPTIONS":
-                request.reply(Response(content_type=""))
-                return
-        if request.raw_path.startswith(self._unclean):
-            found = self._as_they_come
-        else:
-            path = request.raw_path.decode("latin-1")
-            if request.method != "CONNECT" and (cleaned := clean_path(path)) != path:
-                request.reply(redirect(request, cleaned))
-                return
-            found = self.find(request.path)
-        if found is None:
-            request.reply(NOT_FOUND)
-            return
-        handler, methods = found
-        if request.method not in methods:
-            request.reply(method_not_allowed(", ".join(sorted(methods))))
-            return
-        try:
-            response = handler(request)
-            if response is not None:
-                request.reply(response)
-        except Exception as error:  # noqa: BLE001
-            contain(error)
-            request.abort()
-
-    def _cors(self, request: Request) -> tuple[tuple[str, str], ...]:
-        origins = self.origins or ANY_HOST
-        everybody = "*" in origins
-        origin = "*" if everybody else request.headers.get("origin", "")
-        if not (everybody or origin in origins) or request.path.startswith(_OWN):
-            return ()
-        return _ANYBODY if everybody else (*_CORS, ("Access-Control-Allow-Origin", origin))
-
-
 class Http1Connection:
-    """One client's connection, driven as a GrpcConnection is: receive, data_to_send, wake.
+    """The server side of one HTTP/1.1 connection, with the same interface as GrpcConnection.
 
-    `peer_common_name` is what a GrpcConnection has as `certificate_name`. Calls by JSON are never made in
-    that name, as in etcd, so theirs is empty.
+    The owner calls `receive`, `data_to_send` and `wake`. `peer_common_name` is the Common Name in
+    the client's certificate. `certificate_name` is always empty, because, as in etcd, calls through
+    the JSON gateway are never authenticated by certificate.
     """
 
     __slots__ = (
         "_after_cr",
-        "_ahead",
         "_bare_lines",
-        "_begun",
-        "_between",
         "_body",
         "_body_size",
         "_clock",
+        "_crossed_boundary",
         "_current",
         "_date",
         "_draining",
+        "_early_data",
         "_head_bytes",
         "_head_fed",
         "_header_count",
         "_headers",
-        "_in_head",
-        "_last",
         "_out",
         "_parser",
         "_pending",
+        "_position",
         "_quick",
         "_routes",
+        "_state",
         "_switched",
         "_target",
         "closed",
@@ -539,10 +184,9 @@ class Http1Connection:
         self._pending: deque[Request] = deque()
         self._current: Request | None = None
         self._draining = False
-        self._last = False  # whether nothing that comes after what has come is to be answered
-        self._begun = False  # whether a request began or ended in the bytes being parsed
-        self._between = True  # whether the parser has seen nothing of the next request
-        self._ahead: bytes | None = None  # what came behind an offer that is not answered yet
+        self._state = _OPEN
+        self._crossed_boundary = False  # whether a request began or ended in the current piece
+        self._early_data = b""  # received in the state UPGRADING
         self._switched: Switched | None = None
         self.closed = False
         self.refused = False  # whether it was closed while the client may still be sending
@@ -559,18 +203,18 @@ class Http1Connection:
         self._bare_lines = 0
         self._head_bytes = 0
         self._head_fed = 0
-        self._in_head = True
+        self._position = _BETWEEN
         self._body: list[bytes] = []
         self._body_size = 0
 
     @property
     def busy(self) -> int:
-        """How many requests are not yet answered."""
+        """The number of requests that have not been answered yet."""
         return len(self._pending) + (self._current is not None)
 
     @property
     def owes(self) -> bool:
-        """Whether a request is not yet answered; streams end when asked to (on_drain)."""
+        """Whether shutdown must wait for a response. Streaming responses end on `on_drain`."""
         return bool(self.busy)
 
     @property
@@ -580,47 +224,43 @@ class Http1Connection:
 
     @property
     def reading(self) -> bool:
-        """Whether more bytes are wanted now; False while enough requests wait."""
-        return len(self._pending) < PENDING_MAX and not self._ahead
+        """Whether to keep reading from the socket; False while too much input is queued."""
+        return len(self._pending) < PENDING_MAX and not self._early_data
 
     def mark(self) -> None:
-        """Note that there is something to send."""
+        """Mark the connection as having data to send, so that the server flushes it."""
         if not self.dirty:
             self.dirty = True
             if self.on_dirty is not None:
                 self.on_dirty()
 
     def receive(self, data: bytes | bytearray | memoryview) -> None:
-        """Take bytes from the peer; routes are called before this returns."""
-        if self._switched is not None:
-            if not self.closed:
+        """Process bytes from the client. A route handler may be called before this returns."""
+        if self._state is _OPEN and not self.closed:
+            if self._position is not _BETWEEN:
+                self._parse(memoryview(data))
+            else:  # the start of a request, which may bypass the parser
+                whole, quick = bytes(data), self._quick
+                if whole and quick and not (self._current or self._pending) and quick(self, whole):
+                    return
+                self._parse_with_cache(whole)
+        elif self._state is _State.SWITCHED:
+            if self._switched is not None and not self.closed:
                 self._switched.receive(bytes(data))
             return
-        if self._ahead is not None:
-            self._ahead += data
+        elif self._state is _State.UPGRADING:
+            self._early_data += data
             return
-        whole = bytes(data) if self._between and not (self.closed or self._last) else b""
-        quick = self._quick
-        if whole and quick and not (self._current or self._pending) and quick(self, whole):
-            return
-        if whole and (known := self._routes.heads.find(whole, self.limits)) is not None:
-            self._pending.append(Request(self, *known))
-            self._next()
-            return
-        waiting = len(self._pending)
-        is_plain = self._parse(memoryview(data))
-        is_one = self._between and not self._last and len(self._pending) == waiting + 1
-        if whole and is_plain and is_one:
-            request = self._pending[-1]
-            self._routes.heads.learn(whole, request.headers, len(request.body))
         self._next()
 
     def _parse(self, view: memoryview) -> bool:
-        """Feed the parser; return whether it took the bytes as they were, in one piece."""
+        """Feed the parser; return whether it consumed the bytes unmodified, in one piece."""
         pieces = 0
-        while view and not self.closed and not self._last:
+        while view and not self.closed and self._state is _OPEN:
             pieces += 1
-            self._begun = self._between = False
+            self._crossed_boundary = False
+            if self._position is _BETWEEN:
+                self._position = _HEAD
             try:
                 piece, view = self._split(view)
                 self._parser.feed_data(piece)
@@ -629,11 +269,11 @@ class Http1Connection:
             except httptools.HttpParserCallbackError as error:
                 self._refuse(error.__context__)
             except (httptools.HttpParserError, _RefusedError) as error:
-                if not self._last:
+                if self._state is _OPEN:
                     self._refuse(error)
             else:
-                if self._in_head and not self._begun:
-                    # A line without an end stays in the parser, uncounted by on_header.
+                if self._position is not _BODY and not self._crossed_boundary:
+                    # The parser buffers an unterminated line, which on_header never counts.
                     self._head_fed += len(piece)
                     if self._head_fed > self.limits.http1_header_bytes_max:
                         self._refuse(_RefusedError(431))
@@ -645,7 +285,8 @@ class Http1Connection:
         Go accepts it there, and hand-written health probes rely on that. The parser's own leniency
         would extend to chunked bodies, where a bare LF allows request smuggling.
         """
-        found = _BARE_LF.search(view, int(self._after_cr)) if self._in_head else None
+        in_head = self._position is not _BODY
+        found = _BARE_LF.search(view, int(self._after_cr)) if in_head else None
         if found is not None and not found.start():
             self._bare_lines += 1
             if self._bare_lines > 2 * self.limits.header_count_max:
@@ -664,14 +305,14 @@ class Http1Connection:
             return self._ignore_upgrade() + rest
         request.offers_websocket = True
         request.keep_alive = False
-        self._last, self._ahead = True, rest
+        self._state, self._early_data = _State.UPGRADING, rest
         return b""
 
     def _ignore_upgrade(self) -> bytes:
-        """Go on with HTTP/1.1 after a request that offered another protocol.
+        """Continue with HTTP/1.1 after a request that offered another protocol.
 
-        The parser takes such a request for one without a body: of one with a body, return the head
-        without the offer, to be parsed again.
+        The parser assumes that such a request has no body. If it has one, return its head without
+        the Upgrade header, to be parsed again.
         """
         self._parser = httptools.HttpRequestParser(self)
         request = self._pending[-1]
@@ -679,7 +320,7 @@ class Http1Connection:
         bodiless = "content-length" not in headers and "transfer-encoding" not in headers
         if bodiless or request.method == "CONNECT":
             return b""
-        self._last = False
+        self._state = _OPEN
         self._pending.pop()
         query = f"?{request.query_string}" if request.query_string else ""
         lines = [f"{request.method} {quote(request.path)}{query} HTTP/1.1"]
@@ -690,10 +331,10 @@ class Http1Connection:
         return ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1")
 
     def _refuse(self, error: BaseException | None) -> None:
-        """Answer bytes that are no acceptable request, and end the connection.
+        """Reject input that is not an acceptable request, and close the connection.
 
-        Requests that came before still wait for their answers: those are dropped, for the
-        answers' order would say which one was meant.
+        Earlier pipelined requests are dropped. If one is being handled, no error response is sent,
+        because the client would mistake it for the response to that request.
         """
         status = error.status if isinstance(error, _RefusedError) else 400
         if error is not None and not isinstance(error, httptools.HttpParserError | _RefusedError):
@@ -707,30 +348,30 @@ class Http1Connection:
             self.refused = True
         self._end_connection()
 
-    # What the parser calls.
+    # Parser callbacks.
 
     def on_message_begin(self) -> None:
-        """Start a request; what is known of the one before was reset at its end."""
-        self._begun = True
-        self._between = False
+        """Start a request. The previous request's fields were reset when it completed."""
+        self._crossed_boundary = True
+        self._position = _HEAD
         if self._current is None:
             self.wake_at = self._clock() + self.limits.http1_idle_timeout
 
     def on_url(self, url: bytes) -> None:
-        """Take (a part of) the target."""
+        """Collect the request target, which may arrive in parts."""
         self._target += url
         self._count_head(len(url))
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Take a header; values of the same name are joined with a comma.
+        """Collect a header; repeated headers are joined with commas.
 
-        What comes behind a body in chunks is counted alone: to Go it is no header either.
+        Trailers after a chunked body count towards the limits but are dropped, as in Go.
         """
         self._count_head(len(name) + len(value))
         self._header_count += 1
         if self._header_count > self.limits.header_count_max:
             raise _RefusedError(431)
-        if not self._in_head:
+        if self._position is _BODY:
             return
         key = name.decode("latin-1").lower()
         text = value.decode("latin-1").rstrip(" \t")
@@ -744,14 +385,14 @@ class Http1Connection:
             raise _RefusedError(431)
 
     def on_headers_complete(self) -> None:
-        """Know the headers: a body may follow."""
-        self._in_head = False
+        """Validate the headers, and answer `Expect: 100-continue`."""
+        self._position = _BODY
         host = self._headers.get("host")
         if host is None and self._parser.get_http_version() == "1.1":
             raise _RefusedError(400, "missing required Host header")
         if host and not _HOST.fullmatch(host):
             raise _RefusedError(400, "malformed Host header")
-        # int() refuses thousands of digits, and zeros may be as many as fit into a head.
+        # int() rejects thousands of digits, and leading zeros may fill the whole head.
         length = self._headers.get("content-length", "").lstrip("0")
         if length.isdecimal() and (
             len(length) > _LENGTH_DIGITS_MAX or int(length) > self.limits.http1_body_bytes_max
@@ -762,7 +403,7 @@ class Http1Connection:
             self.mark()
 
     def on_body(self, data: bytes) -> None:
-        """Take a part of the body."""
+        """Collect a part of the body."""
         self._body_size += len(data)
         if self._body_size > self.limits.http1_body_bytes_max:
             raise _RefusedError(413)
@@ -773,47 +414,42 @@ class Http1Connection:
         parser = self._parser
         method = parser.get_method().decode("latin-1")
         request = Request(self, method, self._target, self._headers, b"".join(self._body))
-        # To the parser whatever comes after a CONNECT is the tunnel's, which is not offered here.
+        # The parser treats everything after CONNECT as tunnel data, and tunnels are unsupported.
         request.keep_alive = parser.should_keep_alive() and method != "CONNECT"
         request.is_old = parser.get_http_version() == "1.0"
-        self._last = not request.keep_alive
+        self._state = _OPEN if request.keep_alive else _State.LAST_REQUEST
         self._pending.append(request)
         self._reset_message()
-        self._begun = self._between = True
+        self._crossed_boundary = True
 
-    # Answers.
+    # Responses.
 
     def _next(self) -> None:
-        """Hand on the next request once the one before is answered; one in a turn of the loop.
+        """Dispatch the next pipelined request, if the previous one has been answered.
 
-        Never while a request is being answered: that may be in the middle of a view.
+        At most one request is dispatched per call. This is never called from a method that sends a
+        response, because that response's handler may still have a read view of the database open.
         """
         if self._current is None and self._pending and not self.closed:
             request = self._current = self._pending.popleft()
             self.wake_at = NEVER
             self._routes.handle(request)
 
-    def take(self, request: Request) -> None:
-        """Wait for the answer to a request that needs no route."""
-        self._current = request
-        self.wake_at = NEVER
-        request.cors = _ANYBODY
-
     def switch(self, head: bytes, protocol: Switched) -> None:
-        """Answer the current request with this head, and go on as the protocol wants."""
+        """Send `head` as the upgrade response, and hand the connection over to `protocol`."""
         self.put(head)
-        self._switched = protocol
-        ahead, self._ahead = self._ahead, None
-        if ahead:
-            protocol.receive(ahead)
+        self._state, self._switched = _State.SWITCHED, protocol
+        early, self._early_data = self._early_data, b""
+        if early:
+            protocol.receive(early)
 
     def put(self, data: bytes) -> None:
-        """Send bytes that are no part of an answer."""
+        """Queue raw bytes that are not part of a response, such as a WebSocket pong."""
         self._out.append(data)
         self.mark()
 
     def end_now(self) -> None:
-        """End the connection once what is there has been sent, and what is open at once."""
+        """Cancel the open requests, and close the connection once the queued bytes are sent."""
         self._end_connection()
 
     def _head(
@@ -847,7 +483,7 @@ class Http1Connection:
         return request.keep_alive and not self._draining
 
     def answer(self, request: Request, response: Response) -> None:
-        """Send a whole answer to the current request."""
+        """Send a complete response to the current request."""
         if request is not self._current:
             return
         if self._switched is not None:
@@ -861,27 +497,12 @@ class Http1Connection:
         self._out.append(head if request.method == "HEAD" else head + response.body)
         self._answered(request, keep_alive=keep_alive)
 
-    def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Send a whole answer that `form_of` has the form of, with headers of its own as `lines`.
-
-        Returns False if it is none for this moment: nothing has happened.
-        """
-        if request is not self._current or self._last or self._draining or self._date is None:
-            return False
-        request.closed = True
-        self._current = None
-        self._out.append(form % (lines, self._date().encode(), len(body), body))
-        self.wake_at = self._clock() + self.limits.http1_idle_timeout
-        if not self.dirty:
-            self.mark()
-        return True
-
     def begin(self, request: Request, response: Response) -> None:
-        """Send the head of an answer of unknown length."""
+        """Send the headers of a response of unknown length."""
         if request is not self._current:
             return
         if self._switched is None:
-            request.keep_alive &= not request.is_old  # its end is that of the connection
+            request.keep_alive &= not request.is_old  # HTTP/1.0 ends it by closing
             keep_alive = self._keeps_alive(request)
             self._out.append(self._head(response, None, keep_alive=keep_alive, request=request))
         if response.body:
@@ -889,7 +510,7 @@ class Http1Connection:
         self.mark()
 
     def write_chunk(self, request: Request, data: bytes) -> None:
-        """Send one chunk; an empty one would end the answer, so it is not sent."""
+        """Send one chunk. An empty chunk would end the response, so it is skipped."""
         if request is not self._current or not data:
             return
         if self._switched is not None:
@@ -909,7 +530,7 @@ class Http1Connection:
 
     def _answered(self, request: Request, *, keep_alive: bool) -> None:
         self._current = None
-        if not keep_alive or (self._last and not self._pending):
+        if not keep_alive or (self._state is not _OPEN and not self._pending):
             self._end_connection()
         else:
             self.wake_at = self._clock() + self.limits.http1_idle_timeout
@@ -925,7 +546,7 @@ class Http1Connection:
         self.mark()
 
     def data_to_send(self, amount: int | None = None) -> bytes:
-        """Take what is to be sent; `amount` is only a wish here."""
+        """Remove and return all queued output; `amount` is ignored for HTTP/1.1."""
         del amount
         self.dirty = False
         if self._pending:
@@ -941,14 +562,14 @@ class Http1Connection:
         return data
 
     def wake(self, now: float) -> None:
-        """End a connection that has been idle, or half a request, for too long."""
+        """Close the connection if it has been idle, or a request incomplete, for too long."""
         if now >= self.wake_at and not self.closed:
             if self._target or self._body_size:
                 self._out.append(self._head(Response(408), 0, keep_alive=False))
             self._end_connection()
 
     def drain(self) -> None:
-        """Take no new requests; the connection is `closed` when the open ones are answered."""
+        """Start a graceful shutdown: the connection closes after the current response."""
         self._draining = True
         if self._current is not None:
             self._current.drain()
@@ -956,32 +577,74 @@ class Http1Connection:
             self._end_connection()
 
     def ended(self) -> bool:
-        """Tell whether a peer that sends no more is still to be answered.
+        """Handle the client's half-close; return whether responses remain to be sent.
 
-        An answer that was begun is for one that listens for ever: it ends here.
+        A streaming response that has started might never finish, so it ends here.
         """
-        self._last = True
+        if self._state is _OPEN:
+            self._state = _State.LAST_REQUEST
         if self._switched is not None:
             return False
         current = self._current
         if self._pending or (current is not None and not current.begun):
             return True
-        if self._out:  # the last that is to leave
+        if self._out:  # the final bytes
             self._end_connection()
         return bool(self._out)
 
     def lost(self) -> None:
-        """End every request: the peer has gone."""
+        """Cancel all requests, because the client has disconnected."""
         self._out.clear()
         self._end_connection()
         self.on_dirty = None
-        self._switched = None  # so does this
-        del self._parser  # which refers to us: the garbage collector may be off
+        # Both refer back to this object, and the garbage collector may be disabled.
+        self._switched = None
+        del self._parser
+
+    # Optimisation: the header cache (header_cache.py) saves parsing headers seen before.
+
+    def _parse_with_cache(self, data: bytes) -> None:
+        """Queue a request whose headers are cached; otherwise parse it, and cache its headers."""
+        cache = self._routes.heads
+        if (known := cache.find(data, self.limits)) is not None:
+            self._pending.append(Request(self, *known))
+            return
+        waiting = len(self._pending)
+        is_unmodified = self._parse(memoryview(data))
+        is_one_request = self._position is _BETWEEN and len(self._pending) == waiting + 1
+        if is_unmodified and is_one_request and self._state is _OPEN:
+            request = self._pending[-1]
+            cache.learn(data, request.headers, len(request.body))
+
+    # Optimisation: the quick route (`HttpRoutes.quick`) saves parsing, routing and formatting.
+
+    def take(self, request: Request) -> None:
+        """Make a request that bypassed the router the current one, to await its response."""
+        self._current = request
+        self.wake_at = NEVER
+        request.cors = CORS_ANY_ORIGIN
+
+    def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
+        """Send a complete response from a `form_of` template, with extra header `lines`.
+
+        Returns False, having changed nothing, if the caller must use `answer` instead.
+        """
+        if request is not self._current or self._state is not _OPEN:
+            return False
+        if self._draining or self._date is None:
+            return False
+        request.closed = True
+        self._current = None
+        self._out.append(form % (lines, self._date().encode(), len(body), body))
+        self.wake_at = self._clock() + self.limits.http1_idle_timeout
+        if not self.dirty:
+            self.mark()
+        return True
 
 
 class _RefusedError(Exception):
-    """A request is larger than its bounds, or what its head says is wrong."""
+    """A request exceeds a size limit, or its headers are invalid."""
 
     def __init__(self, status: int, reason: str = "") -> None:
-        super().__init__(reason or _REASONS[status])
+        super().__init__(reason or REASONS[status])
         self.status = status

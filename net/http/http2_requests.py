@@ -11,8 +11,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from trouped.net.http.http1 import HttpRoutes, Request, Response, Switched, refusal
 from trouped.net.http.http2 import ErrorCode, Http2Connection, Http2Error, Limits, RequestReceived
+from trouped.net.http.messages import Request, Response, Switched, refusal
+from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.uploads import Uploads
 
 Header = tuple[bytes, bytes]

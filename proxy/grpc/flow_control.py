@@ -7,17 +7,25 @@ does not read.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final, Protocol
 
-from trouped.net.grpc.connection import Call, GrpcConnection
-
-if TYPE_CHECKING:
-    from trouped.proxy.grpc.forwarding import Forwarded
+from trouped.net.grpc.call import CallConnection
+from trouped.net.grpc.connection import Call
 
 READS: Final = frozenset({b"/etcdserverpb.KV/Range", b"/etcdserverpb.KV/Txn"})
 """What may have big answers."""
 OPEN_MAX: Final = 32
 """Reads of one client that are with a member at a time."""
+
+
+class PendingRead(Protocol):
+    """A read that is ready to be forwarded. It must call `over` once, however it ends."""
+
+    over: Callable[[], None] | None
+
+    def start(self) -> None:
+        """Forward the read to a member."""
 
 
 class Reader:
@@ -27,23 +35,23 @@ class Reader:
 
     def __init__(self) -> None:
         self.open = 0
-        self.waiting: deque[tuple[Call, Forwarded]] = deque()
+        self.waiting: deque[tuple[Call, PendingRead]] = deque()
 
 
 class Readers:
     """All clients that have reads under way."""
 
     def __init__(self) -> None:
-        self._readers: dict[GrpcConnection, Reader] = {}
+        self._readers: dict[CallConnection, Reader] = {}
 
-    def begin(self, call: Call, forwarded: Forwarded) -> None:
+    def begin(self, call: Call, forwarded: PendingRead) -> None:
         """Hand a read on when it is its turn."""
         reader = self._readers.setdefault(call.connection, Reader())
         reader.waiting.append((call, forwarded))
         call.on_close = lambda: self._go_on(call.connection)
         self._go_on(call.connection)
 
-    def _go_on(self, connection: GrpcConnection) -> None:
+    def _go_on(self, connection: CallConnection) -> None:
         reader = self._readers.get(connection)
         if reader is None:
             return
@@ -62,6 +70,6 @@ class Readers:
         if not reader.open and not reader.waiting:
             self._readers.pop(connection, None)
 
-    def _over(self, connection: GrpcConnection, reader: Reader) -> None:
+    def _over(self, connection: CallConnection, reader: Reader) -> None:
         reader.open -= 1
         self._go_on(connection)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from trouped.etcdpb.rpc_pb2 import (
     ResponseHeader,
@@ -27,12 +27,10 @@ from trouped.etcdpb.rpc_pb2 import (
     WatchResponse,
 )
 from trouped.kv.errors import NO_LEADER, Code
+from trouped.net.grpc.call import Call
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection, Header
 from trouped.net.grpc.failover_client import Upstream
 from trouped.raft.varint import varint
-
-if TYPE_CHECKING:
-    from trouped.proxy.grpc.watches import ClientStream
 
 PATH: Final = b"/etcdserverpb.Watch/Watch"
 WHOLE_STREAM: Final = -1
@@ -45,12 +43,31 @@ Range = tuple[bytes, bytes, bool]
 """Key, range end and whether previous values are told."""
 
 
+class WatchSink(Protocol):
+    """A client's watch stream, to which a Source delivers responses (watches.ClientStream)."""
+
+    call: Call
+    watchers: dict[int, Watcher]
+
+    def send(self, response: bytes) -> None:
+        """Send a serialized WatchResponse to the client."""
+
+    def ended(self, watcher: Watcher, response: WatchResponse) -> None:
+        """Report to the client that the member has cancelled or rejected a watcher."""
+
+    def waits(self, watcher: Watcher) -> None:
+        """Pause a watcher until the client's stream is writable again."""
+
+    def end(self, code: int, text: str) -> None:
+        """End the stream with a gRPC status."""
+
+
 class Watcher:
     """One watcher of a client: it wants events from `next` on; 0 is from now on."""
 
     __slots__ = ("created", "feed", "filters", "id", "next", "range", "stream", "wants_progress")
 
-    def __init__(self, stream: ClientStream, identity: int, request: WatchCreateRequest) -> None:
+    def __init__(self, stream: WatchSink, identity: int, request: WatchCreateRequest) -> None:
         self.stream = stream
         self.id = identity
         self.range: Range = (request.key, request.range_end, request.prev_kv)
@@ -100,20 +117,20 @@ class Source:
         self._creating: deque[Feed] = deque()  # not answered yet, in the member's order
         self._serial = 0
         self._call: ClientCall | None = None
-        self._clients: dict[ClientStream, None] = {}
+        self._clients: dict[WatchSink, None] = {}
         self._asked: list[Feed] | None = None  # what the next progress of the stream is about
-        self._asking: dict[ClientStream, None] = {}
+        self._asking: dict[WatchSink, None] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     # --- clients ------------------------------------------------------------------------------
 
-    def enter(self, client: ClientStream) -> None:
+    def enter(self, client: WatchSink) -> None:
         """Take a client in."""
         self._clients[client] = None
         if len(self._clients) == 1:
             self._connect()
 
-    def leave(self, client: ClientStream) -> None:
+    def leave(self, client: WatchSink) -> None:
         """Forget a client and its watchers."""
         for watcher in client.watchers.values():
             self.remove(watcher)
@@ -149,7 +166,7 @@ class Source:
             if not feed.watchers:
                 self._drop(feed, cancel=True)
 
-    def ask_progress(self, client: ClientStream | None = None) -> None:
+    def ask_progress(self, client: WatchSink | None = None) -> None:
         """Find out how far the member has told everything; a client waits for the answer."""
         if client is not None:
             self._asking[client] = None
