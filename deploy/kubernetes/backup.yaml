@@ -1,5 +1,5 @@
 # A backup every night, in a file for each day of the week: kubectl apply -f backup.yaml
-# Restore one: docs/operating.md#backup.
+# Restore one: docs/backup.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -25,6 +25,8 @@ def unavailable(reason: str) -> NoReturn:
 def samples(version: str) -> Path:
     """Return the folder with a release's archived data directories and the answers they gave."""
     released = Path(os.environ.get("TROUPED_RELEASED", ROOT.parent / "shared" / "released"))
+    if released == Path("none"):
+        pytest.skip("TROUPED_RELEASED=none: the samples are not in the repository")
     folder = released / COMMITS[version]
     if not folder.is_dir():
         unavailable(f"no data of release {version} in {folder}: set TROUPED_RELEASED")

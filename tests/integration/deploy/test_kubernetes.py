@@ -171,7 +171,7 @@ def back_up(pods: Pods, folder: Path) -> Path:
 @pytest.mark.e2e
 @pytest.mark.long
 def test_a_pod_that_has_lost_its_volume_is_replaced(pods: Pods) -> None:
-    """As docs/operating.md says: removed, added, and started with `existing`."""
+    """As docs/deployment.md says: removed, added, and started with `existing`."""
     for ordinal in range(SIZE):
         pods.start(ordinal)
     pods.become_ready(0, 1, 2)

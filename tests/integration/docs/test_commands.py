@@ -1,6 +1,6 @@
-"""The commands of docs/operating.md, word for word, as somebody would type them.
+"""The commands of the manual, exactly as a user would type them.
 
-In a network of their own, so that they have the ports they name.
+They run in a network namespace, where the ports that they name are free.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-PAGE = (Path(__file__).parents[3] / "docs" / "operating.md").read_text()
+PAGE = "".join(path.read_text() for path in sorted(Path(__file__).parents[3].glob("docs/*.md")))
 HELPERS = """
 set -u
 ip link set lo up
@@ -58,13 +58,13 @@ def run(folder: Path, script: str) -> str:
 def test_a_cluster_is_started_grows_and_loses_a_member(tmp_path: Path) -> None:
     script = f"""
 exec 2>log
-{block("A cluster")}
+{block("Starting a cluster")}
 ready m1.etcd m2.etcd m3.etcd
 sleep 6
-({block("Members that come and go")}) &
+({block("Changing the membership")}) &
 ready m4.etcd
 ID=$(etcdctl --endpoints 127.0.0.1:12379 member list | grep ', m3,' | cut -d, -f1)
-{re.sub(r"ID$", "$ID", block("Members that come and go", 1), flags=re.M)}
+{re.sub(r"ID$", "$ID", block("Changing the membership", 1), flags=re.M)}
 etcdctl --endpoints 127.0.0.1:42379 member list
 """
 
@@ -82,13 +82,13 @@ etcdctl --endpoints 127.0.0.1:42379 member list
 def test_a_cluster_has_one_address(tmp_path: Path) -> None:
     script = f"""
 exec 2>log
-etcdctl() {{  # until somebody serves there
+etcdctl() {{  # retry until the server is up
   for _ in $(seq 100); do command etcdctl "$@" && break; sleep 0.2; done
 }}
-{block("A cluster")}
+{block("Starting a cluster")}
 etcdctl --endpoints 127.0.0.1:12379 put greeting hello
-{block("One address for a cluster")}
-{block("One address for a cluster", 1).replace("watch greeting", "get greeting")}
+{block("Proxies")}
+{block("Proxies", 1).replace("watch greeting", "get greeting")}
 """
 
     printed = run(tmp_path, script)
@@ -103,7 +103,7 @@ ready default.etcd
 head -c 400000 /dev/zero | tr '\\0' x > value
 for _ in $(seq 20); do etcdctl put big < value >/dev/null 2>&1 || break; done
 etcdctl put small 1
-{block("A full disk, or quota")}
+{block("Running out of space")}
 sleep 2
 etcdctl put small 2
 """

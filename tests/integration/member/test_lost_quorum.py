@@ -20,7 +20,7 @@ from trouped.pytest_trouped.client import CallError, Client
 from trouped.pytest_trouped.member import alive, distro_binary, free_port, process_tree
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
-PAGE = (Path(__file__).parents[3] / "docs" / "operating.md").read_text()
+PAGE = "".join(path.read_text() for path in sorted(Path(__file__).parents[3].glob("docs/*.md")))
 PATIENCE = 60.0
 
 
@@ -99,7 +99,7 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 
 def lose_two_of_three(operator: Operator) -> None:
     """Leave m1 alone, which has a key and can't write any more."""
-    operator.types("A cluster")
+    operator.types("Starting a cluster")
     with operator.serves("12379") as client:
         client.put(b"kept", b"1")
         for lost in ("m2", "m3"):
@@ -113,15 +113,15 @@ def test_what_is_left_goes_on_alone_and_gets_others(operator: Operator) -> None:
     lose_two_of_three(operator)
     operator.ends("m1", signal.SIGTERM)
 
-    operator.types("A quorum that is lost for good")
+    operator.types("Recovering from a lost quorum")
 
     with operator.serves("12379") as client:
         assert client.get(b"kept") == b"1"
-    operator.types("Members that come and go")
+    operator.types("Changing the membership")
     with operator.serves("42379") as client:
         assert client.get(b"kept") == b"1"
     operator.ends("m1", signal.SIGTERM)
-    operator.types("A quorum that is lost for good", without="--force-new-cluster")
+    operator.types("Recovering from a lost quorum", without="--force-new-cluster")
     with operator.serves("12379") as client:  # with m4, since two of two are a quorum
         assert len(client.call(pb.MemberListRequest(), pb.MemberListResponse).members) == 2
 
@@ -129,11 +129,11 @@ def test_what_is_left_goes_on_alone_and_gets_others(operator: Operator) -> None:
 def test_a_new_cluster_begins_with_what_the_last_one_has_saved(operator: Operator) -> None:
     lose_two_of_three(operator)
 
-    assert operator.types("A quorum that is lost for good", 1).wait(PATIENCE) == 0
+    assert operator.types("Recovering from a lost quorum", 1).wait(PATIENCE) == 0
     operator.ends("m1", signal.SIGTERM)
     (operator.folder / "m1.etcd").rename(operator.folder / "old.etcd")
-    assert operator.types("Backup", 2).wait(PATIENCE) == 0
-    operator.types("A cluster")
+    assert operator.types("Backup and restore", 2).wait(PATIENCE) == 0
+    operator.types("Starting a cluster")
 
     for name in ("12379", "22379", "32379"):
         with operator.serves(name) as client:
