@@ -8,27 +8,27 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from trouped.actors.gateway.admin.backups import Backups
-from trouped.actors.gateway.admin.defrag_calls import Defragments
 from trouped.actors.gateway.admin.leader_transfer import Transfers
 from trouped.actors.gateway.admin.member_changes import MemberChanges
 from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.quota import SpaceQuota
 from trouped.actors.gateway.kv.reads import Reads
-from trouped.actors.gateway.kv.scans import Scans
+from trouped.actors.gateway.kv.scans import Scans, turns
+from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import (
     LeaseAsk,
     Propose,
     ReadIndex,
 )
-from trouped.actors.runtime.loop_actor import LoopActor
-from trouped.actors.shared.layout import Timing
+from trouped.actors.metrics.histograms import hash_times
+from trouped.actors.shared.layout import GatewayMetric
 from trouped.actors.shared.lease_clocks import read_expiries
 from trouped.actors.shared.member_status import SharedMemberStatus
-from trouped.api.auth.authenticator import Authenticator
 from trouped.api.backend import Changed, Found, Serve
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.kv import ROOMLESS_BYTES, refused
@@ -48,38 +48,127 @@ from trouped.kv.quota import TAKES_SPACE
 from trouped.net.containment import fail_request, guarded
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import Reader
+from trouped.transport.peers.frame import MembershipStatus
 
+UNAPPLIED_MAX: Final = 5000
+"""New writes are refused while more committed entries than this are waiting to be applied."""
 UNREAD_BYTES_MAX: Final = 256 << 20
 """What a client may leave unread and still be sent results of more than ROOMLESS_BYTES."""
-ASKED_BY_USERS: Final = frozenset(
+NEEDS_CALLER: Final = frozenset(
     (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.AUTH)
 )
 """What the state machine asks for who asks."""
 UNREAD: Final = "trouped: request carried out, its response dropped: too much before it is unread"
 
 
-class BackendActor(LoopActor):
-    """Implements api.backend.Backend. Its subclass, the gateway, makes what is declared here."""
+class GatewayBackend:
+    """Implements api.backend.Backend, and owns the queues in which requests wait."""
 
-    header: HeaderWriter
-    guard: Authenticator
-    _status: SharedMemberStatus
-    _proposals: Proposals
-    _reads: Reads
-    _scans: Scans
-    _quota: SpaceQuota
-    _lease_calls: LeaseCalls
-    _member_changes: MemberChanges
-    _transfers: Transfers
-    _backups: Backups
-    _hash_took: Timing
-    _state_hash_took: Timing
-    _defragments: Defragments
-    _reader: Reader
-    _physical: list[tuple[int, Call, Callable[[], None]]]
-    _no_space: bool
-    _overloaded: bool
-    _log_stands: bool
+    def __init__(self, resources: Resources, reader: Reader) -> None:
+        actor, status, timeouts = resources.actor, resources.status, resources.timeouts
+        timeout = actor.context.config.request_timeout_seconds
+        self._actor = actor
+        self._loop = actor.loop
+        self._status = status
+        self._timeouts = timeouts
+        self._defragments = resources.defragments
+        self.reader = reader
+        self.guard = resources.guard
+        self.header = HeaderWriter(status.cluster_id, status.member_id)
+        self.proposals = Proposals(
+            resources.session_id,
+            self._send_propose,
+            self._deliver,
+            timeout=timeout,
+            timed_out=timeouts.of_proposal,
+            refuse=self._refuse,
+            callers=self.guard.callers,
+            again=self._propose_again,
+            is_removed=self.is_removed,
+        )
+        self.reads = Reads(
+            reader,
+            self._send_read_index,
+            timeout,
+            timeouts.of_read,
+            incarnation=actor.context.incarnation,
+            on_view=self.guard.look,
+        )
+        self.scans = Scans(reader, self.header, turns(self, reader))
+        self.quota = SpaceQuota(
+            status.quota_bytes, reader, self.propose, member_id=status.member_id
+        )
+        self.lease_calls = LeaseCalls(
+            actor.name,
+            self._send_lessor,
+            partial(self.read, serializable=False),
+            actor.later,
+            lambda: status.leader != 0,
+            timeout=timeout,
+        )
+        self.member_changes = self._make_member_changes(timeout)
+        self._transfers = Transfers(
+            status, partial(actor.send, "raft-node"), self.header, actor.log, timeout
+        )
+        self._backups = Backups(resources.directory, actor.loop, actor.log, resources.cpu)
+        self._hash_took = hash_times(actor.shm, actor.name)
+        self._state_hash_took = hash_times(actor.shm, actor.name, GatewayMetric.HASH)
+        self._physical: list[tuple[int, Call, Callable[[], None]]] = []
+        self._no_space = False
+        self._overloaded = False
+        self._log_stalled = False
+
+    def _make_member_changes(self, timeout: float) -> MemberChanges:
+        config = self._actor.context.config
+        return MemberChanges(
+            self.reader,
+            partial(self.read, serializable=False),
+            partial(self._actor.send, "raft-node"),
+            self._status,
+            self._timeouts.of_proposal,
+            timeout=timeout,
+            strict=config.strict_reconfig_check,
+            learners_max=config.max_learners,
+        )
+
+    # --- called by the gateway --------------------------------------------------------------------
+
+    def check_member(self) -> None:
+        """Follow changes of leader and membership, and decide whether to refuse new writes.
+
+        This runs once per event-loop iteration, so a single request only has to test a flag.
+        """
+        status = self._status
+        now = time.monotonic()
+        if self._timeouts.check_leader(now) or len(self._transfers):
+            self._transfers.poll(now)
+        self.member_changes.poll(now)
+        status.verify_sole_voter(self.reader)
+        self._no_space = status.no_space
+        self._overloaded = status.committed_index - status.applied_index > UNAPPLIED_MAX
+
+    def check_log_stall(self) -> None:
+        """Record whether the Raft log has stalled, which `read` takes into account."""
+        self._log_stalled = self._status.log_stands(time.monotonic_ns())
+
+    def finish_physical_compactions(self) -> None:
+        """Answer the `when_pruned` calls whose revision has been pruned."""
+        pruned_to = self._status.applier.pruned_to
+        waiting, self._physical = self._physical, []
+        for revision, call, done in waiting:
+            if pruned_to >= revision:
+                done()
+            elif not call.closed:
+                self._physical.append((revision, call, done))
+
+    def is_removed(self) -> bool:
+        """Whether a peer or the database reports that this member has been removed."""
+        if self._status.transport.standing == MembershipStatus.REMOVED:
+            return True
+        with self.reader.view() as view:
+            return self._status.member_id in view.past().removed
+
+    # --- called by the services -------------------------------------------------------------------
 
     def propose(self, op: int, request: bytes, answer: Any) -> None:
         """Queue a request for the log, unless the member has too much before it or no space."""
@@ -87,21 +176,25 @@ class BackendActor(LoopActor):
             if self._no_space:
                 answer.fail(NO_SPACE)
                 return
-            if self._quota.refuses(op, request, answer):
-                self.schedule_flush()
+            if self.quota.refuses(op, request, answer):
+                self._actor.schedule_flush()
                 return
-        if self._proposals.refuses(op, overloaded=self._overloaded):
+        if self.proposals.refuses(op, overloaded=self._overloaded):
             answer.fail(REQUEST_TOO_MANY_REQUESTS)
             return
-        if self.guard.on and op in ASKED_BY_USERS and self.guard.known(answer) is None:
-            self._look_up(op, request, answer, lambda caller: None)
+        if self.guard.on and op in NEEDS_CALLER and self.guard.known(answer) is None:
+            self._authenticate_and_propose(op, request, answer, lambda caller: None)
             return
-        self._proposals.add(op, request, answer)
-        self.schedule_flush()
+        self.proposals.add(op, request, answer)
+        self._actor.schedule_flush()
 
     def soon(self, callback: Callable[[], None]) -> None:
         """Call back after this turn."""
-        self.loop.call_soon(callback)
+        self._loop.call_soon(callback)
+
+    def later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Run a callback after a delay, and then send whatever it has queued."""
+        self._actor.later(seconds, callback)
 
     def _propose_again(self, op: int, request: bytes, answer: Any) -> None:
         """Have a request carried out that was refused since users have changed meanwhile.
@@ -113,9 +206,9 @@ class BackendActor(LoopActor):
             if caller[1] not in (0, self.guard.state.revision):
                 raise EtcdError(AUTH_OLD_REVISION)
 
-        self._look_up(op, request, answer, check)
+        self._authenticate_and_propose(op, request, answer, check)
 
-    def _look_up(
+    def _authenticate_and_propose(
         self, op: int, request: bytes, answer: Any, check: Callable[[Caller], None]
     ) -> None:
         """Queue a request for the log once it is known who asks, as of what the log has come to."""
@@ -123,10 +216,10 @@ class BackendActor(LoopActor):
         def serve(view: Any, answer: Any) -> None:
             if self.guard.on:
                 check(self.guard.caller(answer, view))
-            self.loop.call_soon(guarded(answer, self.propose, op, request, answer))
+            self._loop.call_soon(guarded(answer, self.propose, op, request, answer))
 
-        self._reads.add(answer, serve, serializable=False)
-        self.schedule_flush()
+        self.reads.add(answer, serve, serializable=False)
+        self._actor.schedule_flush()
 
     def propose_if(self, check: Callable[[Any], None], op: int, request: bytes, call: Call) -> None:
         """Look at a fresh view, then queue a request for the log."""
@@ -134,7 +227,7 @@ class BackendActor(LoopActor):
         def serve(view: Any, call: Call) -> None:
             check(view)
             # Deferred, since it may need a view itself.
-            self.loop.call_soon(guarded(call, self.propose, op, request, call))
+            self._loop.call_soon(guarded(call, self.propose, op, request, call))
 
         self.read(call, serve, serializable=False)
 
@@ -145,14 +238,14 @@ class BackendActor(LoopActor):
 
         Unless its log stands still: then it is no better off than who has lost the others.
         """
-        fresh = serializable or (self._status.is_sole_voter and not self._log_stands)
-        self._reads.add(call, serve, serializable=fresh, found=found)
-        self.schedule_flush()
+        fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
+        self.reads.add(call, serve, serializable=fresh, found=found)
+        self._actor.schedule_flush()
 
-    def _probe(self, call: Any, serve: Serve, *, serializable: bool) -> None:
+    def probe(self, call: Any, serve: Serve, *, serializable: bool) -> None:
         """Queue a read that tells of this member's health: a linearizable one asks for an index."""
-        self._reads.add(call, serve, serializable=serializable)
-        self.schedule_flush()
+        self.reads.add(call, serve, serializable=serializable)
+        self._actor.schedule_flush()
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
         """Start a big range once a fresh enough view is there."""
@@ -161,7 +254,7 @@ class BackendActor(LoopActor):
             guard = self.guard
             if guard.on:
                 check_range(guard.state, guard.caller(call, view), request)
-            self._scans.start_range(call, request, view, stream=stream)
+            self.scans.start_range(call, request, view, stream=stream)
 
         self.read(call, serve, serializable=serializable)
 
@@ -172,7 +265,7 @@ class BackendActor(LoopActor):
             guard = self.guard
             if guard.on:
                 check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
-            self._scans.start_txn(call, request, view)
+            self.scans.start_txn(call, request, view)
 
         self.read(call, serve, serializable=serializable)
 
@@ -187,7 +280,7 @@ class BackendActor(LoopActor):
             finished(*found)
 
         def serve(view: Any, call: Call) -> None:
-            self._scans.start_hash(call, revision, view, hashed)
+            self.scans.start_hash(call, revision, view, hashed)
 
         self.read(call, serve, serializable=True)
 
@@ -208,7 +301,7 @@ class BackendActor(LoopActor):
             finished(revision, digest)
 
         def serve(view: Any, call: Call) -> None:
-            self._scans.start_state_hash(call, view.applied_index, hashed)
+            self.scans.start_state_hash(call, view.applied_index, hashed)
 
         self.read(call, serve, serializable=True)
 
@@ -224,12 +317,12 @@ class BackendActor(LoopActor):
         """Return when leases expire, as the lessor keeps it while this member leads."""
         if not self._status.is_leader:
             return {}
-        return read_expiries(self.context.run_dir / "leases", self._status.term)
+        return read_expiries(self._actor.context.run_dir / "leases", self._status.term)
 
     def ask_lessor(self, kind: int, lease: int, answer: Any, token: Any = None) -> None:
         """Queue a question to the lessor for the end of the turn."""
-        self._lease_calls.ask(kind, lease, answer, token)
-        self.schedule_flush()
+        self.lease_calls.ask(kind, lease, answer, token)
+        self._actor.schedule_flush()
 
     def move_leader(self, call: Call, target: int) -> None:
         """Hand leadership to a voter; the call is answered when it leads."""
@@ -237,7 +330,7 @@ class BackendActor(LoopActor):
 
     def change_members(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
         """Have a change of the members made."""
-        self._member_changes.begin(call, kind, member, done)
+        self.member_changes.begin(call, kind, member, done)
 
     def status(self) -> SharedMemberStatus:
         """Return this member's words."""
@@ -246,7 +339,7 @@ class BackendActor(LoopActor):
     def fresh_status(self) -> SharedMemberStatus:
         """Return them; who has just defragmented this member sees its new size."""
         if self._defragments.have_ended():
-            self._status.refresh(self._reader)
+            self._status.refresh(self.reader)
         return self._status
 
     def _deliver(self, answer: Any, revision: int, body: bytes) -> None:
@@ -270,10 +363,13 @@ class BackendActor(LoopActor):
             fail_request(answer, error)
 
     def _send_propose(self, message: Propose) -> bool:
-        return self.send("raft-node", message, message.count)
+        return self._actor.send("raft-node", message, message.count)
 
     def _send_lessor(self, message: LeaseAsk) -> bool:
-        return self.links.is_open("lessor") and self.send("lessor", message, len(message.ids))
+        actor = self._actor
+        return actor.links.is_open("lessor") and actor.send("lessor", message, len(message.ids))
 
-    def _ask_index(self, read_id: int) -> None:
-        self.send("raft-node", ReadIndex(self.name, read_id, self._reads.operations()), 0)
+    def _send_read_index(self, read_id: int) -> None:
+        self._actor.send(
+            "raft-node", ReadIndex(self._actor.name, read_id, self.reads.operations()), 0
+        )

@@ -60,7 +60,7 @@ class Balance:
         self._standby_lives = False
         self._shared.connections = 0
 
-    def look(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """See who else lives, and show that this one does; called ten times a second.
 
         Loops of an actor won't do: they move too while it waits for something in good order.

@@ -112,7 +112,7 @@ class Listeners:
         }
         for server in self._pages.values():
             server.may_accept = lambda _: self._balance.may_take_pages()
-        self._balance.look(time.monotonic())
+        self._balance.tick(time.monotonic())
         speaks = {what: how for what, how in config.speaks.items() if what != "peer"}
         how: dict[str, Callable[[ClientServer], ClientProtocol]] = {"plaintext": ClientProtocol}
         if any(word != "plaintext" for words in speaks.values() for word in words):
@@ -139,12 +139,12 @@ class Listeners:
         """Send what the turn's answers put together."""
         self._clients.flush()
 
-    def look(self, now: float, *, leaderless: bool) -> None:
+    def tick(self, now: float, *, leaderless: bool) -> None:
         """End streams that lack a leader; see which gateways live; tell the board."""
         clients = self._clients
         if leaderless:
             clients.end_leaderless()
-        self._balance.look(now)
+        self._balance.tick(now)
         self._balance.tell(clients.connections)
         self._metric(GatewayMetric.RECEIVED_BYTES, self._received_before + clients.bytes_received)
         self._metric(GatewayMetric.SENT_BYTES, self._sent_before + clients.bytes_sent)

@@ -39,7 +39,7 @@ class Timeouts:
         self._elected_at = 0.0
         self._led_at: float | None = None
 
-    def look(self, now: float) -> bool:
+    def check_leader(self, now: float) -> bool:
         """Note who leads; to be called often. True if that has changed."""
         leader = self._status.leader
         if leader or self._led_at is None:

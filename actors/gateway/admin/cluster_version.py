@@ -53,7 +53,7 @@ class ClusterVersion:
         self._led_since: float | None = None
         self._in_flight = False
 
-    def look(self, now: float, *, leads: bool) -> None:
+    def poll(self, now: float, *, leads: bool) -> None:
         """Propose a version if there is one to propose; to be called often."""
         if not leads:
             self._led_since = None

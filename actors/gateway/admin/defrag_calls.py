@@ -67,7 +67,7 @@ class Defragments:
         self._waiting = still
 
 
-class RestsOnDefrag:
+class DefragHealth:
     """The feature gate StopGRPCServiceOnDefrag: the health service says so during a run.
 
     Clients that look at it go elsewhere meanwhile. Calls that come all the same are served.
@@ -79,7 +79,7 @@ class RestsOnDefrag:
         self._changed = changed
         self.active = False
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Tell who watches when a run has begun or ended; to be called often."""
         active = bool(self._compactor.defrag_inflight)
         if active == self.active:

@@ -54,9 +54,9 @@ class Transfers:
         if target != status.leader:
             self._order(TransferLeader(target))
         self._waiting.append(transfer)
-        self.look(now)
+        self.poll(now)
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Answer what is over."""
         leader = self._status.leader
         still = []

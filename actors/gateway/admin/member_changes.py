@@ -138,7 +138,7 @@ class MemberChanges:
         members = {member.id: member for member in view.members()}
         check_quorum(members, change, connected={own, *long}, answering={own, *since})
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Answer what is over, ask again for what is late; to be called often."""
         if not self._waiting:
             return

@@ -138,7 +138,7 @@ class LeaseCalls:
         if ids:
             self._send(LeaseAsk(self._gateway, ids, leases, bytes(kinds)))
 
-    def told(self, ids: list[int], seconds: list[int]) -> None:
+    def answered(self, ids: list[int], seconds: list[int]) -> None:
         """Answer what is answered; one that was answered before is passed over."""
         settled: dict[LeaseAnswer, None] = {}
         pop = self._asked.pop

@@ -20,13 +20,18 @@ from collections.abc import Callable
 from dataclasses import field
 from typing import Final
 
+from trouped.actors.gateway.kv.speculative_read import (
+    SpeculativeRead,
+    SpeculativeResult,
+    reply_if_fresh,
+)
 from trouped.actors.runtime.batch_window import BatchWindow
 from trouped.api.auth.tokens import TokenAheadError
 from trouped.api.backend import Found, Serve
 from trouped.base.records import slotted
-from trouped.kv.errors import INVALID_AUTH_TOKEN, TIMEOUT, EtcdError, Status
+from trouped.kv.errors import INVALID_AUTH_TOKEN, TIMEOUT, Status
 from trouped.kv.operations import Operation
-from trouped.net.containment import fail_request, guarded
+from trouped.net.containment import fail_request
 from trouped.net.grpc.connection import Call
 from trouped.storage.read.reader import Reader, View
 
@@ -50,7 +55,7 @@ class _Round:
     reads: list[Read]
     asked: float
     deadline: float
-    found: tuple[bytes, int] | None = None
+    found: SpeculativeResult | None = None
     """The answer to its only read, as of an applied index."""
 
 
@@ -70,7 +75,7 @@ class Reads:
     timeout: float
     timed_out: Callable[[float], Status] = lambda start: TIMEOUT
     incarnation: int = 0
-    look: Callable[[View], None] = lambda view: None
+    on_view: Callable[[View], None] = lambda view: None
     """Is shown each view before anything is served from it."""
     failed: int = 0
     """Rounds given up: nobody confirmed an index, or the database did not get there in time."""
@@ -80,10 +85,7 @@ class Reads:
     _parked: deque[_Parked] = field(default_factory=deque)
     _gathering: BatchWindow = field(default_factory=BatchWindow)
     _next_id: int = 0
-    _find: Found | None = None
-    """Finds what the newest read asks for."""
-    _is_close: bool = False
-    """Whether the database had the last index when it was confirmed."""
+    _speculation: SpeculativeRead = field(default_factory=SpeculativeRead)
 
     def __post_init__(self) -> None:
         self._next_id = self.incarnation << 32
@@ -103,7 +105,7 @@ class Reads:
         """Queue one read for the end of the turn; see api.backend for `found`."""
         (self._now if serializable else self._new).append((call, serve))
         if not serializable:
-            self._find = found
+            self._speculation.query = found
 
     def flush(self, now: float, spacing: float = 0.0) -> float:
         """Ask one index for all new linearizable reads; serve what is due.
@@ -128,25 +130,22 @@ class Reads:
     @property
     def is_lone(self) -> bool:
         """Whether `look_ahead` is worth while: one read waits for its index, and likely no more."""
-        if self._find is None or len(self._rounds) != 1 or not self._is_close:
+        if (
+            self._speculation.query is None
+            or len(self._rounds) != 1
+            or not self._speculation.pays_off
+        ):
             return False
         return len(self._rounds[0].reads) == 1 and not self._new
 
     def look_ahead(self) -> None:
         """Find the answer to a lone read while its index is asked for."""
-        find, self._find = self._find, None
-        assert find is not None, "there is no lone read"
+        only = self._rounds[0]
         with self.reader.view() as view:
-            self.look(view)
-            try:
-                answer = find(view)
-            except EtcdError:
-                return  # only a view that is known to be fresh may refuse the read
-            except Exception as error:  # noqa: BLE001
-                fail_request(self._rounds[0].reads[0][0], error)
-                return
-            if answer is not None:
-                self._rounds[0].found = answer, view.applied_index
+            self.on_view(view)
+            result = self._speculation.execute(view, only.reads[0][0])
+        if result is not None:
+            only.found = result
 
     def operations(self) -> int:
         """Return what the newest round's first reads are, as kv.operations."""
@@ -164,11 +163,7 @@ class Reads:
         while self._rounds and self._rounds[0].id <= read_id:
             first = self._rounds.popleft()
             if first.found is not None:
-                answer, applied_index = first.found
-                if applied_index >= index:
-                    call = first.reads[0][0]
-                    if not call.closed:
-                        guarded(call, call.reply, answer)()
+                if reply_if_fresh(first.reads[0][0], first.found, index):
                     self._gathering.answered(1)
                     continue
                 was_behind = True
@@ -177,7 +172,7 @@ class Reads:
         if reads:
             self._parked.append(_Parked(index, reads, deadline))
             self.wake()
-            self._is_close = not (self._parked or was_behind)
+            self._speculation.pays_off = not (self._parked or was_behind)
 
     def wake(self) -> None:
         """Serve the parked reads whose index the database has reached."""
@@ -195,7 +190,7 @@ class Reads:
         Returns those of callers whose tokens the database may not know yet: a linearizable read is
         sure to find them.
         """
-        self.look(view)
+        self.on_view(view)
         ahead: list[Read] = []
         for call, serve in reads:
             if call.closed:

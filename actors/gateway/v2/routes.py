@@ -72,7 +72,7 @@ class V2Routes:
 
     def look(self) -> None:
         """Tell watches what is new; to be called after each commit, and by timers."""
-        self._watches.look()
+        self._watches.poll()
         self._stats.look()
 
     def _is_refused(self) -> bool:

@@ -31,7 +31,7 @@ BURST_BYTES: Final = 8 << 20
 class Watch:
     """One watch; it is told events from `since` on."""
 
-    __slots__ = ("burst", "look", "path", "recursive", "request", "since", "stream")
+    __slots__ = ("burst", "path", "poll", "recursive", "request", "since", "stream")
 
     def __init__(self, request: Request, path: bytes, since: int, parameters: Parameters) -> None:
         self.request = request
@@ -39,7 +39,7 @@ class Watch:
         self.since = since
         self.recursive = parameters.recursive
         self.stream = parameters.stream
-        self.look = -1  # the one in which it was told something last, and how many bytes
+        self.poll = -1  # the one in which it was told something last, and how many bytes
         self.burst = 0
 
     def wants(self, path: bytes, kind: int) -> bool:
@@ -113,7 +113,7 @@ class V2Watches:
         request.on_close = lambda: self._forget(watch)
         request.on_drain = lambda: self._end(watch)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Tell what has happened since the last look; to be called after each commit."""
         if not self._watches:
             return
@@ -162,8 +162,8 @@ class V2Watches:
     def _tell(self, watches: Iterable[Watch], event: bytes) -> None:
         line = event_line(event)
         for watch in watches:
-            if watch.look != self._looks:
-                watch.look, watch.burst = self._looks, 0
+            if watch.poll != self._looks:
+                watch.poll, watch.burst = self._looks, 0
                 is_read = watch.request.writable
             else:
                 is_read = watch.burst < BURST_BYTES

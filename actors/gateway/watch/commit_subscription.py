@@ -39,7 +39,7 @@ class CommitSubscription:
         v2 = self.v2
         return self._reads.parked or len(self._hub) > 0 or (v2 is not None and len(v2) > 0)
 
-    def begin(self) -> None:
+    def subscribe_if_needed(self) -> None:
         """Follow if somebody waits; to be asked at the end of each turn.
 
         The applier loads the flag after COMMIT, and the gateway reads the database after storing
@@ -54,9 +54,9 @@ class CommitSubscription:
             if self.v2 is not None:
                 self.v2.look()
 
-    def look(self) -> None:
+    def tick(self) -> None:
         """Follow no more once nobody has waited for a moment; to be asked by timers."""
         if self._follows and not self._is_needed:
             self._follows = False
             self._shared.follows = 0
-        self.begin()
+        self.subscribe_if_needed()

@@ -1,32 +1,56 @@
-"""The watch hub of a gateway: who is where in the history, and whose turn it is to read on.
+"""The watch hub: tracks each watcher's position in the history, and schedules the reads for it.
 
-All watchers are *runs*: sets that want the same revision next. The watchers that have everything
-up to `revision` are the synced run, and what it reads is what has just been applied. The others are
-cursors: they read the history in slices between which the event loop runs, those in the same place
-share a pass, and one that a pass meets on its way goes along. A watcher whose client does not read
-is parked where it is: it costs its place and nothing else. A watcher of the future waits.
+Watchers that need the same revision next share a cursor, and one scan of the history serves all of
+them. A scan reads one slice per event-loop iteration, and absorbs the cursors that it passes. Each
+watcher is in one of four states (WatcherState):
 
-Everything told is read from the database, so nothing depends on a message: a notice
-that comes twice or never, a new applier or an installed snapshot neither loses nor doubles events.
+    add(), starts in       add(), starts at         add(), starts in
+    the future             the next revision        the past
+         |                       |                       |
+         v       its revision    v      caught up        v
+      WAITING ---------------> SYNCED <------------- CATCHING_UP
+                 is next         |                     |    ^
+                                 | client's buffer     |    | resume()
+                                 | is full             v    |
+                                 +-------------------> BLOCKED
+
+A watcher also waits if it is added in the middle of a scan for the synced watchers. `remove` works
+in every state. A scan cancels the watchers whose next revision has been compacted.
+
+Every event is read from the database, and messages are only wake-ups. A duplicated or lost
+message, a restarted applier or an installed snapshot therefore never loses or repeats an event.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable
+from enum import Enum, auto
 from itertools import islice
 from typing import Any, Final
 
+from trouped.actors.gateway.watch.future_watchers import FutureWatchers
 from trouped.actors.gateway.watch.history_scan import HistoryScan, WatchCursor
 from trouped.actors.runtime import failpoints
 from trouped.kv.watch import Sink, Watcher
 from trouped.storage.read.events import EventReader
 
-FUTURE_SPARE: Final = 64
 LIVE_STEPS: Final = 2
 PARKED_LOOKED_AT: Final = 256
 REST_SECONDS: Final = 0.003
 CURSOR_REST_SECONDS: Final = 0.004
+
+
+class WatcherState(Enum):
+    """The state of a watcher, which follows from the container that holds it."""
+
+    SYNCED = auto()
+    """Has received every event up to the hub's revision, and gets new ones as they are applied."""
+    CATCHING_UP = auto()
+    """Belongs to a cursor that reads older history in slices."""
+    BLOCKED = auto()
+    """Its client is not reading (backpressure). Only its position is kept, and no events."""
+    WAITING = auto()
+    """Starts at a revision that the synced watchers have not reached yet."""
 
 
 class WatchHub:
@@ -45,6 +69,10 @@ class WatchHub:
         reader: EventReader,
         call_soon: Callable[[Callable[[], None]], Any],
         call_later: Callable[[float, Callable[[], None]], Any],
+        *,
+        turned: Callable[[], None],
+        users_changed: Callable[[EventReader], None],
+        hold_pruning: Callable[[int], None],
     ) -> None:
         self._reader = reader
         self._call_soon = call_soon
@@ -54,22 +82,18 @@ class WatchHub:
         self._seen = 0  # what `revision` was at a cursor's last slice
         self._newest = 0  # the newest revision of the store that was heard of
         self._synced = WatchCursor(0)
-        self._runs: dict[
-            int, WatchCursor
-        ] = {}  # cursors, by the revision they want; first come first
+        self._runs: dict[int, WatchCursor] = {}  # CATCHING_UP, by next revision, in FIFO order
         self._parked: dict[Sink, dict[Watcher, None]] = {}
-        self._future: list[tuple[int, int, Watcher]] = []
-        self._gone = 0  # entries of _future that are cancelled
-        self._serial = 0
+        self._all: dict[Watcher, None] = {}
+        self._waiting = FutureWatchers(self._all)
         self._live: HistoryScan | None = None
         self._pass: HistoryScan | None = None
         self._grown = False
         self._scheduled = False
-        self._all: dict[Watcher, None] = {}
         self._auth: int | None = None
-        self.users_changed: Callable[[EventReader], None] = lambda reader: None
-        self.turned: Callable[[], None] = lambda: None
-        self.holds: Callable[[int], None] = lambda revision: None
+        self.turned = turned
+        self.users_changed = users_changed
+        self._hold_pruning = hold_pruning
         self.events = 0
 
     def __len__(self) -> int:
@@ -83,12 +107,16 @@ class WatchHub:
     @property
     def slow(self) -> int:
         """How many watchers are behind."""
-        return len(self._all) - len(self._synced.index) - self._waiting
+        return len(self._all) - len(self._synced.index) - len(self._waiting)
 
-    @property
-    def _waiting(self) -> int:
-        """How many watchers wait for the future."""
-        return len(self._future) - self._gone
+    def state_of(self, watcher: Watcher) -> WatcherState:
+        """Return the state of a watcher that has been added."""
+        index = watcher.index
+        if index is not None:
+            return WatcherState.SYNCED if index is self._synced.index else WatcherState.CATCHING_UP
+        if watcher in self._parked.get(watcher.sink, ()):
+            return WatcherState.BLOCKED
+        return WatcherState.WAITING
 
     def slowest(self, count: int) -> list[dict[str, Any]]:
         """Return where the furthest behind are in the history, and how many. Any thread may ask.
@@ -127,7 +155,7 @@ class WatchHub:
         return revision
 
     def _hold(self) -> None:
-        self.holds(self._synced.next if self._synced.index or self._waiting else 0)
+        self._hold_pruning(self._synced.next if self._synced.index or self._waiting else 0)
 
     def remove(self, watcher: Watcher) -> None:
         """Forget a watcher; one that is not here is passed over."""
@@ -138,19 +166,15 @@ class WatchHub:
         self._hold()
 
     def _leave(self, watcher: Watcher) -> None:
-        parked = self._parked.get(watcher.sink)
         if watcher.index is not None:
             watcher.index.remove(watcher)
-        elif parked is not None and watcher in parked:
+        elif self.state_of(watcher) is WatcherState.BLOCKED:
+            parked = self._parked[watcher.sink]
             del parked[watcher]
             if not parked:
                 del self._parked[watcher.sink]
         else:
-            self._gone += 1
-            if self._gone > FUTURE_SPARE + len(self._future) // 2:
-                self._future = [entry for entry in self._future if entry[2] in self._all]
-                heapq.heapify(self._future)
-                self._gone = 0
+            self._waiting.note_cancelled()
 
     def revision_now(self) -> int:
         """Return the store's revision."""
@@ -170,12 +194,10 @@ class WatchHub:
 
     def is_behind(self, watcher: Watcher) -> bool:
         """Whether there is something a watcher has yet to be told."""
-        index = watcher.index
-        if index is not None:
-            return index is not self._synced.index
-        if watcher in self._parked.get(watcher.sink, ()):
-            return True
-        return watcher.start <= self._newest  # else it waits for what has not happened
+        state = self.state_of(watcher)
+        if state is WatcherState.WAITING:
+            return watcher.start <= self._newest
+        return state is not WatcherState.SYNCED
 
     def resume(self, sink: Sink) -> None:
         """A client reads again: its watchers go on."""
@@ -192,8 +214,7 @@ class WatchHub:
         if watcher.next == self._synced.next and self._live is None:
             self._synced.index.add(watcher)
         else:
-            self._serial += 1
-            heapq.heappush(self._future, (watcher.next, self._serial, watcher))
+            self._waiting.add(watcher)
 
     def _run_at(self, revision: int) -> WatchCursor:
         run = self._runs.get(revision)
@@ -285,7 +306,7 @@ class WatchHub:
         if under_way is None:
             if not synced.index and not self._skip():
                 return True
-            under_way = self._live = HistoryScan(synced, self._join_waiting, patient=True)
+            under_way = self._live = HistoryScan(synced, self._waiting.pop_through, patient=True)
         done = under_way.step(self._reader, None)
         self._look_at_users()
         self._newest = under_way.newest
@@ -297,7 +318,7 @@ class WatchHub:
         sinks: list[Sink] = []
         if compact:
             under_way.abandon()
-            under_way.runs += self._join_waiting(compact - 1)
+            under_way.runs += self._waiting.pop_through(compact - 1)
             for run in under_way.runs:
                 if run.next < compact:
                     cancelled += self._take_all(run)
@@ -313,32 +334,17 @@ class WatchHub:
 
     def _skip(self) -> bool:
         """Pass over what nobody is there to be told; False if that is everything."""
-        synced, future = self._synced, self._future
-        while future and future[0][2] not in self._all:
-            heapq.heappop(future)
-            self._gone -= 1
+        synced = self._synced
         self._newest = self._reader.revision()
-        first = future[0][0] if future else self._newest + 1
+        first = self._waiting.first_revision(self._newest + 1)
         synced.next = max(synced.next, min(first, self._newest + 1))
         self._settle([])
         return first <= self._newest
 
-    def _join_waiting(self, end: int) -> list[WatchCursor]:
-        """Take out who waits for what a pass up to `end` reads."""
-        runs: dict[int, WatchCursor] = {}
-        future = self._future
-        while future and future[0][0] <= end:
-            start, _, watcher = heapq.heappop(future)
-            if watcher in self._all:
-                runs.setdefault(start, WatchCursor(start)).index.add(watcher)
-            else:
-                self._gone -= 1
-        return list(runs.values())
-
     def _settle(self, runs: list[WatchCursor]) -> None:
         """Place runs that a live pass took along, and who waits for what comes next."""
         synced = self._synced
-        for run in (*runs, *self._join_waiting(synced.next)):
+        for run in (*runs, *self._waiting.pop_through(synced.next)):
             start = max(run.next, synced.next)
             for watcher in list(run.index):
                 run.index.remove(watcher)

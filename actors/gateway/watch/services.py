@@ -2,44 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from pathlib import Path
-from typing import Any
-
+from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.watch.hub import WatchHub
-from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.layout import GatewayMetric
-from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Backend
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService
 from trouped.api.v3.watch import WatchService
-from trouped.base.actor_config import ActorConfig
 from trouped.net.grpc.connection import Method
 from trouped.storage.read.events import EventReader
+from trouped.transport.shm.table import Cell
 
 
 class WatchServices:
-    """Hub and services of one gateway. `metric(word, value)` writes a GatewayMetric."""
+    """The watch hub of one gateway, and the services that use it."""
 
-    def __init__(
-        self,
-        backend: Backend,
-        status: SharedMemberStatus,
-        shared: GatewayStateWriter,
-        metric: Callable[[int, int], None],
-        *,
-        directory: Path,
-        call_soon: Callable[[Callable[[], None]], Any],
-        call_later: Callable[[float, Callable[[], None]], Any],
-        config: ActorConfig,
-        events_before: int,
-    ) -> None:
-        self._status = status
-        self._shared = shared
-        self._metric = metric
-        self._events_before = events_before
-        hub = self.hub = WatchHub(EventReader(directory), call_soon, call_later)
+    def __init__(self, resources: Resources, backend: Backend) -> None:
+        actor = resources.actor
+        config = actor.context.config
+        self._status = resources.status
+        self._shared = resources.shared
+        self._metric = actor.metric
+        # The counter continues from the value that this gateway's previous incarnation left.
+        self._events_before = actor.shm.get(actor.name, Cell.METRICS + GatewayMetric.WATCH_EVENTS)
+        hub = self.hub = WatchHub(
+            EventReader(resources.directory),
+            actor.loop.call_soon,
+            actor.loop.call_later,
+            turned=self._answer_progress_requests,
+            users_changed=backend.guard.look,
+            hold_pruning=self._hold_pruning,
+        )
         self._watch = WatchService(
             backend,
             hub,
@@ -48,10 +41,10 @@ class WatchServices:
         )
         self._lock = LockService(backend, hub)
         self._election = ElectionService(backend, hub)
-        hub.turned = self._watch.turned
-        hub.users_changed = backend.guard.look
         backend.guard.changed = self._watch.look_at_users
-        hub.holds = self._hold_pruning
+
+    def _answer_progress_requests(self) -> None:
+        self._watch.turned()
 
     def _hold_pruning(self, revision: int) -> None:
         self._shared.unread_revision = revision
@@ -60,7 +53,7 @@ class WatchServices:
         """Return what to route here."""
         return self._watch.methods() | self._lock.methods() | self._election.methods()
 
-    def look(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """Do what is due; what messages should have told of new revisions is on the board too."""
         hub = self.hub
         if self._status.revision > hub.revision:

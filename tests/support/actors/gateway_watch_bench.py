@@ -191,7 +191,15 @@ class Bench:
     def __init__(self, slice_rows: int = 4) -> None:
         self.history = History(slice_rows)
         self.loop = Loop()
-        self.hub = WatchHub(self.history, self.loop.call_soon, self.loop.call_later)  # type: ignore[arg-type]
+        self.hold_pruning: Callable[[int], None] = lambda revision: None
+        self.hub = WatchHub(
+            self.history,  # type: ignore[arg-type]
+            self.loop.call_soon,
+            self.loop.call_later,
+            turned=lambda: None,
+            users_changed=lambda reader: None,
+            hold_pruning=lambda revision: self.hold_pruning(revision),
+        )
         self.client = Client()
 
     def watch(

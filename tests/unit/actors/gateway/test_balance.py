@@ -36,7 +36,7 @@ class Desk:
             self.now += STEP
             if lives:
                 self.shm.slots[self.shm.block(OTHER) + TURNS] += 1
-            self.balance.look(self.now)
+            self.balance.tick(self.now)
 
 
 @pytest.fixture
@@ -122,7 +122,7 @@ class Pair:
     def _look(self, *living: str) -> None:
         for balance, name in ((self.gateway, "gateway-0"), (self.standby, OTHER)):
             turns = self.shm.get(name, TURNS)
-            balance.look(self.now)
+            balance.tick(self.now)
             self.shm.set(name, TURNS, turns + (name in living))
 
     def pass_time(self, seconds: float, *living: str) -> None:
@@ -269,7 +269,7 @@ def test_a_standby_that_starts_with_the_member_waits_for_the_gateway(pair: Pair)
 def test_a_standby_that_was_restarted_waits_for_nobody(pair: Pair) -> None:
     pair.shm.set(OTHER, Cell.INCARNATION, 2)
     heir = Balance(pair.shm, OTHER, [OTHER])
-    heir.look(pair.now)
+    heir.tick(pair.now)
 
     assert heir.may_accept(0)
 

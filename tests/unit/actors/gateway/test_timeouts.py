@@ -59,18 +59,18 @@ def test_with_a_leader_and_its_link_all_the_time_it_is_a_plain_time_out(member: 
 
 def test_a_leader_elected_within_the_requests_life_tells_of_the_one_before(member: Member) -> None:
     member.leads(0)
-    lost = member.timeouts.look(101.0)
+    lost = member.timeouts.check_leader(101.0)
     member.leads(THIRD)
-    elected = member.timeouts.look(102.0)
+    elected = member.timeouts.check_leader(102.0)
 
-    assert (lost, elected, member.timeouts.look(102.5)) == (True, True, False)
+    assert (lost, elected, member.timeouts.check_leader(102.5)) == (True, True, False)
     assert member.timeouts.of_proposal(101.0) == TIMEOUT_DUE_TO_LEADER_FAIL
     assert member.timeouts.of_read(101.0) == LEADER_CHANGED
 
 
 def test_an_election_long_after_or_before_the_request_is_not_to_blame(member: Member) -> None:
     member.leads(THIRD)
-    member.timeouts.look(102.0)
+    member.timeouts.check_leader(102.0)
 
     assert member.timeouts.of_proposal(99.9) == TIMEOUT  # more than two election timeouts before
     assert member.timeouts.of_proposal(102.1) == TIMEOUT
@@ -92,7 +92,7 @@ def test_a_follower_that_lost_its_leader_s_link_says_so(member: Member) -> None:
 
 def test_a_leader_without_a_quorum_of_links_says_so(member: Member) -> None:
     member.leads(OWN)
-    member.timeouts.look(1.0)
+    member.timeouts.check_leader(1.0)
 
     member.link(0, OTHER, 0.0)
     one_left = member.timeouts.of_proposal(100.0)
@@ -105,21 +105,21 @@ def test_a_leader_without_a_quorum_of_links_says_so(member: Member) -> None:
 
 def test_without_a_leader_it_is_a_plain_time_out(member: Member) -> None:
     member.leads(0)
-    member.timeouts.look(1.0)
+    member.timeouts.check_leader(1.0)
     member.link(0, OTHER, 0.0)
 
     assert member.timeouts.of_proposal(100.0) == TIMEOUT
 
 
 def test_streams_end_after_three_election_timeouts_without_a_leader(member: Member) -> None:
-    member.timeouts.look(10.0)
+    member.timeouts.check_leader(10.0)
     member.leads(0)
-    member.timeouts.look(12.9)
+    member.timeouts.check_leader(12.9)
     early = member.timeouts.is_leaderless(12.9)
 
     late = member.timeouts.is_leaderless(13.0)
     member.leads(THIRD)
-    member.timeouts.look(13.1)
+    member.timeouts.check_leader(13.1)
 
     assert (early, late) == (False, True)
     assert not member.timeouts.is_leaderless(13.1)

@@ -70,10 +70,10 @@ class Stage:
         self.sent.append(decode_batch(message.batch))
         return True
 
-    def look(self, now: float, *, leads: bool = True) -> list[str]:
+    def poll(self, now: float, *, leads: bool = True) -> list[str]:
         """Look at a moment; return what was proposed."""
         before = len(self.sent)
-        self.monitor.look(now, leads=leads)
+        self.monitor.poll(now, leads=leads)
         self.proposals.flush(now)
         batches = self.sent[before:]
         assert all(
@@ -95,38 +95,38 @@ def stage() -> Stage:
 def test_a_member_alone_decides_its_own_version_at_once(stage: Stage) -> None:
     stage.members_known = 1
 
-    assert stage.look(0.0) == [CLUSTER_VERSION]
+    assert stage.poll(0.0) == [CLUSTER_VERSION]
 
 
 def test_a_downgrade_lowers_it_until_it_is_cancelled(stage: Stage) -> None:
     stage.decided, stage.target, stage.lowest = CLUSTER_VERSION, "3.6.0", packed(VERSION)
 
-    lowered = stage.look(0.0)
+    lowered = stage.poll(0.0)
     stage.apply()
-    kept = stage.look(2 * LOOK_SECONDS)
+    kept = stage.poll(2 * LOOK_SECONDS)
     stage.target = ""
 
     assert (lowered, kept) == (["3.6.0"], [])
-    assert stage.look(4 * LOOK_SECONDS) == [CLUSTER_VERSION]
+    assert stage.poll(4 * LOOK_SECONDS) == [CLUSTER_VERSION]
 
 
 def test_only_a_leader_proposes(stage: Stage) -> None:
     stage.lowest = packed(VERSION)
 
-    assert stage.look(0.0, leads=False) == []
-    assert stage.look(0.1) == [CLUSTER_VERSION]
+    assert stage.poll(0.0, leads=False) == []
+    assert stage.poll(0.1) == [CLUSTER_VERSION]
 
 
 def test_a_silent_member_is_waited_for_and_then_the_oldest_version_is_set_and_raised_later(
     stage: Stage,
 ) -> None:
-    early = [stage.look(tenth / 10) for tenth in range(int(SILENCE_SECONDS * 10))]
+    early = [stage.poll(tenth / 10) for tenth in range(int(SILENCE_SECONDS * 10))]
 
-    late = stage.look(SILENCE_SECONDS)
+    late = stage.poll(SILENCE_SECONDS)
     stage.apply()
-    still_silent = stage.look(SILENCE_SECONDS + LOOK_SECONDS)
+    still_silent = stage.poll(SILENCE_SECONDS + LOOK_SECONDS)
     stage.lowest = packed("3.7.1")
-    raised = stage.look(SILENCE_SECONDS + 3 * LOOK_SECONDS)
+    raised = stage.poll(SILENCE_SECONDS + 3 * LOOK_SECONDS)
 
     assert not any(early)
     assert late == [MIN_CLUSTER_VERSION]
@@ -136,47 +136,47 @@ def test_a_silent_member_is_waited_for_and_then_the_oldest_version_is_set_and_ra
 
 def test_nothing_is_proposed_twice_while_the_first_is_under_way(stage: Stage) -> None:
     stage.lowest = packed("3.7.1")
-    stage.look(0.0)
+    stage.poll(0.0)
 
-    assert stage.look(0.1) == []
+    assert stage.poll(0.1) == []
 
 
 def test_a_refused_version_is_proposed_again(stage: Stage) -> None:
     stage.lowest = packed("3.7.1")
-    stage.look(0.0)
+    stage.poll(0.0)
 
     stage.proposals.applied(1, [-TIMEOUT.number])
 
-    assert stage.look(0.1) == ["3.7.0"]
+    assert stage.poll(0.1) == ["3.7.0"]
     assert "failed to update cluster version" in stage.logged
 
 
 def test_a_decided_version_is_left_alone(stage: Stage) -> None:
     stage.decided, stage.lowest = "3.7.0", packed("3.7.1")
 
-    assert not any(stage.look(second) for second in range(10))
+    assert not any(stage.poll(second) for second in range(10))
 
 
 def test_a_later_leader_raises_what_an_earlier_one_had_to_leave(stage: Stage) -> None:
     stage.decided, stage.lowest = MIN_CLUSTER_VERSION, packed("3.7.1")
 
-    assert stage.look(0.0, leads=False) == []
-    assert stage.look(0.1) == ["3.7.0"]
+    assert stage.poll(0.0, leads=False) == []
+    assert stage.poll(0.1) == ["3.7.0"]
 
 
 def test_what_all_members_can_do_is_told_when_all_were_heard() -> None:
     stage = Stage()
     stage.decided, stage.lowest, stage.known_release = CLUSTER_VERSION, packed(VERSION), 0
 
-    assert stage.look(0.0) == []  # one is unknown
+    assert stage.poll(0.0) == []  # one is unknown
     stage.lowest_release = 1
-    assert stage.look(LOOK_SECONDS) == []  # one is older
+    assert stage.poll(LOOK_SECONDS) == []  # one is older
     stage.lowest_release = 2
-    assert stage.look(2 * LOOK_SECONDS) == ["release 1"]
+    assert stage.poll(2 * LOOK_SECONDS) == ["release 1"]
 
 
 def test_an_older_member_takes_it_back() -> None:
     stage = Stage()
     stage.decided, stage.lowest, stage.lowest_release = CLUSTER_VERSION, packed(VERSION), 1
 
-    assert stage.look(0.0) == ["release 0"]
+    assert stage.poll(0.0) == ["release 0"]

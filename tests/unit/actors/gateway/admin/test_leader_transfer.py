@@ -61,11 +61,11 @@ def stage(tmp_path: Path) -> Stage:
 def test_a_caller_is_answered_when_the_target_leads(stage: Stage) -> None:
     caller = stage.move(OTHER)
     stage.leads(0)
-    stage.transfers.look(100.1)
+    stage.transfers.poll(100.1)
     early = list(caller.outcomes)
 
     stage.leads(OTHER)
-    stage.transfers.look(100.2)
+    stage.transfers.poll(100.2)
 
     assert stage.ordered == [TransferLeader(OTHER)]
     assert early == []
@@ -77,7 +77,7 @@ def test_a_caller_is_answered_when_the_target_leads(stage: Stage) -> None:
 def test_a_transfer_that_takes_too_long_is_given_up(stage: Stage) -> None:
     caller = stage.move(OTHER)
 
-    stage.transfers.look(100.0 + TIMEOUT)
+    stage.transfers.poll(100.0 + TIMEOUT)
 
     assert caller.outcomes == [(TIMEOUT_LEADER_TRANSFER.code, TIMEOUT_LEADER_TRANSFER.text)]
     assert len(stage.transfers) == 0
@@ -87,7 +87,7 @@ def test_who_has_gone_is_not_waited_for(stage: Stage) -> None:
     caller = stage.move(OTHER)
     caller.closed = True
 
-    stage.transfers.look(100.1)
+    stage.transfers.poll(100.1)
 
     assert len(stage.transfers) == 0
 

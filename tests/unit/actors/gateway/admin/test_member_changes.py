@@ -131,11 +131,11 @@ NEW = Member(0, peer_urls=("http://new:1",))
 def test_who_asks_is_answered_when_the_change_is_applied(stage: Stage) -> None:
     call = stage.ask("add", NEW)
     change, asked = stage.order()
-    stage.changes.look(time.monotonic())
+    stage.changes.poll(time.monotonic())
     early = list(call.outcomes)
 
     stage.carry_out(asked)
-    stage.changes.look(time.monotonic())
+    stage.changes.poll(time.monotonic())
 
     assert change.type is ConfChangeType.ADD_NODE
     assert change.node_id == asked.member.id != 0
@@ -180,7 +180,7 @@ def test_a_learner_that_lags_is_not_promoted(stage: Stage) -> None:
     stage.peer(2, 4, index=10)
 
     call = stage.ask("promote", Member(4))
-    stage.changes.look(time.monotonic() + READY_SECONDS)
+    stage.changes.poll(time.monotonic() + READY_SECONDS)
 
     assert call.outcomes == [(LEARNER_NOT_READY.code, LEARNER_NOT_READY.text)]
     assert stage.ordered == []
@@ -191,10 +191,10 @@ def test_a_learner_is_promoted_when_it_tells_that_it_has_caught_up(stage: Stage)
     stage.peer(2, 4, index=10)
 
     stage.ask("promote", Member(4))
-    stage.changes.look(time.monotonic())
+    stage.changes.poll(time.monotonic())
     before = len(stage.ordered)
     stage.peer(2, 4, index=95)
-    stage.changes.look(time.monotonic())
+    stage.changes.poll(time.monotonic())
 
     assert before == 0
     assert stage.order()[0].type is ConfChangeType.ADD_NODE
@@ -216,9 +216,9 @@ def test_a_change_is_asked_for_again_with_the_same_number(stage: Stage) -> None:
     began = time.monotonic()
 
     for seconds in (0.1, 0.6, 0.7, 1.7, 1.8):
-        stage.changes.look(began + seconds)
+        stage.changes.poll(began + seconds)
     stage.changes.ask_again()
-    stage.changes.look(began + 1.9)
+    stage.changes.poll(began + 1.9)
 
     assert len(stage.ordered) == 4
     assert len({order.data for order in stage.ordered}) == 1
@@ -228,7 +228,7 @@ def test_it_fails_when_another_change_has_made_it_impossible(stage: Stage) -> No
     call = stage.ask("remove", Member(3))
 
     stage.carry_out(MemberChange("remove", Member(3), 5))
-    stage.changes.look(time.monotonic())
+    stage.changes.poll(time.monotonic())
 
     assert call.outcomes == [(MEMBER_NOT_FOUND.code, MEMBER_NOT_FOUND.text)]
 
@@ -240,7 +240,7 @@ def test_what_another_change_has_overtaken_is_checked_as_if_it_were_new(stage: S
     call = stage.ask("remove", Member(3))
 
     stage.carry_out(MemberChange("remove", Member(2), 5))
-    stage.changes.look(time.monotonic())
+    stage.changes.poll(time.monotonic())
 
     assert call.outcomes == [(UNHEALTHY.code, UNHEALTHY.text)]
     assert len(stage.ordered) == 1
@@ -251,7 +251,7 @@ def test_what_still_fits_is_asked_for_at_once_on_the_new_ground(stage: Stage) ->
     before = stage.order()[1]
 
     stage.carry_out(MemberChange("update", Member(2, peer_urls=("http://v:1",)), 5))
-    stage.changes.look(time.monotonic())
+    stage.changes.poll(time.monotonic())
 
     assert stage.order()[1] == replace(before, after=5)
 
@@ -259,7 +259,7 @@ def test_what_still_fits_is_asked_for_at_once_on_the_new_ground(stage: Stage) ->
 def test_it_fails_when_its_time_is_over(stage: Stage) -> None:
     call = stage.ask("remove", Member(3))
 
-    stage.changes.look(time.monotonic() + TIMEOUT_SECONDS)
+    stage.changes.poll(time.monotonic() + TIMEOUT_SECONDS)
 
     assert call.outcomes == [(TIMEOUT.code, TIMEOUT.text)]
     assert len(stage.changes) == 0

@@ -91,7 +91,7 @@ def desk() -> Desk:
 def test_questions_of_a_turn_are_one_message_and_answers_settle_once(desk: Desk) -> None:
     ids = desk.ask(5, 6, 7)
 
-    desk.calls.told(ids, [10, 20, 30])
+    desk.calls.answered(ids, [10, 20, 30])
 
     assert len(desk.sent) == 1
     assert desk.sent[0].leases == [5, 6, 7]
@@ -109,8 +109,8 @@ def test_very_many_questions_go_in_several_messages(desk: Desk) -> None:
 def test_an_answer_that_comes_twice_counts_once(desk: Desk) -> None:
     ids = desk.ask(5)
 
-    desk.calls.told(ids, [10])
-    desk.calls.told(ids, [10])
+    desk.calls.answered(ids, [10])
+    desk.calls.answered(ids, [10])
 
     assert desk.asker.answers == [("lease 5", 10)]
 
@@ -118,7 +118,7 @@ def test_an_answer_that_comes_twice_counts_once(desk: Desk) -> None:
 def test_unknown_is_believed_when_the_database_does_not_have_it_either(desk: Desk) -> None:
     ids = desk.ask(5)
 
-    desk.calls.told(ids, [UNKNOWN])
+    desk.calls.answered(ids, [UNKNOWN])
     assert desk.asker.answers == []
     desk.read(View())
 
@@ -129,11 +129,11 @@ def test_unknown_is_believed_when_the_database_does_not_have_it_either(desk: Des
 
 def test_a_lease_that_the_database_has_is_asked_for_again(desk: Desk) -> None:
     ids = desk.ask(5)
-    desk.calls.told(ids, [UNKNOWN])
+    desk.calls.answered(ids, [UNKNOWN])
 
     desk.read(View(5))
     desk.ring(0.1)
-    desk.calls.told(desk.sent[-1].ids, [10])
+    desk.calls.answered(desk.sent[-1].ids, [10])
 
     assert desk.asker.answers == [("lease 5", 10)]
 
@@ -141,7 +141,7 @@ def test_a_lease_that_the_database_has_is_asked_for_again(desk: Desk) -> None:
 def test_a_lessor_that_is_not_primary_is_asked_again_until_the_timeout(desk: Desk) -> None:
     desk.ask(5)
     for turn in range(1, 80):
-        desk.calls.told(desk.sent[-1].ids, [AGAIN])
+        desk.calls.answered(desk.sent[-1].ids, [AGAIN])
         desk.ring(turn / 10)
         desk.calls.late(turn / 10)
 
@@ -157,7 +157,7 @@ def test_a_question_that_is_answered_again_at_once_and_again_is_given_up_without
     for turn in range(1, 80):
         if desk.asker.answers:
             break
-        desk.calls.told(desk.sent[-1].ids, [AGAIN])
+        desk.calls.answered(desk.sent[-1].ids, [AGAIN])
         desk.ring(turn / 10)
 
     assert desk.asker.answers == [("lease 5", NO_LEADER)]
@@ -192,8 +192,8 @@ def test_what_nobody_waits_for_is_forgotten(desk: Desk) -> None:
     first, second, third = desk.ask(5, 6, 7)
     desk.asker.closed = True
 
-    desk.calls.told([first], [AGAIN])
-    desk.calls.told([second], [UNKNOWN])
+    desk.calls.answered([first], [AGAIN])
+    desk.calls.answered([second], [UNKNOWN])
     desk.calls.late(1.0)
     desk.read(View(6))
 
@@ -204,7 +204,7 @@ def test_what_nobody_waits_for_is_forgotten(desk: Desk) -> None:
 
 def test_a_read_that_fails_ends_the_question(desk: Desk) -> None:
     ids = desk.ask(5)
-    desk.calls.told(ids, [UNKNOWN])
+    desk.calls.answered(ids, [UNKNOWN])
     ((question, _),) = desk.reads
 
     question.fail(TIMEOUT)

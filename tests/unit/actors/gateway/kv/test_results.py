@@ -9,8 +9,7 @@ import pytest
 
 from tests.support.api.wire import LATER, Wire
 from trouped.actors.gateway import backend
-from trouped.actors.gateway.actor import Gateway
-from trouped.actors.gateway.backend import UNREAD
+from trouped.actors.gateway.backend import UNREAD, GatewayBackend
 from trouped.kv.errors import Code
 from trouped.net.grpc.connection import Limits
 
@@ -24,7 +23,7 @@ def written(size: int, count: int) -> Wire:
     for _ in range(count):
         wire.call(LATER, b"")
         call, _ = wire.service.waiting.pop()
-        Gateway._deliver(gateway, call, 7, b"x" * size)
+        GatewayBackend._deliver(gateway, call, 7, b"x" * size)
         wire.exchange()
     return wire
 

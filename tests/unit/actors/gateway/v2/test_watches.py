@@ -87,12 +87,12 @@ def test_a_watch_hears_of_what_it_is_about(
 
     stage.tree.set("/d/a", is_dir=True)
     stage.tree.set("/d/a/b")
-    stage.watches.look()
+    stage.watches.poll()
     stage.tree.set("/d/_h/x")
     stage.tree.update("/d/a/b", ttl=9)
     stage.tree.update("/d/a/b", ttl=9, refresh=True)
     stage.tree.delete("/d", recursive=True)
-    stage.watches.look()
+    stage.watches.poll()
 
     assert live.told == told
     assert stage.watch(path, recursive=recursive, stream=True, wait_index=first).told == told
@@ -103,7 +103,7 @@ def test_a_poll_ends_with_its_first_event(stage: Stage) -> None:
 
     for _ in range(3):
         stage.tree.set("/a")
-    stage.watches.look()
+    stage.watches.poll()
 
     assert [poll.lines[0]["node"]["modifiedIndex"] for poll in polls] == [4, 5]
     assert all(poll.closed and len(poll.lines) == 1 for poll in polls)
@@ -114,7 +114,7 @@ def test_who_may_have_missed_an_event_is_asked_to_come_again(stage: Stage) -> No
     waits, early = stage.watch("/a"), stage.watch("/a", wait_index=EVENTS_KEPT + 10)
 
     stage.tree.entry(*[V2Request(Verb.SET, b"/b")] * (EVENTS_KEPT + 1))
-    stage.watches.look()
+    stage.watches.poll()
 
     assert (waits.closed, waits.lines, early.closed) == (True, [], False)
 
@@ -124,7 +124,7 @@ def test_a_stream_that_nobody_reads_ends(stage: Stage) -> None:
     stream.writable = False
 
     stage.tree.set("/a")
-    stage.watches.look()
+    stage.watches.poll()
 
     assert (stream.closed, stream.lines) == (True, [])
 
@@ -134,7 +134,7 @@ def test_nobody_is_told_anything_once_it_is_shut(stage: Stage) -> None:
 
     stage.tree.set("/a")
     stage.shut = True
-    stage.watches.look()
+    stage.watches.poll()
 
     assert (stream.closed, stream.lines) == (True, [])
 
@@ -156,7 +156,7 @@ def test_many_directories_expire_at_once_beside_many_watches(stage: Stage) -> No
     stage.tree.entry(V2Request(Verb.SYNC, now=9))
 
     began = time.process_time()
-    stage.watches.look()
+    stage.watches.poll()
 
     assert time.process_time() - began < 0.5
     assert [poll.told for poll in below] == [["expire /t/7"], ["expire /t/7"], ["expire /t/70"]]
@@ -177,14 +177,14 @@ def test_a_stream_that_is_read_hears_of_many_changes_at_once(
 
     monkeypatch.setattr(Poll, "write", write)
     stage.tree.entry(*sets)
-    stage.watches.look()
+    stage.watches.poll()
     late = stage.watch("", recursive=True, stream=True, wait_index=4)
     assert (len(live.lines), len(late.lines)) == (50, 50)
 
     monkeypatch.setattr(watches, "BURST_BYTES", 1000)
     live.writable = True
     stage.tree.entry(*sets)
-    stage.watches.look()
+    stage.watches.poll()
 
     assert live.closed
     assert 50 < len(live.lines) < 70

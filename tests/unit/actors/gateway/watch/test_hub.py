@@ -217,7 +217,7 @@ def test_a_synced_watcher_whose_history_is_pruned_is_cancelled(bench: Bench) -> 
 
 def test_what_must_not_be_pruned_is_told(bench: Bench) -> None:
     held: list[int] = []
-    bench.hub.holds = held.append
+    bench.hold_pruning = held.append
 
     watcher = bench.watch(b"a")
     bench.write(b=b"x")
@@ -287,7 +287,7 @@ def test_cancelled_watchers_of_the_future_are_not_kept(bench: Bench) -> None:
     for _ in range(1000):
         bench.hub.remove(bench.watch(b"a", start=1 << 40))
 
-    assert len(bench.hub._future) < 200
+    assert len(bench.hub._waiting._heap) < 200
 
 
 def test_a_sink_may_add_watchers_when_it_is_told(bench: Bench) -> None:
@@ -326,7 +326,7 @@ def test_a_watcher_that_came_before_what_it_wants_is_not_cancelled(bench: Bench)
 
 def test_what_a_watcher_of_the_future_waits_for_is_not_pruned(bench: Bench) -> None:
     held: list[int] = []
-    bench.hub.holds = held.append
+    bench.hold_pruning = held.append
 
     watcher = bench.watch(b"a", start=5)
     bench.write(a=b"x")

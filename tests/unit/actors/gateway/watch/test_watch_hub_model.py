@@ -28,7 +28,7 @@ class Model:
         self.in_time: set[Watcher] = set()  # and its client always reads
         self.too_late: set[Watcher] = set()
         self.held = 0
-        self.bench.hub.holds = self._holds
+        self.bench.hold_pruning = self._holds
 
     def _holds(self, revision: int) -> None:
         self.held = revision

@@ -1,0 +1,58 @@
+"""An optimisation: executes a single linearizable read while its ReadIndex is still in flight.
+
+A client that sends one read at a time mostly waits for processes to wake up. The gateway is idle
+during that round trip, so it executes the read speculatively. This takes the SQLite query and the
+encoding of the response off the critical path.
+
+The result is sent only if its view had already applied the index that is then confirmed. That is
+linearizable: the view was opened after the read arrived, just like a view opened after the
+confirmation. Otherwise the result is discarded and reads.py serves the read as usual.
+"""
+
+from __future__ import annotations
+
+from trouped.api.backend import Found
+from trouped.base.records import slotted
+from trouped.kv.errors import EtcdError
+from trouped.net.containment import fail_request, guarded
+from trouped.net.grpc.connection import Call
+from trouped.storage.read.reader import View
+
+SpeculativeResult = tuple[bytes, int]
+"""A response, and the applied index of the view that it was read from."""
+
+
+@slotted
+class SpeculativeRead:
+    """The newest linearizable read of a gateway, as a candidate for speculative execution."""
+
+    query: Found | None = None
+    """Computes the response from a view. None if there is no candidate."""
+    pays_off: bool = False
+    """Whether the database already held the last index when it was confirmed.
+
+    If it did not, writes are in flight and the next result would probably be discarded.
+    """
+
+    def execute(self, view: View, call: Call) -> SpeculativeResult | None:
+        """Execute the candidate, once. Return None if this view cannot decide its response."""
+        query, self.query = self.query, None
+        assert query is not None, "there is no read to execute speculatively"
+        try:
+            response = query(view)
+        except EtcdError:
+            return None  # only a view that is known to be fresh may refuse the read
+        except Exception as error:  # noqa: BLE001
+            fail_request(call, error)
+            return None
+        return None if response is None else (response, view.applied_index)
+
+
+def reply_if_fresh(call: Call, result: SpeculativeResult, confirmed_index: int) -> bool:
+    """Send a speculative result and return True, unless it is older than the confirmed index."""
+    response, applied_index = result
+    if applied_index < confirmed_index:
+        return False
+    if not call.closed:
+        guarded(call, call.reply, response)()
+    return True

@@ -1,0 +1,57 @@
+"""The state that a gateway has from process start, before its database can be opened.
+
+Everything that needs the database is built later, by wiring.py.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+
+from trouped.actors.gateway.admin.defrag_calls import Defragments
+from trouped.actors.gateway.http.slow_requests import SAMPLE_SECONDS, SlowRequests
+from trouped.actors.gateway.listeners import Listeners
+from trouped.actors.gateway.readiness import Readiness
+from trouped.actors.gateway.timeouts import Timeouts
+from trouped.actors.runtime.cpu_pressure import CpuWait
+from trouped.actors.runtime.loop_actor import LoopActor
+from trouped.actors.shared.gateway_state import GatewayStateWriter
+from trouped.actors.shared.member_status import SharedMemberStatus
+from trouped.api.auth.authenticator import Authenticator
+from trouped.api.auth.tokens import tokens_of
+
+
+class Resources:
+    """The gateway's identity, its views of shared memory, and the parts that need no database."""
+
+    def __init__(self, actor: LoopActor) -> None:
+        context, shm, name = actor.context, actor.shm, actor.name
+        config = context.config
+        self.actor = actor
+        """Provides the event loop, the mailbox, the logger and the metric slots."""
+        self.started = time.monotonic()
+        self.session_id = random.SystemRandom().getrandbits(63) | 1
+        self.slot = int(name.rpartition("-")[2])
+        """The N of `gateway-N`. Gateway 0 does the work that is needed once per member."""
+        self.directory = context.data_dir / "member" / "db"
+        self.shared = GatewayStateWriter(shm, name)
+        self.status = SharedMemberStatus(shm, config.quota_backend_bytes)
+        self.timeouts = Timeouts(self.status, config.election_timeout_ms / 1000)
+        self.guard = Authenticator(
+            tokens_of(config.auth_token, config.auth_token_ttl_seconds),
+            by_certificate=config.client_cert_auth,
+        )
+        self.listeners = Listeners(context, shm, actor.metric, actor.log)
+        self.shared.unread_revision = 0
+        self.readiness = Readiness(shm, actor.later, config.request_timeout_seconds)
+        self.shared.ready = 0
+        self.slow_requests = SlowRequests(
+            context, shm, actor.log, first_sample=self.started + SAMPLE_SECONDS
+        )
+        self.cpu = CpuWait()
+        self.defragments = Defragments(shm, self.shared)
+
+    @property
+    def is_cluster_coordinator(self) -> bool:
+        """Whether this is the leader's gateway 0, which does the cluster-wide background work."""
+        return self.slot == 0 and self.status.is_leader

@@ -1,0 +1,96 @@
+"""The life cycle of a gateway's session: opening it, and recovering lost proposals and results.
+
+A session (as in the Raft thesis, section 6.3) lets the state machine recognise a proposal that it
+has already applied. Each gateway process opens one through the Raft log before it proposes
+anything else. kv/proposals.py holds the session's requests.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+import msgpack
+
+from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.kv.retry import applier_is_at_work, recover, retry_late
+from trouped.actors.gateway.resources import Resources
+from trouped.actors.messages import (
+    Applied,
+)
+from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.shared.process_state import ProcessState
+
+OPENING_SECONDS: Final = 0.2
+"""The interval between attempts to open the session."""
+
+
+class Session:
+    """Opens the session, routes its results, and resends what may have been lost."""
+
+    def __init__(
+        self, resources: Resources, backend: GatewayBackend, on_open: Callable[[], None]
+    ) -> None:
+        """`on_open` is called once, when the session has been opened."""
+        self._actor = resources.actor
+        self._status = resources.status
+        self._id = resources.session_id
+        self._slot = resources.slot
+        self._applier = ProcessState(resources.actor.shm, "applier")
+        self._reader = backend.reader
+        self._proposals = backend.proposals
+        self._reads = backend.reads
+        self._on_open = on_open
+        self._next_attempt = 0.0
+
+    def try_open(self, now: float) -> None:
+        """Propose the session, unless there is no leader or the last attempt was too recent."""
+        if now < self._next_attempt or not self._status.leader or self._proposals.stopped:
+            return
+        links = self._actor.links
+        if links.is_open("raft-node") and links.is_open("applier"):
+            self._next_attempt = now + OPENING_SECONDS
+            with self._reader.view() as view:
+                is_open = view.session_open(self._id)
+            if is_open:
+                self._opened()
+            if not self._proposals.open:
+                self._proposals.open_session(msgpack.packb((self._status.member_id, self._slot)))
+
+    def _opened(self) -> None:
+        if self._proposals.open or self._proposals.stopped:
+            return
+        self._proposals.open = True
+        self._on_open()
+        self._actor.schedule_flush()
+
+    def applied(self, message: Applied) -> None:
+        """Deliver the results that belong to this session."""
+        for session, first_id, results in message.batches:
+            if session != self._id:
+                continue
+            if first_id:
+                self._proposals.applied(first_id, results)
+            elif results:  # request id 0 is the proposal that opens the session
+                self._proposals.check(results)
+                self._opened()
+
+    def recover(self) -> None:
+        """Answer each in-flight batch from the database, or else propose it again.
+
+        Call this after a failover, an actor restart or a gap in a stream.
+        """
+        if not self._proposals.open:
+            return
+        found = self._actor.observer.found
+        resent = recover(self._reader, self._proposals, time.monotonic(), found)
+        self._actor.count(GatewayMetric.REPROPOSED, resent)
+        self._reads.wake()
+
+    def retry_overdue(self, now: float) -> None:
+        """Recover the batches whose retry is due, and fail the requests that have timed out."""
+        busy = applier_is_at_work(self._applier, now)
+        found = self._actor.observer.found
+        resent = retry_late(self._reader, self._proposals, now, found, at_work=busy)
+        self._actor.count(GatewayMetric.REPROPOSED, resent)

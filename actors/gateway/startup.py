@@ -1,0 +1,80 @@
+"""What a gateway does between opening its session and reporting that it is ready.
+
+It publishes the member's name and client URLs (publish.py), helps to decide the cluster version
+(admin/cluster_version.py), and then releases the clients that connected early.
+"""
+
+from __future__ import annotations
+
+import time
+
+from trouped.actors.gateway.admin.cluster_version import ClusterVersion
+from trouped.actors.gateway.admin.defrag_calls import DefragHealth
+from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.publish import Publisher
+from trouped.actors.gateway.resources import Resources
+from trouped.api.v3.health import HealthService
+
+
+class Startup:
+    """Drives a gateway to readiness, and owns the gRPC health service that reports it."""
+
+    def __init__(self, resources: Resources, backend: GatewayBackend) -> None:
+        actor, status = resources.actor, resources.status
+        config = actor.context.config
+        self._resources = resources
+        self.health = HealthService(self._is_healthy)
+        self.defrag_health: DefragHealth | None = None
+        if config.has_feature("StopGRPCServiceOnDefrag"):
+            self.defrag_health = DefragHealth(actor.shm, actor.log, self.health.changed)
+        self.publisher = Publisher(
+            backend.proposals,
+            backend.reader,
+            member_id=status.member_id,
+            name=actor.context.member_name,
+            client_urls=config.advertise_client_urls,
+            ready=self._become_ready,
+            lowest_release=lambda: status.lowest_release,
+        )
+        self._cluster_version = ClusterVersion(
+            backend.proposals,
+            backend.reader,
+            lambda: status.lowest_version,
+            actor.log,
+            lowest_release=lambda: status.lowest_release,
+            attributes=self.publisher.attributes,
+        )
+
+    def session_opened(self) -> None:
+        """Make the first proposals of the new session."""
+        self.update_cluster_version(time.monotonic())
+        self.publish()
+
+    def publish(self) -> None:
+        """Publish the member, or wait for gateway 0 to do so. Does nothing once that is done."""
+        self.publisher.start(publish=self._resources.slot == 0)
+
+    def update_cluster_version(self, now: float) -> None:
+        """Propose a new cluster version if one is due and this gateway is responsible for it."""
+        self._cluster_version.poll(now, leads=self._resources.is_cluster_coordinator)
+
+    def _is_healthy(self) -> bool:
+        defrag = self.defrag_health
+        return self._resources.readiness.is_ready() and not (defrag is not None and defrag.active)
+
+    def _become_ready(self) -> None:
+        resources = self._resources
+        log, status = resources.actor.log, resources.status
+        resources.shared.ready = 1
+        self.health.changed()
+        resources.listeners.release()
+        if resources.slot == 0:
+            log.info(
+                "published local member to cluster through raft",
+                **{
+                    "local-member-id": f"{status.member_id:x}",
+                    "cluster-id": f"{status.cluster_id:x}",
+                },
+            )
+            log.info("ready to serve client requests")
+        log.info("serving client traffic", gateway=resources.actor.name)

@@ -1,0 +1,97 @@
+"""The periodic work of a serving gateway: retries, timeouts, background proposals and gauges.
+
+A tick also polls for everything that a message normally announces, so a lost message delays a
+client by at most one tick.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.actors.gateway.resources import Resources
+from trouped.actors.gateway.wiring import Components
+from trouped.actors.runtime.boottime import boottime_ns
+from trouped.actors.shared.layout import GatewayMetric
+
+SIZES_SECONDS: Final = 1.0
+"""The interval between measurements of the database size."""
+
+
+class Timers:
+    """Runs the periodic work of every component, in a fixed order."""
+
+    def __init__(self, resources: Resources, components: Components) -> None:
+        self._resources = resources
+        self._components = components
+        self._next_sizes = 0.0
+
+    def tick(self, now: float) -> None:
+        """Do everything that is due."""
+        backend = self._components.backend
+        backend.check_member()
+        backend.check_log_stall()
+        self._tick_session(now)
+        self._tick_requests(now)
+        self._tick_connections(now)
+        self._tick_watches(now)
+        self._measure_database(now)
+        self._resources.actor.schedule_flush()
+        self.tick_tokens()
+
+    def tick_tokens(self) -> None:
+        """Advance the authenticator's clock, and renew and expire simple tokens."""
+        self._resources.guard.now = boottime_ns() / 1e9
+        upkeep = self._components.token_upkeep
+        if upkeep is not None:
+            upkeep.run(deletes=self._resources.is_cluster_coordinator)
+
+    def _tick_session(self, now: float) -> None:
+        session, startup = self._components.session, self._components.startup
+        proposals = self._components.backend.proposals
+        session.retry_overdue(now)
+        if proposals.open:
+            startup.publish()
+        else:
+            session.try_open(now)
+        startup.health.changed()
+        startup.update_cluster_version(now)
+        proposals.tell_mark(now)
+
+    def _tick_requests(self, now: float) -> None:
+        actor, defragments = self._resources.actor, self._resources.defragments
+        backend, startup = self._components.backend, self._components.startup
+        reads = backend.reads
+        failed_before = reads.failed
+        actor.count(GatewayMetric.SLOW_READ_INDEXES, reads.late(now))
+        actor.count(GatewayMetric.READ_INDEXES_FAILED, reads.failed - failed_before)
+        backend.lease_calls.late(now)
+        backend.finish_physical_compactions()
+        if len(defragments):
+            defragments.look()
+        if startup.defrag_health is not None:
+            startup.defrag_health.poll()
+        actor.metric(GatewayMetric.PENDING, len(backend.proposals))
+        actor.metric(GatewayMetric.SCANS, len(backend.scans))
+
+    def _tick_connections(self, now: float) -> None:
+        resources = self._resources
+        resources.listeners.tick(now, leaderless=resources.timeouts.is_leaderless(now))
+        self._components.call_counts.publish()
+        resources.slow_requests.look(now)
+
+    def _tick_watches(self, now: float) -> None:
+        self._components.watches.tick(now)
+        subscription = self._components.subscription
+        if subscription.v2 is not None:
+            subscription.v2.look()
+            self._resources.actor.metric(GatewayMetric.V2_WATCHERS, len(subscription.v2))
+        subscription.tick()
+
+    def _measure_database(self, now: float) -> None:
+        status, backend = self._resources.status, self._components.backend
+        # A learner refreshes on every tick: it must start to serve as soon as it is promoted,
+        # which may happen through another member.
+        if now >= self._next_sizes or len(backend.scans) or status.is_learner:
+            self._next_sizes = now + SIZES_SECONDS
+            self._components.refresh_metrics()
+            backend.quota.seen(status.db_in_use_bytes)

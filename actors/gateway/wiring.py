@@ -1,0 +1,214 @@
+"""Builds the components of a gateway once its database is open, and starts the listeners.
+
+This module only connects objects to each other. It is the place to register a new service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import TYPE_CHECKING
+
+from trouped.actors.gateway.admin.passwords import Passwords
+from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep
+from trouped.actors.gateway.backend import GatewayBackend
+from trouped.actors.gateway.http.debug_access import DebugAccess
+from trouped.actors.gateway.http.endpoints import MemberPages
+from trouped.actors.gateway.kv.reads import OPERATIONS
+from trouped.actors.gateway.resources import Resources
+from trouped.actors.gateway.session import Session
+from trouped.actors.gateway.startup import Startup
+from trouped.actors.gateway.watch.commit_subscription import CommitSubscription
+from trouped.actors.gateway.watch.services import WatchServices
+from trouped.actors.metrics.grpc_counts import CallCounts
+from trouped.actors.metrics.health_counts import CheckCounts
+from trouped.actors.metrics.memory import ActorMemory
+from trouped.actors.metrics.request import EXTENSIVE, RequestTimes
+from trouped.actors.runtime.boottime import boottime_ns
+from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
+from trouped.api.auth.admin_only import guard_methods
+from trouped.api.auth.tokens import SimpleTokens
+from trouped.api.v3.auth import AuthService
+from trouped.api.v3.cluster import ClusterService
+from trouped.api.v3.health import HealthService
+from trouped.api.v3.kv import KvService
+from trouped.api.v3.lease import LeaseService, min_ttl_seconds
+from trouped.api.v3.maintenance import MaintenanceService
+from trouped.base.actor_config import ActorConfig
+from trouped.base.records import slotted
+from trouped.net.grpc.connection import Method
+from trouped.net.grpc.interceptors import Interceptor
+from trouped.storage.db.database import exists
+from trouped.storage.read.key_count import KeyCount
+from trouped.storage.read.reader import Reader
+
+if TYPE_CHECKING:
+    from trouped.actors.gateway.http.debug_actors import ActorPages
+    from trouped.actors.metrics.collector import MemberCollector
+
+
+@slotted
+class Components:
+    """The parts of a serving gateway that its message handlers and timers call."""
+
+    backend: GatewayBackend
+    session: Session
+    startup: Startup
+    watches: WatchServices
+    subscription: CommitSubscription
+    token_upkeep: TokenUpkeep | None
+    call_counts: CallCounts
+    refresh_metrics: Callable[[], None]
+    """Updates the database sizes and request times, which can otherwise be a second old."""
+
+
+def open_database(resources: Resources) -> Reader | None:
+    """Open the database if it lists this member. A joining member has nothing to serve before."""
+    status = resources.status
+    if not (status.member_id and status.cluster_id and exists(resources.directory)):
+        return None
+    reader = Reader(resources.directory, long_reads_rest(resources.actor.shm))
+    with reader.view() as view:
+        if any(member.id == status.member_id for member in view.members()):
+            return reader
+    reader.close()
+    return None
+
+
+def wire(resources: Resources, reader: Reader) -> Components:
+    """Build all components on top of an open database, and start to accept connections."""
+    actor, status = resources.actor, resources.status
+    config = actor.context.config
+    reader.keep_scan_connection()
+    status.refresh(reader)
+    backend = GatewayBackend(resources, reader)
+    passwords = Passwords(config.bcrypt_cost, actor.loop, actor.log)
+    watches = WatchServices(resources, backend)
+    startup = Startup(resources, backend)
+    is_published = startup.publisher.is_known()
+    router = _grpc_router(config, backend, startup.health, passwords, watches)
+    times = RequestTimes(
+        actor.shm,
+        actor.name,
+        router,
+        lambda: backend.proposals.txns,
+        extensive=config.metrics == EXTENSIVE,
+    )
+    resources.slow_requests.answered = times.answered
+    backend.scans.took = times.scanned
+
+    def refresh_metrics() -> None:
+        status.refresh(reader)
+        times.count()
+
+    components = Components(
+        backend=backend,
+        session=Session(resources, backend, startup.session_opened),
+        startup=startup,
+        watches=watches,
+        subscription=CommitSubscription(resources.shared, backend.reads, watches.hub),
+        token_upkeep=_token_upkeep(resources, backend, has_run=is_published),
+        call_counts=CallCounts(actor.shm, actor.name, router),
+        refresh_metrics=refresh_metrics,
+    )
+    endpoints = _http_endpoints(resources, components, passwords)
+    if config.enable_v2:
+        _add_v2(resources, components, endpoints)
+    resources.listeners.begin(
+        actor.loop,
+        router,
+        Interceptor(status),
+        endpoints,
+        resources.guard,
+        backend.proposals.is_congested,
+        holds=not is_published,
+    )
+    return components
+
+
+def _grpc_router(
+    config: ActorConfig,
+    backend: GatewayBackend,
+    health: HealthService,
+    passwords: Passwords,
+    watches: WatchServices,
+) -> dict[bytes, Method]:
+    kv = KvService(
+        backend, max_txn_ops=config.max_txn_ops, max_request_bytes=config.max_request_bytes
+    )
+    min_ttl = min_ttl_seconds(config.heartbeat_interval_ms, config.election_timeout_ms)
+    router = kv.methods() | ClusterService(backend).methods() | health.methods()
+    router |= MaintenanceService(backend).methods() | AuthService(backend, passwords).methods()
+    router |= watches.methods() | LeaseService(backend, min_ttl=min_ttl).methods()
+    guard_methods(backend, router)
+    for path, operation in OPERATIONS.items():
+        router[path].operation = int(operation)
+    return router
+
+
+def _token_upkeep(
+    resources: Resources, backend: GatewayBackend, *, has_run: bool
+) -> TokenUpkeep | None:
+    actor, guard = resources.actor, resources.guard
+    if not isinstance(guard.tokens, SimpleTokens):
+        return None
+    file = AgesFile(actor.context.data_dir, actor.name, actor.log)
+    upkeep = TokenUpkeep(guard, guard.tokens, backend.reader, backend.proposals, file)
+    upkeep.restore(boottime_ns() / 1e9, has_run=has_run)
+    return upkeep
+
+
+def _http_endpoints(
+    resources: Resources, components: Components, passwords: Passwords
+) -> MemberPages:
+    """Build the health, metrics and debug endpoints. The last two are imported on first use."""
+    actor, backend = resources.actor, components.backend
+    config = actor.context.config
+    keys = KeyCount(resources.directory)
+    memory = ActorMemory(actor.shm, actor.loop, keys.look)
+
+    @cache
+    def collector() -> MemberCollector:
+        from trouped.actors.metrics.collector import MemberCollector
+
+        return MemberCollector(
+            actor.shm,
+            resources.status,
+            components.call_counts.total,
+            memory.pss_bytes,
+            keys=lambda: keys.keys,
+            gates=config.feature_gates,
+            extensive=config.metrics == EXTENSIVE,
+        )
+
+    def debug() -> ActorPages:
+        from trouped.actors.gateway.http.debug_actors import ActorPages
+
+        return ActorPages(actor.context.run_dir, actor.loop, actor.log)
+
+    return MemberPages(
+        resources.readiness.gated(backend.probe),
+        backend.reader,
+        resources.status,
+        collector,
+        actor.count,
+        CheckCounts(actor.shm, actor.name),
+        debug,
+        memory,
+        refresh=components.refresh_metrics,
+        access=DebugAccess(
+            config, resources.guard, passwords, backend.reader, backend.probe, actor.loop
+        ),
+    )
+
+
+def _add_v2(resources: Resources, components: Components, endpoints: MemberPages) -> None:
+    from trouped.actors.gateway.v2.routes import V2Routes
+    from trouped.actors.gateway.v2.stats import V2Stats
+
+    actor, status, backend = resources.actor, resources.status, components.backend
+    stats = V2Stats(actor.shm, actor.context.member_name, backend.reader, status)
+    unguarded = actor.context.config.unsafe_v2_without_users
+    routes = V2Routes(backend, backend.reader, status, stats, actor.count, unguarded=unguarded)
+    components.subscription.v2 = routes
+    endpoints.add_more = routes.add_to
