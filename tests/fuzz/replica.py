@@ -39,6 +39,11 @@ _DATA_TABLES: Final = ("history", "key", "leases", "alarms", "meta", "members")
 class Replica(Backend):
     """Implements api.backend.Backend. Nothing happens until `settle` is called."""
 
+    @property
+    def v2_index(self) -> int:
+        """The one slot of the applier's shared state that the services read."""
+        return self.database.machine.v2[0]
+
     def __init__(self, folder: Path) -> None:
         status = SimpleNamespace(
             **dict.fromkeys(("is_learner", "no_space", "asks_for_users"), False),
@@ -47,7 +52,7 @@ class Replica(Backend):
             **dict.fromkeys(("leader", "member_id"), MEMBER_ID),
             is_leader=True,
             lowest_release=RELEASE + 1,
-            applier=lambda metric: self.database.machine.v2[0],
+            applier=self,
         )
         super().__init__(status=status)
         self.database, self.model = SqliteDriver(folder / "db"), MemoryDriver()

@@ -129,7 +129,7 @@ def test_small_v2_requests_take_bounded_memory(
 
 def test_sum_of_lease_ttls_wraps_around() -> None:
     words = memoryview(bytearray(b"\xfe" * 80_000)).cast("Q")
-    shm: Any = SimpleNamespace(words=words, block=lambda name: 0)
+    shm: Any = SimpleNamespace(slots=words, block=lambda name: 0)
     counts = LeaseCounts(shm, "applier")
 
     counts.note([(LeaseEvent.GRANTED, 1, 1 << 62, 1)])

@@ -148,7 +148,8 @@ def test_a_stall_delays_every_put_that_was_due_in_it() -> None:
             assert result.p90 > 200  # 80 of 200 were due in the stall
             assert result.p50 < 200
             due = 200 * result.seconds
-            assert due - 5 <= result.all_ops <= due + 1  # none left out because the server was slow
+            # None is left out because the server was slow. One may be due at each end of the run.
+            assert due - 5 <= result.all_ops <= due + 2
             assert result.all_ops - 1 <= shown <= result.all_ops
             assert worst[0] <= 0.3  # the bin of the time it was due, not of its answer
 

@@ -19,7 +19,8 @@ from trouped.pytest_trouped.member import Member
 pytestmark = [pytest.mark.e2e, pytest.mark.provokes_exception]
 
 DEFECTIVE: Final = """\
-from trouped.api import json_call, kv
+from trouped.api.json import call as json_call
+from trouped.api.v3 import kv
 from trouped.net.http.http1 import Http1Connection
 from trouped.storage.read.reader import Reader, View
 from trouped.storage.read.scan import Scan

@@ -21,7 +21,7 @@ FILES = 3000
 READERS = 4
 SLOW_LISTINGS = """
 import time
-from trouped.storage import v2_scan
+from trouped.storage.read import v2_scan
 
 work = v2_scan.TreeScan.work
 

@@ -62,7 +62,7 @@ def troupectl(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def python(code: str) -> subprocess.CompletedProcess[str]:
-    imports = "import os, sys, pathlib; from trouped.control import __main__, commands, health\n"
+    imports = "import os, sys, pathlib; from trouped.cli import commands, health, troupectl\n"
     command = [sys.executable, "-c", imports + code]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
@@ -87,10 +87,10 @@ def test_root_uses_the_member_by_its_run_directory(foreign: Member) -> None:
 
 def test_root_finds_the_member_in_the_directory_that_systemd_made(foreign: Member) -> None:
     done = python(
-        "from trouped.transport import run_directory\n"
+        "from trouped.transport.local import run_directory\n"
         f"run_directory.SYSTEM_BASE = pathlib.Path({str(foreign.folder / 'run')!r})\n"
         "run_directory.bases = lambda *_: (run_directory.SYSTEM_BASE,)\n"
-        "print(__main__.run(['health']), os.geteuid())"
+        "print(troupectl.run(['health']), os.geteuid())"
     )
 
     assert done.stdout == f"{foreign.url} is healthy\n0 {OWNER}\n", done.stderr
@@ -108,7 +108,7 @@ def test_other_users_are_refused(foreign: Member, command: str) -> None:
     done = python(
         "import gettext, locale, shutil\n"
         f"os.setgroups([]); os.setgid({STRANGER}); os.setuid({STRANGER})\n"
-        f"sys.exit(__main__.run({arguments!r}))"
+        f"sys.exit(troupectl.run({arguments!r}))"
     )
 
     assert (done.returncode, done.stdout) == (1, "")

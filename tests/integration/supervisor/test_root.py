@@ -221,7 +221,7 @@ def test_a_frozen_zygote_that_owes_a_child_is_replaced() -> None:
 def test_a_zygote_that_can_make_no_process_ends_and_says_so() -> None:
     script = (
         "import os, socket\n"
-        "from trouped.supervisor import zygote\n"
+        "from trouped.supervisor.spawn import zygote\n"
         "forks = []\n"
         "def fork():\n"
         "    if forks: raise BlockingIOError('no more processes')\n"

@@ -61,6 +61,7 @@ def test_tree_tells_state_pid_incarnation_and_restarts(
         "restarts": 0,
         "used": 0,
         "allowed": 20,
+        "unlimited": False,
         "period": 30.0,
         "next_backoff": 0.0,
         "last_exit": "",

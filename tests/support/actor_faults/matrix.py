@@ -1,10 +1,10 @@
 """The isolation matrix: every actor and every fault, and what clients of a member notice.
 
-    python -m tests.isolation.matrix [--only applier] [--faults kill,hog] [--short]
+    python -m tests.support.actor_faults.matrix [--only applier] [--faults kill,hog] [--short]
 
 Runs on a member of its own and prints a line for each run of a cell, then the table: the class of
 the slowest call of clients that retry nothing, and how much slower it was than usual. Exit code 1
-if a cell is not what tests.isolation.declared says, in two of three runs. docs/fault-injection.md has what
+if a cell is not what tests.support.actor_faults.declared says, in two of three runs. docs/fault-injection.md has what
 is declared, in short.
 """
 
@@ -133,7 +133,7 @@ def spokesman(tried: Sequence[Cell]) -> Cell:
 
 def main(argv: Sequence[str]) -> int:
     """Measure and print."""
-    parser = argparse.ArgumentParser(prog="python -m tests.isolation.matrix")
+    parser = argparse.ArgumentParser(prog="python -m tests.support.actor_faults.matrix")
     parser.add_argument("--runs", type=int, default=RUNS, help="more than half of them decide")
     parser.add_argument("--only", default="", metavar="ACTOR")
     parser.add_argument("--faults", default="", metavar="FAULT,FAULT")

@@ -38,7 +38,7 @@ TABLES: dict[type[SharedState], range] = {RaftState: HEARD_ROWS, TransportState:
 OWNERS = {
     "Raft": ("actors/raft_node/", "actors/runtime/disk_reserve.py"),
     "Direct": ("actors/raft_node/",),
-    "Applier": ("actors/applier/actor.py", "actors/shared/sqlite_wal_reset.py"),
+    "Applier": ("actors/applier/", "actors/shared/sqlite_wal_reset.py"),
     "Gateway": ("actors/gateway/",),
     "Transport": ("actors/transport/actor.py",),
     "Peer": ("actors/transport/actor.py",),
@@ -49,11 +49,8 @@ OWNERS = {
 """The code that runs in each owner's process, by the prefix of its state and counter classes."""
 DISPLAY = (
     "actors/shared/layout.py",
-    "actors/pages/",
-    "actors/metrics/histograms.py",
-    "actors/metrics/apply.py",
-    "actors/metrics/lease.py",
-    "actors/metrics/snapshot.py",
+    "actors/metrics/",
+    "actors/gateway/http/",
     "actors/gateway/v2/stats.py",
     "actors/runtime/stub_actors.py",
     "supervisor/startup/member.py",
@@ -142,11 +139,11 @@ def test_deciding_code_addresses_no_other_block_directly() -> None:
     found = set()
     for path, text in sources().items():
         exempt = (*DISPLAY, "supervisor/root.py", "actors/shared/slots.py")
-        if path.startswith(exempt) or not re.search(r"board\.(get|set|block)\b", text):
+        if path.startswith(exempt) or not re.search(r"shm\.(get|set|block)\b", text):
             continue
         for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
-                direct = re.search(r"board\.(get|set|block)$", ast.unparse(node.func))
+                direct = re.search(r"shm\.(get|set|block)$", ast.unparse(node.func))
                 if direct and (block := ast.unparse(node.args[0])) not in own:
                     found.add((path, block))
 
