@@ -1,1 +1,1 @@
-"""etcd's client APIs, and the interface that they need from a gateway."""
+"""etcd's client APIs, and the interface that they need from the gateway actor."""

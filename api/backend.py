@@ -1,4 +1,4 @@
-"""What the services of the client API ask of the gateway they run in."""
+"""The interface between the client API's services and the gateway actor that runs them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trouped.net.grpc.connection import Call
 
 
 class View(Protocol):
-    """One read transaction: everything asked of it is of the same moment."""
+    """A read transaction: all of its methods and attributes reflect the same database state."""
 
     applied_index: int
     auth: int | None
@@ -22,67 +22,67 @@ class View(Protocol):
     compact_revision: int
 
     def range(self, request: RangeRequest) -> bytes:
-        """Return a RangeResponse without header; raises EtcdError."""
+        """Return a serialised RangeResponse without its header. Raises EtcdError."""
 
     def txn(self, request: TxnRequest) -> bytes:
-        """Return the TxnResponse of a read-only txn, without header; raises EtcdError."""
+        """Return a read-only txn's serialised TxnResponse, without header. Raises EtcdError."""
 
     def check_txn(self, request: TxnRequest) -> None:
-        """Raise the EtcdError for which etcd would refuse a txn that writes, if there is one."""
+        """Raise the EtcdError, if any, with which etcd would reject this write transaction."""
 
     def members(self) -> list[Member]:
-        """Return the members of the cluster, by id."""
+        """Return the members of the cluster, ordered by ID."""
 
     def past(self) -> Past:
-        """Return what is remembered of changes to the members."""
+        """Return the record of past membership changes, such as the IDs of removed members."""
 
     def cluster_version(self) -> str | None:
-        """Return the decided cluster version; None while undecided."""
+        """Return the cluster version, or None if it has not been decided yet."""
 
     def downgrade(self) -> str:
-        """Return the version that the cluster is to go down to, "" for none."""
+        """Return the target version of the downgrade in progress, or "" if there is none."""
 
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
-        """Return the rows of users, roles or tokens whose names begin with a prefix."""
+        """Return the user, role or token rows whose names start with `prefix`."""
 
     def v2(self) -> Any:
-        """Return the tree of the v2 API."""
+        """Return a reader for the v2 API's key tree."""
 
     def release(self) -> int:
-        """Return what all members can do, see kv.version.RELEASE."""
+        """Return the trouped release that all members support (see `kv.version.RELEASE`)."""
 
     def alarms(self) -> list[tuple[int, int]]:
-        """Return (member id, alarm type) of every raised alarm."""
+        """Return (member ID, alarm type) for every active alarm."""
 
     def lease(self, lease_id: int) -> Lease | None:
-        """Return a lease, or None."""
+        """Return the lease with this ID, or None if it does not exist."""
 
     def lease_keys(self, lease_id: int) -> list[bytes]:
-        """Return the keys attached to a lease, in their order."""
+        """Return the keys attached to a lease, in key order."""
 
     def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
-        """Return the first key attached to a lease from `key` on, or None."""
+        """Return the first key at or after `key` that is attached to a lease, or None."""
 
     def leased_keys(self) -> list[bytes]:
         """Return all keys that are attached to leases."""
 
     def lease_ids(self) -> list[int]:
-        """Return the ids of all leases in the order they were granted."""
+        """Return the IDs of all leases, in the order in which they were granted."""
 
 
 class Scan(Protocol):
-    """A range too big for one turn of the event loop; its own read transaction."""
+    """A range read too large for one event-loop iteration. It has its own read transaction."""
 
     revision: int
 
     def step(self) -> bool:
-        """Work about a millisecond; True when done. Raises EtcdError."""
+        """Read for about a millisecond; return True when finished. Raises EtcdError."""
 
     def body(self) -> list[bytes]:
-        """Return the pieces of the RangeResponse, without header."""
+        """Return the serialised RangeResponse in pieces, without its header."""
 
     def chunks(self) -> Iterator[bytes]:
-        """Return serialised RangeResponse pieces for a stream, ready so far."""
+        """Yield the serialised RangeResponse chunks that are ready to be streamed."""
 
     def close(self) -> None:
         """End the read transaction."""
@@ -94,124 +94,139 @@ Changed = Callable[[Sequence[Member], Member], None]
 
 
 class Backend(Protocol):
-    """The gateway, as its services see it."""
+    """The operations that the gateway actor provides to the API services."""
 
     header: HeaderWriter
     guard: Authenticator
 
     def soon(self, callback: Callable[[], None]) -> None:
-        """Call back after this turn: from within a view nobody may open another."""
+        """Run `callback` after the current event-loop iteration.
+
+        Read views cannot be nested, so code that runs inside one uses this to open another.
+        """
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
-        """Call back after a while."""
+        """Run `callback` after `seconds`."""
 
     def propose(self, op: int, request: bytes, answer: Any) -> None:
-        """Put a request into the log; `answer` is a Call or has `answered`, `fail`, `closed`."""
+        """Propose a request to the Raft log, and pass the result to `answer`.
+
+        `answer` is a Call, or an object with `answered`, `fail` and `closed`.
+        """
 
     def propose_if(self, check: Callable[[Any], None], op: int, request: bytes, call: Call) -> None:
-        """Put a request into the log once `check(view)` has raised no EtcdError in a fresh view."""
+        """Propose a request if `check(view)` raises no EtcdError on an up-to-date read view."""
 
     def read(
         self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None
     ) -> None:
-        """Call `serve(view, call)` once a view is fresh enough; EtcdError answers the call.
+        """Call `serve(view, call)` with a read view that is recent enough for the request.
 
-        `found(view)` returns what that would answer, or None if more than the view decides it: a
-        view may turn out to have been fresh enough.
+        If `serve` raises EtcdError, the call fails with that error.
+
+        `found(view)` allows a speculative read before the view is confirmed to be recent enough. It
+        returns the response that `serve` would send, or None if the response depends on more than
+        the view.
         """
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
-        """Answer a big range in slices of the event loop."""
+        """Serve a large range read incrementally, over several event-loop iterations."""
 
     def scan_txn(self, call: Call, request: TxnRequest, *, serializable: bool) -> None:
-        """Answer a read-only txn over ranges in slices of the event loop."""
+        """Serve a large read-only txn incrementally, over several event-loop iterations."""
 
     def hash_kv(
         self, call: Call, revision: int, finished: Callable[[int, int, int, int], None]
     ) -> None:
-        """Hash the history; `finished(revision, hash, compact_revision, hash_revision)`."""
+        """Hash the MVCC history up to `revision`.
+
+        Calls `finished(revision, hash, compact_revision, hash_revision)` with the result.
+        """
 
     def snapshot(self, call: Call) -> None:
-        """Answer a call with SnapshotResponses: a backup file of the database in use."""
+        """Stream a backup of the current database to the client as SnapshotResponses."""
 
     def hash_state(self, call: Call, finished: Callable[[int, int], None]) -> None:
-        """Hash all that members must agree about; `finished(revision, hash)`."""
+        """Hash all replicated state, then call `finished(revision, hash)`."""
 
     def defragment(self, call: Call) -> None:
-        """Give free space back to the file system; the call is answered when it is."""
+        """Return the database's free space to the file system, then answer the call."""
 
     def when_pruned(self, revision: int, call: Call, done: Callable[[], None]) -> None:
-        """Call `done` once history up to `revision` is gone from disk, unless the call is over."""
+        """Call `done` once history up to `revision` is deleted from disk, if `call` is open."""
 
     def lease_expiries(self) -> Mapping[int, int]:
-        """Return when leases expire, in ns, by id; empty on a member that does not lead."""
+        """Return each lease's expiry time in nanoseconds, by lease ID; empty on a non-leader."""
 
     def ask_lessor(self, kind: int, lease: int, answer: Any, token: Any = None) -> None:
-        """Renew a lease (kind 1) or ask what is left of it (2), without the log.
+        """Ask the lessor to renew a lease (`kind` 1) or for its remaining TTL (`kind` 2).
 
-        `answer` has `closed`, `told(token, seconds)` (-1: there is no such lease),
-        `refused(token, status)` and `settle()`, called after all that came together.
+        The request does not go through the Raft log. `answer` must have:
+        - `closed`, true once the response is no longer wanted;
+        - `told(token, seconds)`, called with the TTL, or with -1 if the lease does not exist;
+        - `refused(token, status)`, called on failure;
+        - `settle()`, called after each batch of responses.
         """
 
     def move_leader(self, call: Call, target: int) -> None:
-        """Hand leadership to the voter `target`; the call is answered when it has it."""
+        """Transfer leadership to the voter `target`; answer the call once it is the leader."""
 
     def change_members(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
-        """Have a change of the members made; `done(members, member)` answers the call then."""
+        """Propose a membership change, then call `done(members, member)` to answer the call."""
 
     def status(self) -> MemberStatus:
-        """Return what this member knows of itself, without asking anyone."""
+        """Return this member's local status, without contacting another actor or member."""
 
     def fresh_status(self) -> MemberStatus:
-        """Return the same with the database's size of now; not to be asked during a read."""
+        """Return `status()` with the current database size. Do not call it inside a read view."""
 
 
 class MemberStatus(Protocol):
-    """The member, as its shared counters tell."""
+    """The local member's status, read from shared memory."""
 
     @property
     def member_id(self) -> int:
-        """The member's own id."""
+        """The local member's ID."""
 
     @property
     def leader(self) -> int:
-        """The leader's id; 0 when there is none."""
+        """The leader's ID, or 0 if there is no leader."""
 
     @property
     def term(self) -> int:
-        """The raft term."""
+        """The current Raft term."""
 
     @property
     def committed_index(self) -> int:
-        """The committed index."""
+        """The Raft commit index."""
 
     @property
     def applied_index(self) -> int:
-        """The applied index, as a hint."""
+        """The applied index. It is only a hint: a read view has the exact value."""
 
     @property
     def revision(self) -> int:
-        """The store's revision, as a hint."""
+        """The store's revision. It is only a hint: a read view has the exact value."""
 
     @property
     def asks_for_users(self) -> bool:
-        """Whether authentication is on: the guard may not have heard of it yet."""
+        """Whether authentication is enabled. This can be newer than the Authenticator's cache."""
 
     @property
     def db_bytes(self) -> int:
-        """Size of the database."""
+        """The size of the database, in bytes."""
 
     @property
     def db_in_use_bytes(self) -> int:
-        """Size of the database that holds data."""
+        """The number of bytes in the database that hold data."""
 
     @property
     def quota_bytes(self) -> int:
-        """The space quota."""
+        """The database's space quota, in bytes."""
 
     @property
     def lowest_release(self) -> int:
-        """One more than the lowest release of all members; 0 while one is unknown."""
+        """The oldest release that any member runs, plus one; 0 while a member's is unknown."""
 
     @property
     def no_space(self) -> bool:
@@ -223,4 +238,4 @@ class MemberStatus(Protocol):
 
     @property
     def is_leader(self) -> bool:
-        """Whether the member leads."""
+        """Whether this member is the leader."""

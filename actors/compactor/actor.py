@@ -1,14 +1,18 @@
-"""Decides when history is compacted, and paces the physical pruning and defragmentation.
+"""The compactor actor: decides when to compact history, and paces pruning and defragmentation.
 
-Owns      the auto-compaction policy, whose notes outlive it on the board; one slice of pruning and
-          one of defragmentation in flight; the corruption checks, from the first one on.
-Receives  Grant (every member notes revisions, only the leader proposes to compact);
-          CompactionScheduled, Pruned and Vacuumed; PeerReceived, where members compare their
-          histories. Gateways ask for a defragmentation on the board.
-Sends     Propose of a Compact or an alarm to the raft node (idempotent by content); Prune and
-          Vacuum to the applier; PeerMessages to the transport.
-Crashes   on a message of any other type. A half-done job is taken up again from the database's
-          progress, which the applier tells in its Welcome.
+Compaction marks old revisions as gone. Pruning then deletes their rows, one slice at a time.
+
+Owns      the auto-compaction policy, whose revision samples survive a restart in shared memory; at
+          most one pruning slice and one defragmentation slice in flight; the corruption checks,
+          which are created when first needed.
+Receives  Grant, the leader lease (every member samples revisions, but only the leader proposes
+          compactions); CompactionScheduled, Pruned and Vacuumed from the applier; PeerReceived,
+          with hash requests and responses of peers. Gateways request defragmentation through shared
+          memory.
+Sends     Propose (a Compact or an alarm, both idempotent) to the raft node; Prune and Vacuum to the
+          applier; PeerMessages to the transport.
+Crashes   on a message of any other type. An unfinished job resumes from the progress recorded in
+          the database, which the applier reports when it connects.
 """
 
 from __future__ import annotations
@@ -48,7 +52,7 @@ if TYPE_CHECKING:
 
 
 class Compactor(Actor):
-    """See the module docstring."""
+    """The actor that schedules compaction, pruning, defragmentation and corruption checks."""
 
     tick_seconds = 0.2
 
@@ -60,59 +64,60 @@ class Compactor(Actor):
         if self._policy is not None and (count := self.shm.slots[self._notes]):
             first = self._notes + 1
             self._policy.resume(self.shm.slots[first : first + count].tolist())
-        self._rows = config.compaction_batch_limit
+        self._rows_per_slice = config.compaction_batch_limit
         self._sleep = config.compaction_sleep_interval_seconds
         self._grant = Grant(term=0, first_index=0, deadline_ns=0)
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
         self._gateways = gateway_states(self.shm)
-        self._compact_revision = 0  # from the applier, which repeats it whenever its stream opens
-        # It rests half as long as pruning: its slices are short, and it has one for each megabyte.
+        self._compact_revision = 0  # the applier resends it whenever its stream opens
+        # Defragmentation pauses half as long as pruning, because its slices are short and it needs
+        # one for each megabyte.
         self._defragmentation = Defragmentation(
-            self.shm, lambda order: self.send("applier", order), self.log, self._sleep / 2
+            self.shm, lambda request: self.send("applier", request), self.log, self._sleep / 2
         )
-        self._work = False
-        self._prunes = False  # and gets on with it
+        self._pruning = False
+        self._pruning_progresses = False  # whether pruning is deleting rows
         self._in_flight = False
         self._next_slice = 0.0
-        self._asked = 0.0
+        self._slice_sent_at = 0.0
         self._pauses = compaction_pause(self.shm)
         self._totals = compaction_total(self.shm)
         self._started = 0.0
         self._pruned = 0
         self._corruption: CorruptionChecks | None = None
         if config.corrupt_check_time_seconds or config.has_feature("CompactHashCheck"):
-            self._corruption = self._checks()
+            self._corruption = self._create_checks()
 
     @handles(Grant)
     def granted(self, message: Grant) -> None:
-        """Only the leader compacts by itself."""
+        """Record the leader lease. Only the leader proposes automatic compactions."""
         self._grant = message
 
     @handles(CompactionScheduled)
     def scheduled(self, message: CompactionScheduled) -> None:
-        """There is history to prune."""
+        """Start pruning if a compaction has left history to delete."""
         self._compact_revision = max(0, message.revision)
-        if message.pruned_to < message.revision and not self._work:
-            self._work = self._prunes = True
+        if message.pruned_to < message.revision and not self._pruning:
+            self._pruning = self._pruning_progresses = True
             self._started = time.monotonic()
             self._pruned = 0
             self.actor_inbox.wake_at(self._started)
 
     @handles(Pruned)
     def pruned(self, message: Pruned) -> None:
-        """One slice is done; rest, then the next."""
+        """Record a finished pruning slice, and schedule the next one after a pause."""
         now = time.monotonic()
         if self._in_flight:
-            self._pauses.observe(now - self._asked)
+            self._pauses.observe(now - self._slice_sent_at)
         self._in_flight = False
         self._compact_revision = max(0, message.revision)
         self._pruned += message.keys
-        self._prunes = message.rows > 0
+        self._pruning_progresses = message.rows > 0
         self._next_slice = now + self._sleep
         self.actor_inbox.wake_at(self._next_slice)
-        if message.finished and self._work:
-            self._work = False
+        if message.finished and self._pruning:
+            self._pruning = False
             took = now - self._started
             self._totals.observe(took)
             self.metric(CompactorMetric.LAST_SECONDS, int(time.time()))
@@ -125,36 +130,36 @@ class Compactor(Actor):
 
     @handles(Vacuumed)
     def vacuumed(self, message: Vacuumed) -> None:
-        """One slice of defragmentation is over; rest, then the next."""
+        """Record a finished defragmentation slice, and schedule the next one after a pause."""
         due = self._defragmentation.vacuumed(Vacuuming(message.outcome), time.monotonic())
         self.actor_inbox.wake_at(due)
 
     @handles(PeerReceived)
     def from_peers(self, message: PeerReceived) -> None:
-        """Another member compares histories."""
-        self._corruption = self._corruption or self._checks()
-        self._corruption.hear(message.senders, message.payloads)
+        """Pass peers' hash requests and responses to the corruption checks."""
+        self._corruption = self._corruption or self._create_checks()
+        self._corruption.receive(message.senders, message.payloads)
         self.actor_inbox.wake_at(0.0)
 
-    def _checks(self) -> CorruptionChecks:
+    def _create_checks(self) -> CorruptionChecks:
         from trouped.actors.compactor.corruption_check import (
-            CorruptionChecks,  # most members check nothing
+            CorruptionChecks,  # imported late: most members run no checks
         )
 
         return CorruptionChecks(
             self.context.config,
             self.context.data_dir / "member" / "db",
             lambda: self._raft.member_id,
-            self._say,
-            self._accuse,
+            self._send_to_peer,
+            self._raise_corrupt_alarm,
             self.log,
         )
 
-    def _say(self, to: int, payload: bytes) -> None:
+    def _send_to_peer(self, to: int, payload: bytes) -> None:
         self.send("transport", PeerMessages([to], [Lane.HASH], [payload]))
 
-    def _accuse(self, member: int) -> None:
-        """Raise the alarm that a member is corrupt, 0: nobody knows which."""
+    def _raise_corrupt_alarm(self, member: int) -> None:
+        """Propose a CORRUPT alarm for `member`, or for 0 if the corrupt member is unknown."""
         alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member, alarm=AlarmType.CORRUPT)
         self._propose(Op.ALARM, alarm.SerializeToString())
 
@@ -163,75 +168,76 @@ class Compactor(Actor):
         self.send("raft-node", Propose(session=0, first_id=0, count=1, batch=batch))
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """The applier is new or has missed something: what was asked of it may be lost."""
+        """Forget the slices in flight when the stream to the applier opens: they may be lost."""
         if receiver == "applier":
-            self._forget_orders()
+            self._forget_in_flight()
         return []
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """A new applier knows of no slice in flight; an old one's answer may be lost."""
+        """Forget the slices in flight when the applier reconnects: it may never answer them."""
         if message.sender == "applier":
-            self._forget_orders()
+            self._forget_in_flight()
 
-    def _forget_orders(self) -> None:
+    def _forget_in_flight(self) -> None:
         self._in_flight = False
         self._defragmentation.lost()
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
-        """Ask for the next slice, and ask the policy."""
-        if self._work and not self._in_flight and message.now >= self._next_slice:
+        """Request the next slices, and run the compaction policy and corruption checks if due."""
+        if self._pruning and not self._in_flight and message.now >= self._next_slice:
             compact = self._compact_revision
-            if self._is_awaited(compact):
+            if self._has_unread_events(compact):
                 self._next_slice = message.now + self._sleep
                 self.actor_inbox.wake_at(self._next_slice)
             else:
-                self._asked = time.monotonic()
-                self._in_flight = self.send("applier", Prune(self._rows, compact))
-        self._defragmentation.look(message.now, prunes=self._work and self._prunes)
+                self._slice_sent_at = time.monotonic()
+                self._in_flight = self.send("applier", Prune(self._rows_per_slice, compact))
+        self._defragmentation.look(message.now, prunes=self._pruning and self._pruning_progresses)
         if self._policy is not None and message.now >= self._policy.next_poll:
-            self._ask(self._policy, message.now)
+            self._poll_policy(self._policy, message.now)
         if self._corruption is not None:
-            due = self._corruption.look(message.now, leads=self._grant.deadline_ns > 0)
+            due = self._corruption.poll(message.now, leads=self._grant.deadline_ns > 0)
             self.actor_inbox.wake_at(due)
 
-    def _ask(self, policy: AutoCompaction, now: float) -> None:
-        """Have the policy note the revision, and propose what it wants compacted."""
+    def _poll_policy(self, policy: AutoCompaction, now: float) -> None:
+        """Give the policy the current revision, and propose a compaction if it asks for one."""
         revision = self._applier.revision
-        target = policy.poll(now, revision, self._compact_revision, leads=self._leads())
-        self._keep(policy.notes())
+        target = policy.poll(now, revision, self._compact_revision, leads=self._is_leader())
+        self._save_notes(policy.notes())
         if target is not None:
             self._propose(Op.COMPACT, CompactionRequest(revision=target).SerializeToString())
             self.log.info(f"starting auto {policy.mode} compaction", revision=target)
 
-    def _keep(self, notes: list[int]) -> None:
-        words, kept = self.shm.slots, notes[: METRIC_SLOTS - CompactorMetric.NOTES - 1]
-        words[self._notes] = 0  # killed in between, it leaves none
-        for place, note in enumerate(kept, self._notes + 1):
-            words[place] = note
-        words[self._notes] = len(kept)
+    def _save_notes(self, notes: list[int]) -> None:
+        slots, kept = self.shm.slots, notes[: METRIC_SLOTS - CompactorMetric.NOTES - 1]
+        slots[self._notes] = 0  # a crash during the update leaves no samples, not torn ones
+        for slot, note in enumerate(kept, self._notes + 1):
+            slots[slot] = note
+        slots[self._notes] = len(kept)
 
-    def _is_awaited(self, compact: int) -> bool:
-        """Whether a gateway has yet to read, for its watchers, what is about to be pruned.
+    def _has_unread_events(self, compact: int) -> bool:
+        """Return whether a gateway still has to read events that pruning to `compact` would delete.
 
-        They were there when it happened, so a compaction that came right after takes nothing from
-        them. A gateway reads within moments, or ends and with it its watchers.
+        The gateway's watchers existed when those events happened, so a compaction immediately
+        afterwards must not take the events from them. The wait is short: the gateway either reads
+        them soon, or exits and takes its watchers with it.
         """
         return any(0 < gateway.unread_revision < compact for gateway in self._gateways)
 
-    def _leads(self) -> bool:
+    def _is_leader(self) -> bool:
         now = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
         return self._grant.deadline_ns + NANOSECONDS // 10 > now
 
     def stats(self) -> dict[str, Any]:
-        """Return the job at hand, and what is decided here: mode, seconds until the next run."""
-        due = self._policy.next_run if self._policy is not None and self._leads() else None
+        """Return the current jobs, the auto-compaction mode and the seconds until its next run."""
+        due = self._policy.next_run if self._policy is not None and self._is_leader() else None
         return {
-            "pruning": self._work,
+            "pruning": self._pruning,
             "pruned_keys": self._pruned,
             "defragments": self._defragmentation.running,
-            "leader": self._leads(),
+            "leader": self._is_leader(),
             "mode": self._policy.mode if self._policy is not None else "off",
             "next_run_seconds": None if due is None else round(max(0.0, due - time.monotonic()), 3),
         }

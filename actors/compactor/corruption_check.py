@@ -1,8 +1,10 @@
-"""The compactor's part of corruption checks: answers peers, and asks them while this member leads.
+"""Periodic corruption checks, which compare hashes of the MVCC history between members.
 
---corrupt-check-time compares the newest revision, the feature gate CompactHashCheck the one that
-was compacted last, or one before it that all members have got to. A check is a generator: it is
-called again until it is over, and dropped when another member leads.
+Every member answers hash requests, and the leader runs the checks. --corrupt-check-time compares
+hashes at the newest revision. The feature gate CompactHashCheck compares them at the last compacted
+revision, or at an earlier one that all members have reached.
+
+A check is a generator that is stepped until it finishes. It is dropped if leadership is lost.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.compactor.hash_comparison import Verdict, judge_compacted, judge_newest
-from trouped.actors.compactor.hash_exchange import Answers, Round
+from trouped.actors.compactor.hash_exchange import HashResponder, Round
 from trouped.actors.compactor.hash_messages import (
     HashWordError,
     Outcome,
@@ -28,12 +30,15 @@ from trouped.net.go_syntax import SECOND, format_duration
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger
 
-LOOK_SECONDS: Final = 0.1
+POLL_SECONDS: Final = 0.1
 Steps = Generator[None, None, None]
 
 
 class CorruptionChecks:
-    """See the module docstring. Times are CLOCK_MONOTONIC in seconds."""
+    """Runs the leader's corruption checks and answers the hash requests of peers.
+
+    Times are CLOCK_MONOTONIC in seconds.
+    """
 
     def __init__(
         self,
@@ -41,85 +46,92 @@ class CorruptionChecks:
         directory: Path,
         member_id: Callable[[], int],
         send: Callable[[int, bytes], None],
-        accuse: Callable[[int], None],
+        raise_alarm: Callable[[int], None],
         log: Logger,
     ) -> None:
-        """`send` a payload to a member; `accuse` one by an alarm, 0 is the whole cluster."""
+        """`send(member, payload)` sends to a peer's compactor.
+
+        `raise_alarm(member)` reports a member as corrupt; 0 stands for the whole cluster.
+        """
         self._directory = directory
         self._member_id = member_id
         self._send = send
-        self._accuse = accuse
+        self._raise_alarm = raise_alarm
         self._log = log
-        self._patience = config.request_timeout_seconds
+        self._timeout_seconds = config.request_timeout_seconds
         self._hasher = Hasher(directory)
-        self._answers = Answers(self._hasher, send)
+        self._responder = HashResponder(self._hasher, send)
         self._round: Round | None = None
         self._check: Steps | None = None
         self._checked_to = 0
-        self._numbers = time.time_ns()
+        self._request_number = time.time_ns()
         now = time.monotonic()
-        self._plans: list[tuple[Callable[[], Steps], float]] = []
+        self._schedule: list[tuple[Callable[[], Steps], float]] = []
         if newest := config.corrupt_check_time_seconds:
-            self._plans.append((self._check_newest, newest))
+            self._schedule.append((self._check_newest, newest))
             interval = format_duration(round(newest * SECOND))
             log.info("enabled corruption checking", interval=interval)
         if config.has_feature("CompactHashCheck"):
             compacted = config.compact_hash_check_time_seconds
-            self._plans.append((self._check_compacted, compacted))
-        self._due = [now + seconds for _, seconds in self._plans]
+            self._schedule.append((self._check_compacted, compacted))
+        self._due = [now + seconds for _, seconds in self._schedule]
 
-    def hear(self, senders: list[int], payloads: list[bytes]) -> None:
-        """Take what other compactors say."""
+    def receive(self, senders: list[int], payloads: list[bytes]) -> None:
+        """Handle hash requests and responses from the compactors of peers."""
         now = time.monotonic()
         for sender, payload in zip(senders, payloads, strict=True):
             try:
-                word = decode(payload)
+                received = decode(payload)
             except HashWordError as error:
-                self._log.warning("passed over a peer's hash", peer=f"{sender:x}", error=str(error))
+                self._log.warning(
+                    "ignored a malformed hash message from a peer",
+                    peer=f"{sender:x}",
+                    error=str(error),
+                )
                 continue
-            if isinstance(word, PeerHashRequest):
-                self._answers.asked(sender, word)
+            if isinstance(received, PeerHashRequest):
+                self._responder.handle(sender, received)
             elif self._round is not None:
-                self._round.hear(sender, word, now)
+                self._round.hear(sender, received, now)
 
-    def look(self, now: float, *, leads: bool) -> float:
-        """Go on with what is under way; return when to be called again."""
+    def poll(self, now: float, *, leads: bool) -> float:
+        """Advance hashing and the current check; return the time at which to be called again."""
         busy = self._hasher.work()
-        self._answers.look()
-        if self._check is None and self._plans:
-            place = self._due.index(min(self._due))
-            check, seconds = self._plans[place]
-            if now >= self._due[place]:
-                self._due[place] = now + seconds
+        self._responder.send_finished()
+        if self._check is None and self._schedule:
+            earliest = self._due.index(min(self._due))
+            check, seconds = self._schedule[earliest]
+            if now >= self._due[earliest]:
+                self._due[earliest] = now + seconds
                 self._check = check() if leads else None
         if self._check is not None and (not leads or next(self._check, True)):
             self._check.close()
             self._check = self._round = None
         if busy:
             return now + REST_SECONDS
-        return now + LOOK_SECONDS if self._check is not None else min(self._due, default=math.inf)
+        return now + POLL_SECONDS if self._check is not None else min(self._due, default=math.inf)
 
     # ---- checks ----
 
     def _check_newest(self) -> Steps:
         peers = self._peers()
         if not peers:
-            self._conclude(judge_newest(PeerHashResponse(0, Outcome.HASHED), {}, 0, 0))
+            self._report(judge_newest(PeerHashResponse(0, Outcome.HASHED), {}, 0, 0))
             return
         own = yield from self._hash(0)
         if own.outcome != Outcome.HASHED:
             self._log.warning("failed to check hash KV", error=Outcome(own.outcome).name.lower())
             return
-        answers = yield from self._ask(peers, own)
-        told = [each.applied_index for each in answers.values() if each is not None]
+        answers = yield from self._query_peers(peers, own)
+        peer_indexes = [each.applied_index for each in answers.values() if each is not None]
         applied_index, revision, compact_revision = self._progress()
-        while applied_index < max(told, default=0):
+        while applied_index < max(peer_indexes, default=0):
             yield
             applied_index, revision, compact_revision = self._progress()
-        self._conclude(judge_newest(own, answers, revision, compact_revision))
+        self._report(judge_newest(own, answers, revision, compact_revision))
 
     def _check_compacted(self) -> Steps:
-        timeout = format_duration(round(self._patience * SECOND))
+        timeout = format_duration(round(self._timeout_seconds * SECOND))
         leader = self._member_id()
         own_id = {"local-member-id": f"{leader:x}"}
         self._log.info("starting compact hash check", **own_id, timeout=timeout)
@@ -132,19 +144,20 @@ class CorruptionChecks:
             own = yield from self._hash(revision)
             if own.outcome != Outcome.HASHED or own.compact_revision != revision:
                 continue
-            answers = yield from self._ask(peers, own)
+            answers = yield from self._query_peers(peers, own)
             verdict = judge_compacted(leader, own, answers)
-            self._conclude(verdict)
+            self._report(verdict)
             checked += 1
             if verdict.settled and not verdict.accused:
                 self._checked_to = revision
-            if verdict.settled or None in answers.values():  # who is away has no older hash either
+            # an unreachable peer cannot supply an older hash either
+            if verdict.settled or None in answers.values():
                 break
         text = "finished compaction hash check"
         self._log.info(text, **{"number-of-hashes-checked": checked})
 
     def _hash(self, revision: int) -> Generator[None, None, PeerHashResponse]:
-        job = self._hasher.start(self._question(revision, 0))
+        job = self._hasher.start(self._new_request(revision, 0))
         try:
             while job.told is None:
                 yield
@@ -152,25 +165,25 @@ class CorruptionChecks:
         finally:
             job.end(Outcome.AWAY)
 
-    def _ask(
+    def _query_peers(
         self, peers: list[int], own: PeerHashResponse
     ) -> Generator[None, None, dict[int, PeerHashResponse | None]]:
-        question = self._question(own.hash_revision, own.applied_index)
+        request = self._new_request(own.hash_revision, own.applied_index)
         now = time.monotonic()
-        self._round = asking = Round(peers, question, self._send, self._patience, now)
-        while not asking.look(time.monotonic()):
+        self._round = hash_round = Round(peers, request, self._send, self._timeout_seconds, now)
+        while not hash_round.look(time.monotonic()):
             yield
-        return asking.answers
+        return hash_round.answers
 
-    def _question(self, revision: int, floor: int) -> PeerHashRequest:
-        self._numbers += 1
-        return PeerHashRequest(self._numbers, revision, floor)
+    def _new_request(self, revision: int, floor: int) -> PeerHashRequest:
+        self._request_number += 1
+        return PeerHashRequest(self._request_number, revision, floor)
 
-    def _conclude(self, verdict: Verdict) -> None:
+    def _report(self, verdict: Verdict) -> None:
         for finding in verdict.findings:
             self._log.write(finding.level, finding.msg, **finding.fields)
         for member in verdict.accused:
-            self._accuse(member)
+            self._raise_alarm(member)
 
     # ---- the database ----
 
@@ -183,7 +196,7 @@ class CorruptionChecks:
         return peers
 
     def _progress(self) -> tuple[int, int, int]:
-        """Return applied index, revision and compact revision of one moment."""
+        """Return the applied index, revision and compact revision from one read transaction."""
         reader = Reader(self._directory)
         with reader.view() as view:
             found = (view.applied_index, view.revision, view.compact_revision)

@@ -1,7 +1,7 @@
-"""What answers of peers say about corruption: etcd's rules and its words (server/corrupt.go).
+"""Compares members' hashes to detect corruption, with etcd's rules and texts (server/corrupt.go).
 
-Nothing is asked or sent here. A Finding is a line for the log; an accusation is the id of a member,
-0 for the whole cluster.
+The functions are pure. They return the lines to log and the IDs of the members to report as
+corrupt, where 0 stands for the whole cluster.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Answers = Mapping[int, PeerHashResponse | None]
 
 @frozen
 class Finding:
-    """A line of the log."""
+    """A log line produced by a hash comparison."""
 
     level: str
     msg: str
@@ -26,7 +26,11 @@ class Finding:
 
 @frozen
 class Verdict:
-    """What was found, and who is to get an alarm. `settled`: all members were compared."""
+    """The result of a hash comparison.
+
+    `accused` lists the members that get a CORRUPT alarm. `settled` is false if the hashes received
+    agree but some members could not be compared.
+    """
 
     findings: tuple[Finding, ...]
     accused: tuple[int, ...] = ()
@@ -36,19 +40,20 @@ class Verdict:
 def judge_newest(
     own: PeerHashResponse, answers: Answers, revision: int, compact_revision: int
 ) -> Verdict:
-    """Compare hashes at the leader's `own` revision of a while ago: one member at most is accused.
+    """Compare peers' hashes with the leader's `own` hash, and report at most one as corrupt.
 
-    `revision` and `compact_revision` are what the leader has now, when it has applied all that
-    those who answered had.
+    `own` was computed before the peers were asked. `revision` and `compact_revision` are the
+    leader's current values, read after it has applied everything that the responding peers had
+    applied.
     """
     findings: list[Finding] = []
     accused: list[int] = []
     checked = 0
-    for peer, told in answers.items():
-        if told is None or told.outcome != Outcome.HASHED:
+    for peer, response in answers.items():
+        if response is None or response.outcome != Outcome.HASHED:
             continue
         checked += 1
-        found = list(_against_leader(own, told, revision, compact_revision))
+        found = list(_against_leader(own, response, revision, compact_revision))
         for msg, fields in found:
             findings.append(Finding("warn", msg, {**fields, "follower-peer-id": f"{peer:x}"}))
         if found:
@@ -58,42 +63,42 @@ def judge_newest(
 
 
 def _against_leader(
-    own: PeerHashResponse, told: PeerHashResponse, revision: int, compact_revision: int
+    own: PeerHashResponse, response: PeerHashResponse, revision: int, compact_revision: int
 ) -> list[tuple[str, dict[str, Any]]]:
     found: list[tuple[str, dict[str, Any]]] = []
-    if told.revision > revision:
-        fields = {"leader-revision": revision, "follower-revision": told.revision}
+    if response.revision > revision:
+        fields = {"leader-revision": revision, "follower-revision": response.revision}
         found.append(("revision from follower must be less than or equal to leader's", fields))
     compact = {
         "leader-compact-revision": compact_revision,
-        "follower-compact-revision": told.compact_revision,
+        "follower-compact-revision": response.compact_revision,
     }
-    if told.compact_revision > compact_revision:
+    if response.compact_revision > compact_revision:
         text = "compact revision from follower must be less than or equal to leader's"
         found.append((text, compact))
-    if told.compact_revision == own.compact_revision and told.hash != own.hash:
-        hashes = {"leader-hash": own.hash, "follower-hash": told.hash}
+    if response.compact_revision == own.compact_revision and response.hash != own.hash:
+        hashes = {"leader-hash": own.hash, "follower-hash": response.hash}
         found.append(("same compact revision then hashes must match", compact | hashes))
     return found
 
 
 def judge_compacted(leader: int, own: PeerHashResponse, answers: Answers) -> Verdict:
-    """Compare hashes at a compacted revision: who is not of the majority is accused."""
+    """Compare hashes at a compacted revision, and report members that differ from the majority."""
     findings: list[Finding] = []
     members = {own.hash: [leader]}
-    for peer, told in answers.items():
-        if told is not None and told.outcome == Outcome.HASHED:
-            if told.compact_revision == own.compact_revision:
-                members.setdefault(told.hash, []).append(peer)
+    for peer, response in answers.items():
+        if response is not None and response.outcome == Outcome.HASHED:
+            if response.compact_revision == own.compact_revision:
+                members.setdefault(response.hash, []).append(peer)
                 continue
             reason = (
-                f"the peer's CompactRevision {told.compact_revision} doesn't match leader's "
+                f"the peer's CompactRevision {response.compact_revision} doesn't match leader's "
                 f"CompactRevision {own.compact_revision}"
             )
         else:
             reason = "no response"
-        who = {"leader-id": f"{leader:x}", "peer-id": f"{peer:x}"}
-        fields = {"number-of-peers": len(answers), **who, "reason": reason}
+        ids_fields = {"leader-id": f"{leader:x}", "peer-id": f"{peer:x}"}
+        fields = {"number-of-peers": len(answers), **ids_fields, "reason": reason}
         findings.append(Finding("warn", "Skipped peer's hash", fields))
     checked = sum(map(len, members.values())) - 1
     if len(members) == 1:
@@ -116,8 +121,8 @@ def judge_compacted(leader: int, own: PeerHashResponse, answers: Answers) -> Ver
         if hashed not in majority:
             accused += group if majority else []
             ids = ",".join(f"{member:x}" for member in group)
-            told_apart = {"peer-hash": hashed, "peer-ids": ids, "quorum-exist": bool(majority)}
-            findings.append(Finding("error", text, at | told_apart))
+            mismatch = {"peer-hash": hashed, "peer-ids": ids, "quorum-exist": bool(majority)}
+            findings.append(Finding("error", text, at | mismatch))
     return Verdict(tuple(findings), tuple(accused))
 
 
@@ -134,7 +139,7 @@ def _consistent(own: PeerHashResponse, checked: int, peers: int) -> tuple[Findin
 def judge_at_start(
     member: int, own: PeerHashResponse, answers: Answers, urls: Mapping[int, tuple[str, ...]]
 ) -> tuple[list[Finding], bool]:
-    """Compare hashes before this member serves; True if it may, as far as peers tell."""
+    """Compare hashes at startup. Return the log lines and whether this member may serve."""
     local = {
         "local-member-id": f"{member:x}",
         "local-member-revision": own.hash_revision,
@@ -143,29 +148,29 @@ def judge_at_start(
     }
     findings: list[Finding] = []
     good = True
-    for peer, told in answers.items():
-        if told is None:
+    for peer, response in answers.items():
+        if response is None:
             continue
         fields = {
             **local,
             "remote-peer-id": f"{peer:x}",
             "remote-peer-endpoints": list(urls.get(peer, ())),
         }
-        if told.outcome == Outcome.HASHED and told.hash != own.hash:
+        if response.outcome == Outcome.HASHED and response.hash != own.hash:
             fields |= {
-                "remote-peer-revision": told.revision,
-                "remote-peer-compact-revision": told.compact_revision,
-                "remote-peer-hash": told.hash,
+                "remote-peer-revision": response.revision,
+                "remote-peer-compact-revision": response.compact_revision,
+                "remote-peer-hash": response.hash,
             }
-            same = told.compact_revision == own.compact_revision
+            same = response.compact_revision == own.compact_revision
             good = good and not same
             what = "hash" if same else "compact revision"
             text = f"found different {what} values from remote peer"
             findings.append(Finding("warn", text, fields))
-        elif told.outcome == Outcome.FUTURE:
+        elif response.outcome == Outcome.FUTURE:
             text = "cannot fetch hash from slow remote peer"
             findings.append(Finding("warn", text, fields))
-        elif told.outcome == Outcome.COMPACTED:
+        elif response.outcome == Outcome.COMPACTED:
             text = "cannot fetch hash from remote peer; local member is behind"
             findings.append(Finding("warn", text, fields))
     return findings, good

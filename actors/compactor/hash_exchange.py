@@ -1,8 +1,8 @@
-"""Asking peers for their hashes, and answering them.
+"""Requests hashes from peers, and answers their requests.
 
-Links lose what they can't carry, so a question is asked again until its answer is there. Whoever
-works on it says so; who says nothing for as long as a request may take is passed over, as are
-members of the first release, who never hear of it.
+Peer links may drop messages, so a request is resent until its response arrives. A peer that is
+still computing the hash says so in reply. A peer that is silent for the request timeout is skipped.
+That includes members of the first release, which never receive these requests.
 """
 
 from __future__ import annotations
@@ -13,65 +13,65 @@ from typing import Final
 from trouped.actors.compactor.hash_messages import Outcome, PeerHashRequest, PeerHashResponse
 from trouped.actors.compactor.hasher import Hasher, Job
 
-AGAIN_SECONDS: Final = 1.0
+RESEND_SECONDS: Final = 1.0
 Send = Callable[[int, bytes], None]
-"""(member, payload)"""
+"""Sends a payload to a peer: `send(member_id, payload)`."""
 
 
 class Round:
-    """One question to all peers. `answers` has None for who was passed over."""
+    """One hash request, sent to all peers. `answers` holds None for each peer that was skipped."""
 
     def __init__(
         self,
         peers: Iterable[int],
-        question: PeerHashRequest,
+        request: PeerHashRequest,
         send: Send,
-        patience: float,
+        timeout_seconds: float,
         now: float,
     ) -> None:
-        """`patience` in seconds of silence."""
+        """A peer is skipped after `timeout_seconds` without a message from it."""
         self.answers: dict[int, PeerHashResponse | None] = {}
-        self._question = question
-        self._payload = question.encode()
+        self._request = request
+        self._payload = request.encode()
         self._send = send
-        self._patience = patience
-        self._heard = dict.fromkeys(peers, now)
-        self._next = 0.0
+        self._timeout_seconds = timeout_seconds
+        self._last_heard = dict.fromkeys(peers, now)
+        self._resend_at = 0.0
 
     @property
     def waits_for(self) -> list[int]:
-        """Who has not answered yet."""
-        return list(self._heard)
+        """The peers whose response is still outstanding."""
+        return list(self._last_heard)
 
-    def hear(self, sender: int, told: PeerHashResponse, now: float) -> None:
-        """Take an answer; one to another question is an old one."""
-        if sender not in self._heard or told.number != self._question.number:
+    def hear(self, sender: int, response: PeerHashResponse, now: float) -> None:
+        """Record a peer's response. A response to an earlier request is ignored."""
+        if sender not in self._last_heard or response.number != self._request.number:
             return
-        if told.outcome == Outcome.WORKS:
-            self._heard[sender] = now
+        if response.outcome == Outcome.WORKS:
+            self._last_heard[sender] = now
         else:
-            self.answers[sender] = told
-            del self._heard[sender]
+            self.answers[sender] = response
+            del self._last_heard[sender]
 
     def pass_over(self, peer: int) -> None:
-        """Wait no longer for somebody."""
-        if self._heard.pop(peer, None) is not None:
+        """Stop waiting for a peer."""
+        if self._last_heard.pop(peer, None) is not None:
             self.answers[peer] = None
 
     def look(self, now: float) -> bool:
-        """Ask again; True when there is nobody left to wait for."""
-        for peer, heard in list(self._heard.items()):
-            if now >= heard + self._patience:
+        """Skip silent peers and resend the request if due. Return True once the round is over."""
+        for peer, heard in list(self._last_heard.items()):
+            if now >= heard + self._timeout_seconds:
                 self.pass_over(peer)
-        if now >= self._next:
-            self._next = now + AGAIN_SECONDS
-            for peer in self._heard:
+        if now >= self._resend_at:
+            self._resend_at = now + RESEND_SECONDS
+            for peer in self._last_heard:
                 self._send(peer, self._payload)
-        return not self._heard
+        return not self._last_heard
 
 
-class Answers:
-    """Answers peers; of each only its newest question counts."""
+class HashResponder:
+    """Answers peers' hash requests. A peer's new request cancels its previous one."""
 
     def __init__(self, hasher: Hasher, send: Send) -> None:
         self._hasher = hasher
@@ -79,22 +79,22 @@ class Answers:
         self._jobs: dict[int, Job] = {}
         self._working: set[int] = set()
 
-    def asked(self, sender: int, question: PeerHashRequest) -> None:
-        """Begin, or say how far it is."""
+    def handle(self, sender: int, request: PeerHashRequest) -> None:
+        """Start hashing for a new request. For a repeated one, send the result or "in progress"."""
         job = self._jobs.get(sender)
-        if job is not None and job.question.number == question.number:
-            told = job.told or PeerHashResponse(question.number, Outcome.WORKS)
-            self._send(sender, told.encode())
+        if job is not None and job.request.number == request.number:
+            response = job.told or PeerHashResponse(request.number, Outcome.WORKS)
+            self._send(sender, response.encode())
             return
         if job is not None:
             job.end(Outcome.AWAY)
-        self._jobs[sender] = self._hasher.start(question)
+        self._jobs[sender] = self._hasher.start(request)
         self._working.add(sender)
 
-    def look(self) -> None:
-        """Tell what is done."""
+    def send_finished(self) -> None:
+        """Send the responses for the hashes that have finished."""
         for sender in list(self._working):
-            told = self._jobs[sender].told
-            if told is not None:
+            response = self._jobs[sender].told
+            if response is not None:
                 self._working.discard(sender)
-                self._send(sender, told.encode())
+                self._send(sender, response.encode())

@@ -1,7 +1,7 @@
-"""What compactors of different members ask each other: the hash of the history up to a revision.
+"""The messages with which members' compactors exchange hashes of their MVCC history.
 
-A payload is msgpack, an array that begins with its kind; fields of a newer version stand at its end
-and are passed over.
+A payload is a msgpack array whose first element is the message kind. Newer versions may append
+fields, which older ones ignore.
 """
 
 from __future__ import annotations
@@ -13,30 +13,31 @@ import msgpack
 
 from trouped.base.records import message
 
-_ASKED: Final = 1
-_TOLD: Final = 2
+_REQUEST: Final = 1
+_RESPONSE: Final = 2
 _LIMIT: Final = 1 << 63
 
 
 class Outcome(IntEnum):
-    """What came of a question. Append-only."""
+    """The status of a hash response. Values are sent to peers, so only append new ones."""
 
     HASHED = 0
-    WORKS = 1  # ask again
+    WORKS = 1  # still being computed; repeat the request
     COMPACTED = 2
     FUTURE = 3
-    AWAY = 4  # does not serve yet
+    AWAY = 4  # the member is not serving yet
 
 
 class HashWordError(ValueError):
-    """A payload is not what a compactor says."""
+    """A payload is not a valid hash request or response."""
 
 
 @message
 class PeerHashRequest:
-    """The hash up to `revision`, 0 for the newest, of a state that has applied the index `floor`.
+    """Asks a peer for the hash of its history up to `revision` (0 for the newest).
 
-    `number` names the question, also when it is asked again.
+    The peer must have applied at least the index `floor`. `number` identifies the request, and
+    stays the same when the request is resent.
     """
 
     number: int
@@ -44,14 +45,17 @@ class PeerHashRequest:
     floor: int = 0
 
     def encode(self) -> bytes:
-        """Return the payload."""
-        data: bytes = msgpack.packb((_ASKED, self.number, self.revision, self.floor))
+        """Serialise the request as a peer payload."""
+        data: bytes = msgpack.packb((_REQUEST, self.number, self.revision, self.floor))
         return data
 
 
 @message
 class PeerHashResponse:
-    """The answer to a question. `revision` and `applied_index` are the member's own, then."""
+    """The response to the PeerHashRequest with the same `number`.
+
+    `revision` and `applied_index` are those of the responding member when it computed the hash.
+    """
 
     number: int
     outcome: int
@@ -62,23 +66,23 @@ class PeerHashResponse:
     applied_index: int = 0
 
     def encode(self) -> bytes:
-        """Return the payload."""
+        """Serialise the response as a peer payload."""
         columns = (self.number, self.outcome, self.hash, self.hash_revision)
         own = (self.compact_revision, self.revision, self.applied_index)
-        data: bytes = msgpack.packb((_TOLD, *columns, *own))
+        data: bytes = msgpack.packb((_RESPONSE, *columns, *own))
         return data
 
 
 def decode(payload: bytes) -> PeerHashRequest | PeerHashResponse:
-    """Return what a payload holds. Raises HashWordError."""
+    """Parse a peer payload into a request or a response. Raises HashWordError."""
     try:
         kind, *columns = msgpack.unpackb(payload)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise HashWordError(f"not a compactor's payload: {error}") from error
+        raise HashWordError(f"malformed hash message: {error}") from error
     if not all(type(value) is int and -_LIMIT <= value < _LIMIT for value in columns[:7]):
-        raise HashWordError("a column is no integer")
-    if kind == _ASKED and len(columns) >= 3:
+        raise HashWordError("a field of the hash message is not a 64-bit integer")
+    if kind == _REQUEST and len(columns) >= 3:
         return PeerHashRequest(*columns[:3])
-    if kind == _TOLD and len(columns) >= 7:
+    if kind == _RESPONSE and len(columns) >= 7:
         return PeerHashResponse(*columns[:7])
     raise HashWordError(f"kind {kind!r} is unknown or incomplete")

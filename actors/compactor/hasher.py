@@ -1,7 +1,7 @@
-"""Hashing this member's history in the background: half of a processor, and nobody waits for it.
+"""Hashes this member's MVCC history in the background, using at most half a CPU core.
 
-Hashes at compacted revisions are kept, as by etcd: the next compaction takes away what they were
-made of, and another member may only have got as far.
+As in etcd, hashes at compacted revisions are cached. The next compaction deletes the history that
+they were computed from, and a peer may not have got any further yet.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ from trouped.storage.read.reader import Reader
 WORK_SECONDS: Final = 0.01
 REST_SECONDS: Final = 0.01
 BEHIND_SECONDS: Final = 5.0
-"""So long a hash waits for what it is to be taken of."""
-KEPT_MAX: Final = 10
+"""How long a job waits for this member to reach the requested revision and applied index."""
+CACHED_MAX: Final = 10
 
 
 class Job:
-    """One hash. `told` is the answer, None until there is one."""
+    """The computation of one hash. It has a response once it has finished or failed."""
 
-    def __init__(self, question: PeerHashRequest, kept: dict[int, PeerHashResponse]) -> None:
-        """`kept` has the newest hashes at compacted revisions; it is added to."""
-        self.question = question
-        self._kept = kept
+    def __init__(self, request: PeerHashRequest, cache: dict[int, PeerHashResponse]) -> None:
+        """`cache` holds the hashes at recent compacted revisions. The job may add to it."""
+        self.request = request
+        self._cache = cache
         self.told: PeerHashResponse | None = None
         self._scan: HistoryHash | None = None
         self._began = time.monotonic()
 
     def work(self, reader: Reader) -> bool:
-        """Go on for WORK_SECONDS; False while there is nothing to go on with."""
-        asked = self.question
-        scan = self._scan = self._scan or reader.hash_history(asked.revision, asked.floor)
+        """Hash for up to WORK_SECONDS. Return False if the member is still behind the request."""
+        wanted = self.request
+        scan = self._scan = self._scan or reader.hash_history(wanted.revision, wanted.floor)
         now = time.monotonic()
         until = now + WORK_SECONDS
         try:
             while now < until:
                 if scan.step():
-                    self._tell(scan)
+                    self._finish(scan)
                     return True
                 now = time.monotonic()
                 if not scan.revision:
@@ -53,14 +53,14 @@ class Job:
                         self.end(Outcome.FUTURE)
                     return False
         except EtcdError as error:
-            if error.status is COMPACTED and asked.revision in self._kept:
-                self.told = replaced(self._kept[asked.revision], number=asked.number)
+            if error.status is COMPACTED and wanted.revision in self._cache:
+                self.told = replaced(self._cache[wanted.revision], number=wanted.number)
             self.end(Outcome.COMPACTED if error.status is COMPACTED else Outcome.FUTURE)
         return True
 
-    def _tell(self, scan: HistoryHash) -> None:
-        told = self.told = PeerHashResponse(
-            self.question.number,
+    def _finish(self, scan: HistoryHash) -> None:
+        response = self.told = PeerHashResponse(
+            self.request.number,
             Outcome.HASHED,
             scan.hash,
             scan.hash_revision,
@@ -68,40 +68,40 @@ class Job:
             scan.revision,
             scan.applied_index,
         )
-        if told.hash_revision == told.compact_revision:
-            self._kept[told.hash_revision] = told
-            for revision in sorted(self._kept)[:-KEPT_MAX]:
-                del self._kept[revision]
+        if response.hash_revision == response.compact_revision:
+            self._cache[response.hash_revision] = response
+            for revision in sorted(self._cache)[:-CACHED_MAX]:
+                del self._cache[revision]
 
     def end(self, outcome: Outcome) -> None:
-        """Stop without a hash."""
+        """Stop hashing, and respond with `outcome` unless there is already a response."""
         if self._scan is not None:
             self._scan.close()
         if self.told is None:
-            self.told = PeerHashResponse(self.question.number, outcome)
+            self.told = PeerHashResponse(self.request.number, outcome)
 
 
 class Hasher:
-    """Jobs one after the other. The database is open only while there are any."""
+    """Runs hash jobs one at a time. The database is open only while jobs are queued."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._reader: Reader | None = None
         self._jobs: deque[Job] = deque()
-        self._kept: dict[int, PeerHashResponse] = {}
+        self._cache: dict[int, PeerHashResponse] = {}
 
     def compacted(self, newest: int) -> list[int]:
-        """Return at which compacted revisions there may be a hash, the newest first."""
-        return sorted({newest, *self._kept}, reverse=True)
+        """Return the compacted revisions for which a hash may be available, newest first."""
+        return sorted({newest, *self._cache}, reverse=True)
 
-    def start(self, question: PeerHashRequest) -> Job:
-        """Queue a hash."""
-        job = Job(question, self._kept)
+    def start(self, request: PeerHashRequest) -> Job:
+        """Queue a hash job and return it."""
+        job = Job(request, self._cache)
         self._jobs.append(job)
         return job
 
     def work(self) -> bool:
-        """Go on for a moment; False when there is nothing to do."""
+        """Work briefly on the first queued job. Return False if there are no jobs."""
         while self._jobs and self._jobs[0].told is not None:
             self._jobs.popleft()
         if not self._jobs:
@@ -118,7 +118,7 @@ class Hasher:
         return True
 
     def close(self) -> None:
-        """Stop all that is under way, and let go of the database."""
+        """Cancel all jobs and close the database."""
         while self._jobs:
             self._jobs.popleft().end(Outcome.AWAY)
         if self._reader is not None:

@@ -1,16 +1,19 @@
-"""Lease clocks: who expires when; keep-alives of the whole cluster while this member leads.
+"""The lessor actor: tracks lease expiry and, on the leader, serves the cluster's keep-alives.
 
-Owns      the clocks (kv.lease), kept in a file of the run directory too.
-Receives  Grant from the raft node; LeaseFacts from the applier; LeaseAsk from gateways;
-          PeerReceived (questions and answers of other lessors) from the transport; Flush, Tick.
-Sends     Propose of expiries and checkpoints to the raft node; LeaseTold to gateways;
-          PeerMessages to the transport.
-Crashes   on a message of any other type. A successor takes leases from the database and, in the
-          same term, clocks from the file.
+Owns      the lease clocks (kv.lease), which it mirrors to a file in the run directory.
+Receives  Grant (the leader lease) from the raft node; LeaseFacts (committed lease changes) from the
+          applier; LeaseAsk from gateways; PeerReceived (requests and responses of other lessors)
+          from the transport; Flush, Tick.
+Sends     Propose (expiries and checkpoints) to the raft node; LeaseTold to gateways; PeerMessages
+          to the transport.
+Crashes   on a message of any other type. The restarted lessor reads the leases from the database
+          and, if the term is unchanged, their clocks from the file.
 
-It acts only under a grant that is still valid when it acts, as primary of just that grant's term.
-What it is not primary for it passes on to the leader's lessor. Facts may be lost: the board says up
-to which index there are some, and the database has them all.
+The lessor acts as *primary* only while its leader lease is valid, and only for that lease's term.
+Otherwise it forwards requests to the leader's lessor.
+
+LeaseFacts messages may be lost. Shared memory holds the index of the latest lease change, so the
+lessor notices a gap and rereads the leases from the database.
 """
 
 from __future__ import annotations
@@ -22,8 +25,8 @@ from trouped.actors.lessor.peer_messages import (
     LeasePeerError,
     LeaseRequest,
     decode_lease_peer,
-    encode_asked,
-    encode_told,
+    encode_lease_request,
+    encode_lease_response,
 )
 from trouped.actors.messages import (
     Grant,
@@ -56,48 +59,48 @@ from trouped.transport.peers.lanes import Lane
 EXPIRIES_SHOWN: Final = 5
 STALL_NS: Final = SECOND_NS // 2
 V2_RELEASE: Final = 2
-"""kv.version.RELEASE of members that know of the v2 API."""
+"""The first `kv.version.RELEASE` whose members support the v2 API."""
 MISSED_NS: Final = SECOND_NS // 4
 
 
 class LessorActor(Actor):
-    """See the module docstring."""
+    """The actor that renews leases and proposes their expiry while this member is the leader."""
 
     tick_seconds = 0.1
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
         config = context.config
-        self._extend = config.election_timeout_ms * (NANOSECONDS // 1000)
+        self._extension_ns = config.election_timeout_ms * (NANOSECONDS // 1000)
         checkpoints = config.has_feature("LeaseCheckpoint")
         self._file = ClockFile(context.run_dir / "leases")
         self._core = Lessor(self._file, checkpoint_ns=CHECKPOINT_NS if checkpoints else 0)
         self._grant = Grant(term=0, first_index=0, deadline_ns=0)
-        self._term = 0  # the one it is primary in, 0 for none
-        self._synced = 0  # index up to which it has everything
-        self._told = (0, 0)  # an index with facts, and when the board was seen to tell it
+        self._term = 0  # the term in which this lessor is primary, or 0
+        self._synced = 0  # all lease changes up to this index are known
+        self._last_change = (0, 0)  # index of a lease change in shared memory, and when it was seen
         self._must_read = False
-        self._worked_at = boottime_ns()
-        self._quiet_until = 0
-        self._left_out_until = 0  # one stall may be noticed twice
+        self._last_tick = boottime_ns()
+        self._expiry_paused_until = 0
+        self._compensated_until = 0  # avoids counting a stall twice
         self._reader: LeaseReader | None = None
         self._generation = 0
-        self._answers: dict[str, tuple[list[int], list[int]]] = {}
+        self._responses: dict[str, tuple[list[int], list[int]]] = {}
         self._transport = TransportState(self.shm)
-        self._v2_asked = (0, 0)  # the expiry a SYNC was proposed for, and when
+        self._v2_proposed = (0, 0)  # the expiry for which a SYNC was proposed, and when
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
-        words = self._metrics
-        self._before = (
-            self._shm_slots[words + LessorMetric.RENEWED],
-            self._shm_slots[words + LessorMetric.EXPIRED],
+        metrics = self._metrics
+        self._counts_at_start = (
+            self._shm_slots[metrics + LessorMetric.RENEWED],
+            self._shm_slots[metrics + LessorMetric.EXPIRED],
         )
 
-    # --- the grant --------------------------------------------------------------------------------
+    # --- the leader lease -------------------------------------------------------------------------
 
     @handles(Grant)
     def granted(self, message: Grant) -> None:
-        """Take the newest grant; its deadline is absolute, so a late one is harmless."""
+        """Record the newest leader lease. Its deadline is absolute, so late delivery is safe."""
         known = self._grant
         if message.term < known.term:
             return
@@ -106,7 +109,7 @@ class LessorActor(Actor):
         elif message.deadline_ns and message.deadline_ns <= known.deadline_ns:
             return
         elif self._term and known.deadline_ns < (now := boottime_ns()):
-            self._be_quiet(now, now - known.deadline_ns)
+            self._compensate_stall(now, now - known.deadline_ns)
         self._grant = message
         if not message.deadline_ns:
             self._demote()
@@ -116,11 +119,11 @@ class LessorActor(Actor):
         self._core.demote()
 
     def _is_primary(self, now: int) -> bool:
-        """Whether to act: the grant is valid now and the clocks are of its term."""
+        """Return whether the leader lease is valid now and the clocks belong to its term."""
         return bool(self._term) and self._term == self._grant.term and now < self._grant.deadline_ns
 
     def _promote(self, now: int) -> None:
-        """Take the leases from the database, once it holds what the terms before have left."""
+        """Become primary and load the leases, once the entries of earlier terms are applied."""
         grant = self._grant
         if self._applier.applied_index < grant.first_index:
             return
@@ -132,19 +135,25 @@ class LessorActor(Actor):
             return
         kept, worked_at = self._file.load(grant.term)
         self._file.begin(grant.term)
-        self._core.promote(leases, now, self._extend, kept)
+        self._core.promote(leases, now, self._extension_ns, kept)
         self._term, self._synced = grant.term, index
         self._must_read = False
         if kept:
-            self._be_quiet(now, now - worked_at)
+            self._compensate_stall(now, now - worked_at)
         self.log.info("lessor is primary", term=grant.term, leases=len(leases), kept=len(kept))
 
-    def _be_quiet(self, now: int, gap: int) -> None:
-        """Nobody could be heard for a while: it does not count, and keep-alives come first now."""
+    def _compensate_stall(self, now: int, gap: int) -> None:
+        """Compensate for `gap` nanoseconds in which no keep-alive could be processed.
+
+        If the gap is long, it does not count against the leases. Expiries are also paused briefly,
+        so that queued keep-alives are handled first.
+        """
         if gap > STALL_NS:
-            self._quiet_until = max(self._quiet_until, now + min(gap, self._extend))
-            self._core.postpone(min(gap, now - self._left_out_until))
-            self._left_out_until = now
+            self._expiry_paused_until = max(
+                self._expiry_paused_until, now + min(gap, self._extension_ns)
+            )
+            self._core.postpone(min(gap, now - self._compensated_until))
+            self._compensated_until = now
 
     # --- the database -----------------------------------------------------------------------------
 
@@ -163,7 +172,7 @@ class LessorActor(Actor):
 
     @handles(LeaseFacts)
     def facts(self, message: LeaseFacts) -> None:
-        """Follow what the applier has committed; what the database has told already is skipped."""
+        """Update the clocks from committed lease changes, unless already read from the database."""
         if not self._term or message.index <= self._synced:
             return
         now, core = boottime_ns(), self._core
@@ -180,18 +189,18 @@ class LessorActor(Actor):
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """Facts of an applier, or proposals to a raft node, may have been lost."""
+        """Recover after a reconnection, which may have lost lease changes or proposals."""
         if message.sender == "applier":
             self._must_read = True
         elif message.sender == "raft-node":
             self._core.retry_all()
 
     def _catch_up(self, now: int) -> None:
-        """Read the database if facts are missing: the board tells when there have been some."""
-        index, since = self._told
+        """Reread the leases if shared memory shows lease changes that have not been received."""
+        index, since = self._last_change
         missed = index > self._synced and now - since >= MISSED_NS
         if index <= self._synced:
-            self._told = (self._applier.lease_index, now)
+            self._last_change = (self._applier.lease_index, now)
         reader = self._database()
         if reader is None or not (missed or self._must_read):
             return
@@ -199,11 +208,11 @@ class LessorActor(Actor):
         self._synced, leases = reader.leases()
         self._core.reconcile(leases, now)
 
-    # --- questions --------------------------------------------------------------------------------
+    # --- requests ---------------------------------------------------------------------------------
 
     @handles(LeaseAsk)
     def asked(self, message: LeaseAsk) -> None:
-        """Answer a gateway, or pass its questions on to the leader's lessor."""
+        """Answer a gateway's lease requests, or forward them to the leader's lessor."""
         now = boottime_ns()
         gateway = message.gateway
         if self._is_primary(now):
@@ -211,16 +220,16 @@ class LessorActor(Actor):
         else:
             leader = self._raft.leader
             if leader not in (0, self._raft.member_id):
-                payload = encode_asked(gateway, message.ids, message.leases, message.kinds)
-                if self._tell_peer(leader, payload):
+                payload = encode_lease_request(gateway, message.ids, message.leases, message.kinds)
+                if self._send_to_peer(leader, payload):
                     self.count(LessorMetric.FORWARDED, len(message.ids))
                     return
             seconds = [AGAIN] * len(message.ids)
-        self._note_answers(gateway, message.ids, seconds)
+        self._buffer_responses(gateway, message.ids, seconds)
 
     @handles(PeerReceived)
     def peer_received(self, message: PeerReceived) -> None:
-        """Answer other members' lessors; hand on what they answered."""
+        """Answer requests from other members' lessors, and relay their responses to gateways."""
         now = boottime_ns()
         for sender, payload in zip(message.senders, message.payloads, strict=True):
             try:
@@ -233,24 +242,26 @@ class LessorActor(Actor):
                     seconds = self._answer(received.leases, received.kinds, now)
                 else:
                     seconds = [AGAIN] * len(received.ids)
-                self._tell_peer(sender, encode_told(received.gateway, received.ids, seconds))
+                self._send_to_peer(
+                    sender, encode_lease_response(received.gateway, received.ids, seconds)
+                )
             elif received.gateway.startswith("gateway-") and received.gateway in self.shm.names:
-                self._note_answers(received.gateway, received.ids, received.seconds)
+                self._buffer_responses(received.gateway, received.ids, received.seconds)
             else:
                 self.count(LessorMetric.REFUSED)
 
-    def _tell_peer(self, member: int, payload: bytes) -> bool:
+    def _send_to_peer(self, member: int, payload: bytes) -> bool:
         return self.links.is_open("transport") and self.send(
             "transport", PeerMessages([member], [Lane.LEASE], [payload])
         )
 
-    def _note_answers(self, gateway: str, ids: list[int], seconds: list[int]) -> None:
-        columns = self._answers.setdefault(gateway, ([], []))
+    def _buffer_responses(self, gateway: str, ids: list[int], seconds: list[int]) -> None:
+        columns = self._responses.setdefault(gateway, ([], []))
         columns[0].extend(ids)
         columns[1].extend(seconds)
 
     def _answer(self, leases: list[int], kinds: bytes, now: int) -> list[int]:
-        """Return seconds for each lease; what is new in the database is found there."""
+        """Renew or query each lease, and return the TTLs in seconds."""
         core = self._core
         if not leases:
             return []
@@ -265,58 +276,63 @@ class LessorActor(Actor):
                 for lease_id, kind in zip(leases, kinds, strict=True)
             ]
         if UNKNOWN in seconds:
-            self._look_up(leases, kinds, seconds, now)
+            self._look_up_unknown(leases, kinds, seconds, now)
         return seconds
 
-    def _look_up(self, leases: list[int], kinds: bytes, seconds: list[int], now: int) -> None:
-        """A grant's fact may still be on its way: leases not known are looked for once more."""
+    def _look_up_unknown(
+        self, leases: list[int], kinds: bytes, seconds: list[int], now: int
+    ) -> None:
+        """Look for unknown leases in the database, because their LeaseFacts may be in flight."""
         unknown = [
-            place
-            for place, told in enumerate(seconds)
-            if told == UNKNOWN and leases[place] not in self._core.clocks
+            position
+            for position, ttl in enumerate(seconds)
+            if ttl == UNKNOWN and leases[position] not in self._core.clocks
         ]
         reader = self._database()
         if not unknown or reader is None:
             return
-        found = reader.some([leases[place] for place in unknown])
+        found = reader.some([leases[position] for position in unknown])
         for lease in found.values():
             self._core.granted(lease, now)
-        for place in unknown:
-            if leases[place] in found:
-                seconds[place] = (
-                    self._core.renew(leases[place], now)
-                    if kinds[place] == LeaseKind.RENEW
-                    else self._core.remaining(leases[place], now)
+        for position in unknown:
+            if leases[position] in found:
+                seconds[position] = (
+                    self._core.renew(leases[position], now)
+                    if kinds[position] == LeaseKind.RENEW
+                    else self._core.remaining(leases[position], now)
                 )
 
-    # --- acting -----------------------------------------------------------------------------------
+    # --- timers and proposals ---------------------------------------------------------------------
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
-        """Everything that came has been heard: answer, and do what is due."""
-        answers, self._answers = self._answers, {}
+        """At the end of a message batch, send the buffered responses and propose what is due."""
+        answers, self._responses = self._responses, {}
         for gateway, (ids, seconds) in answers.items():
             if self.links.is_open(gateway):
                 self.send(gateway, LeaseTold(ids, seconds), len(ids))
-        self._act(boottime_ns())
+        self._propose_due(boottime_ns())
 
     @handles(Tick)
     def tick(self, _: Tick) -> None:
-        """Time has passed, maybe more than it should have."""
+        """Detect a stall since the previous tick, and update the metrics."""
         now = boottime_ns()
-        self._be_quiet(now, now - self._worked_at)
-        self._worked_at = now
+        self._compensate_stall(now, now - self._last_tick)
+        self._last_tick = now
         self._file.at_work(now)
         if self._reader is not None:
-            self._database()  # lets go of a file that is no longer in use
+            self._database()  # closes a database file that has been replaced
         core = self._core
         self.metric(LessorMetric.PRIMARY, self._is_primary(now))
         self.metric(LessorMetric.LEASES, len(core.clocks))
-        self.metric(LessorMetric.RENEWED, self._before[0] + core.renewed)
-        self.metric(LessorMetric.EXPIRED, self._before[1] + core.expired)
+        self.metric(LessorMetric.RENEWED, self._counts_at_start[0] + core.renewed)
+        self.metric(LessorMetric.EXPIRED, self._counts_at_start[1] + core.expired)
 
-    def _act(self, now: int) -> None:
-        """Propose what is due, if this lessor may. Not in a Tick: that comes before its batch."""
+    def _propose_due(self, now: int) -> None:
+        """Propose the expiries and checkpoints that are due, if this lessor is primary.
+
+        This must not run on Tick, which is delivered before the batch that may hold keep-alives.
+        """
         if now >= self._grant.deadline_ns:
             return
         if self._term != self._grant.term:
@@ -324,7 +340,7 @@ class LessorActor(Actor):
         if not self._is_primary(now):
             return
         self._catch_up(now)
-        if now >= self._quiet_until:
+        if now >= self._expiry_paused_until:
             self._propose_expiries(self._core.due_revocations(now))
         checkpoints = self._core.due_checkpoints(now)
         if checkpoints:
@@ -332,23 +348,23 @@ class LessorActor(Actor):
         self._sync_v2(now)
         due = self._core.next_due(now)
         if due is not None:
-            wait = max(due, self._quiet_until) - now
+            wait = max(due, self._expiry_paused_until) - now
             self.actor_inbox.wake_at(time.monotonic() + wait / NANOSECONDS)
 
     def _sync_v2(self, now: int) -> None:
-        """Tell the v2 API's store what time it is once one of its nodes is due.
+        """Propose a SYNC with the current time once a v2 key is due to expire.
 
-        Those expire by the time of day, which clients are told, and every member knows. A member of
-        an older release could not carry it out: while one is there nothing expires.
+        v2 keys expire at a wall-clock time, which clients can see and every member knows. A member
+        of an older release cannot apply a SYNC, so no v2 key expires while the cluster has one.
         """
         due = self._applier.v2_expiry
-        lowest = self._transport.lowest_release  # one more than that; 0: unknown
+        lowest = self._transport.lowest_release  # the release plus one; 0 if unknown
         if not due or 0 < lowest <= V2_RELEASE or due > (time_of_day := time.time_ns()):
             return
-        if due != self._v2_asked[0] or now >= self._v2_asked[1] + STALL_NS:
+        if due != self._v2_proposed[0] or now >= self._v2_proposed[1] + STALL_NS:
             from trouped.kv.v2.request import V2Request, Verb, encode_request
 
-            self._v2_asked = due, now
+            self._v2_proposed = due, now
             self._propose(Op.V2, [encode_request(V2Request(Verb.SYNC, now=time_of_day))])
 
     def _propose_expiries(self, clocks: list[Clock]) -> None:
@@ -365,7 +381,7 @@ class LessorActor(Actor):
         self.send("raft-node", Propose(session=0, first_id=0, count=count, batch=batch), count)
 
     def stats(self) -> dict[str, Any]:
-        """Return the grant, what the clocks are, and which run out next."""
+        """Return the leader lease, the lease counters and the leases that expire next."""
         now = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
         return {
             "term": self._grant.term,

@@ -1,7 +1,7 @@
-"""What lessors of different members say to each other: questions of clients, and their answers.
+"""The messages between members' lessors: forwarded lease requests, and their responses.
 
-A payload is msgpack, an array that begins with its kind; fields of a newer version stand at its end
-and are passed over.
+A payload is a msgpack array whose first element is the message kind. Newer versions may append
+fields, which older ones ignore.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ import msgpack
 
 from trouped.base.records import message
 
-_ASKED: Final = 1
-_TOLD: Final = 2
+_REQUEST: Final = 1
+_RESPONSE: Final = 2
 _LIMIT: Final = 1 << 63
 
 
 class LeasePeerError(ValueError):
-    """A payload is not what a lessor says."""
+    """A payload is not a valid lease request or response."""
 
 
 @message
 class LeaseRequest:
-    """A gateway of the sending member asks; columns as in actors.messages.LeaseAsk."""
+    """Lease requests forwarded for a gateway of the sender. Fields match `messages.LeaseAsk`."""
 
     gateway: str
     ids: list[int]
@@ -34,38 +34,40 @@ class LeaseRequest:
 
 @message
 class LeaseResponse:
-    """The answers for a gateway of the receiving member, as in actors.messages.LeaseTold."""
+    """Responses for a gateway of the receiving member. Fields match `messages.LeaseTold`."""
 
     gateway: str
     ids: list[int]
     seconds: list[int]
 
 
-def encode_asked(gateway: str, ids: Sequence[int], leases: Sequence[int], kinds: bytes) -> bytes:
-    """Return the payload of a question."""
-    data: bytes = msgpack.packb((_ASKED, gateway, ids, leases, kinds))
+def encode_lease_request(
+    gateway: str, ids: Sequence[int], leases: Sequence[int], kinds: bytes
+) -> bytes:
+    """Serialise a LeaseRequest as a peer payload."""
+    data: bytes = msgpack.packb((_REQUEST, gateway, ids, leases, kinds))
     return data
 
 
-def encode_told(gateway: str, ids: Sequence[int], seconds: Sequence[int]) -> bytes:
-    """Return the payload of an answer."""
-    data: bytes = msgpack.packb((_TOLD, gateway, ids, seconds))
+def encode_lease_response(gateway: str, ids: Sequence[int], seconds: Sequence[int]) -> bytes:
+    """Serialise a LeaseResponse as a peer payload."""
+    data: bytes = msgpack.packb((_RESPONSE, gateway, ids, seconds))
     return data
 
 
 def decode_lease_peer(payload: bytes) -> LeaseRequest | LeaseResponse:
-    """Return what a payload holds. Raises LeasePeerError."""
+    """Parse a peer payload into a request or a response. Raises LeasePeerError."""
     try:
         kind, gateway, ids, column, *more = msgpack.unpackb(payload)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise LeasePeerError(f"not a lessor's payload: {error}") from error
+        raise LeasePeerError(f"malformed lease message: {error}") from error
     if not (isinstance(gateway, str) and _integers(ids) and _integers(column)):
-        raise LeasePeerError("a column is not one of integers")
+        raise LeasePeerError("a field of the lease message has the wrong type")
     if len(ids) != len(column):
         raise LeasePeerError(f"{len(ids)} ids for {len(column)} values")
-    if kind == _TOLD:
+    if kind == _RESPONSE:
         return LeaseResponse(gateway, ids, column)
-    if kind != _ASKED or not more or not isinstance(more[0], bytes) or len(more[0]) != len(ids):
+    if kind != _REQUEST or not more or not isinstance(more[0], bytes) or len(more[0]) != len(ids):
         raise LeasePeerError(f"kind {kind!r} is unknown or incomplete")
     return LeaseRequest(gateway, ids, column, more[0])
 

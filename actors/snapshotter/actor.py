@@ -1,15 +1,16 @@
-"""Durable checkpoints, snapshot files and their transfer to and from other members, purging.
+"""The snapshotter actor: SQLite WAL checkpoints, snapshot transfers, and purging of old files.
 
-Owns      the checkpoints of the database; snapshot files while they are made, sent and received.
-Receives  Committed from the applier: how far the database's own log has grown; SendSnapshot from
-          the raft node; PeerReceived from the transport: what other members' snapshotters say.
-Sends     Durable, SnapshotStatus and SnapshotReceived to the raft node, Checkpointed to the
-          applier, PeerMessages to the transport.
-Crashes   on a message of any other type. Jobs are idempotent: a new one goes on from the files.
+Owns      the database's checkpoints; snapshot files while they are created, sent and received.
+Receives  Committed (the size of the SQLite WAL) from the applier; SendSnapshot from the raft node;
+          PeerReceived (messages of other members' snapshotters) from the transport.
+Sends     Durable, SnapshotStatus and SnapshotReceived to the raft node; Checkpointed to the
+          applier; PeerMessages to the transport.
+Crashes   on a message of any other type. Its jobs are idempotent, and a restarted snapshotter
+          resumes them from the files on disk.
 
-The order that counts: the applied index is read first; only a checkpoint that copied
-everything after that makes it durable. A busy database is an ordinary answer. What a received
-snapshot goes through before raft is told of it stands in receiver.py.
+Ordering: the applied index is read before a checkpoint starts, and is reported as durable only if
+that checkpoint copied the whole SQLite WAL. A busy database is a normal result, not an error.
+receiver.py lists the steps that a received snapshot goes through before the raft node is notified.
 """
 
 from __future__ import annotations
@@ -58,8 +59,13 @@ from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
 
 COPY_BYTES: Final = scaled(96 << 20)
-"""Every checkpoint costs each put a little; the longer it is put off, the longer the worst put."""
-LOG_BYTES_MAX: Final = scaled(24 << 20)  # the raft node keeps in memory what is not durable
+"""SQLite WAL growth that triggers a checkpoint.
+
+Frequent checkpoints slow every put a little, while rare ones raise the worst-case latency.
+"""
+# Raft log growth that triggers a checkpoint: the raft node keeps entries in memory until the
+# database has made them durable.
+LOG_BYTES_MAX: Final = scaled(24 << 20)
 SECONDS_MAX: Final = 2.0
 RETRY_SECONDS: Final = 0.2
 PURGE_SECONDS: Final = 10.0
@@ -67,7 +73,7 @@ PROBLEM_SECONDS: Final = 1.0
 
 
 class Snapshotter(Actor):
-    """See the module docstring."""
+    """The actor that checkpoints the SQLite WAL and transfers snapshots between members."""
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
@@ -77,12 +83,12 @@ class Snapshotter(Actor):
         self._sender: SnapshotSender | None = None
         self._receiver: SnapshotReceiver | None = None
         self._latest = Committed(applied_index=0, log_bytes=0)
-        self._awaited = False
+        self._checkpoint_requested = False
         self._durable_index = 0
-        self._copied = 0  # bytes of the database's log that the last checkpoint had done with
+        self._copied = 0  # bytes of the SQLite WAL that the last checkpoint covered
         self._raft = RaftState(self.shm)
-        self._bytes_before = self._raft.wal_bytes
-        self._next = 0.0
+        self._raft_log_bytes_at_checkpoint = self._raft.wal_bytes
+        self._next_checkpoint = 0.0
         self._next_purge = time.monotonic() + PURGE_SECONDS
         self._next_problem = 0.0
         self._took = Histogram(self.shm, self.name, SnapshotterMetric.CHECKPOINT)
@@ -93,43 +99,43 @@ class Snapshotter(Actor):
 
     @handles(Committed)
     def committed(self, message: Committed) -> None:
-        """Note the growth; a big one starts a checkpoint at the end of the batch."""
+        """Record the SQLite WAL's size. After enough growth, schedule a checkpoint."""
         self._latest = message
-        self._awaited |= message.at_once
-        if message.log_bytes < self._copied:  # it has begun anew
+        self._checkpoint_requested |= message.at_once
+        if message.log_bytes < self._copied:  # the SQLite WAL has been reset
             self._copied = 0
         if self._checkpointer is not None:
             self._checkpointer.write_out(message.log_bytes)
-        if self._has_grown():
-            self.actor_inbox.wake_at(self._next)
+        if self._needs_checkpoint():
+            self.actor_inbox.wake_at(self._next_checkpoint)
 
-    def _has_grown(self) -> bool:
-        grown = self._raft.wal_bytes - self._bytes_before
+    def _needs_checkpoint(self) -> bool:
+        grown = self._raft.wal_bytes - self._raft_log_bytes_at_checkpoint
         return (
-            self._awaited
+            self._checkpoint_requested
             or self._latest.log_bytes - self._copied >= COPY_BYTES
             or grown >= LOG_BYTES_MAX
         )
 
     @handles(SendSnapshot)
     def send_snapshot(self, message: SendSnapshot) -> None:
-        """Send a file to a member; the raft node hears how it ended."""
-        order = decode_peer(message.payload)
-        assert isinstance(order, MsgSnap), f"an order to send a {type(order).__name__}"
-        assert order.to == message.to, f"an order for {message.to:x} names {order.to:x}"
+        """Start sending a snapshot to a peer. The raft node gets the result as a SnapshotStatus."""
+        snap = decode_peer(message.payload)
+        assert isinstance(snap, MsgSnap), f"SendSnapshot holds a {type(snap).__name__}"
+        assert snap.to == message.to, f"SendSnapshot to {message.to:x} names {snap.to:x}"
         if not self._open():
             self._sending_finished(message.to, 0, False, "there is no database yet")
             return
         assert self._sender is not None
         self.log.info("sending database snapshot", **{"remote-peer-id": f"{message.to:x}"})
-        self._sender.start(order, time.monotonic())
+        self._sender.start(snap, time.monotonic())
         self.actor_inbox.wake_at(time.monotonic())
 
     @handles(PeerReceived)
     def peer_received(self, message: PeerReceived) -> None:
-        """Hand on what other members' snapshotters say; what can't be read is counted."""
+        """Route peers' messages to the sender or the receiver, and count malformed ones."""
         if not self._open():
-            return  # they repeat it
+            return  # the peers will retry
         assert self._sender is not None
         assert self._receiver is not None
         now = time.monotonic()
@@ -147,11 +153,15 @@ class Snapshotter(Actor):
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
-        """Checkpoint, transfer and purge what is due."""
-        # Pruning and defragmentation write pages and apply nothing.
-        copies = self._awaited or self._latest.log_bytes - self._copied >= COPY_BYTES
+        """Run the checkpoints, transfers and purges that are due."""
+        # Pruning and defragmentation grow the SQLite WAL without advancing the applied index.
+        copies = self._checkpoint_requested or self._latest.log_bytes - self._copied >= COPY_BYTES
         if copies or self._latest.applied_index > self._durable_index:
-            due = self._next if self._has_grown() else self._next + SECONDS_MAX
+            due = (
+                self._next_checkpoint
+                if self._needs_checkpoint()
+                else self._next_checkpoint + SECONDS_MAX
+            )
             if message.now >= due:
                 self._checkpoint()
         if self._open():
@@ -162,8 +172,8 @@ class Snapshotter(Actor):
 
     # --- checkpoints ------------------------------------------------------------------------------
 
-    def _living(self) -> Checkpointer | None:
-        """Return a connection to the file that CURRENT names; None if there is none yet."""
+    def _current_checkpointer(self) -> Checkpointer | None:
+        """Return a checkpointer for the database that CURRENT names, or None if there is none."""
         if self._checkpointer is None:
             if not exists(self._directory):
                 return None
@@ -173,31 +183,31 @@ class Snapshotter(Actor):
         return self._checkpointer
 
     def _checkpoint(self) -> None:
-        checkpointer = self._living()
+        checkpointer = self._current_checkpointer()
         if checkpointer is None:
             return
         started = time.monotonic_ns()
         logged = self._raft.wal_bytes
-        self._next = time.monotonic() + RETRY_SECONDS
-        self._awaited = False
+        self._next_checkpoint = time.monotonic() + RETRY_SECONDS
+        self._checkpoint_requested = False
         try:
             result = checkpointer.run()
         except DiskFullError:
-            return  # nothing is durable by it; the applier says that space is missing
+            return  # nothing became durable; the applier reports the full disk
         self._took.observe(time.monotonic_ns() - started)
         self.count(SnapshotterMetric.CHECKPOINTS)
         self._copied = max(0, self._latest.log_bytes - result.bytes_left)
         self.send("applier", Checkpointed(result.bytes_left))
         if result.durable_index is not None and result.durable_index > self._durable_index:
             self._durable_index = result.durable_index
-            self._bytes_before = logged
+            self._raft_log_bytes_at_checkpoint = logged
             self.metric(SnapshotterMetric.DURABLE_INDEX, result.durable_index)
             self.send("raft-node", Durable(result.durable_index, result.durable_term))
 
     # --- snapshots --------------------------------------------------------------------------------
 
     def _open(self) -> bool:
-        """Make the two sides of transfers once there is a database; tell if there is."""
+        """Create the sender and receiver once the database exists; return whether it does."""
         if self._sender is not None:
             return True
         if not exists(self._directory):
@@ -219,7 +229,7 @@ class Snapshotter(Actor):
             own_id=lambda: self._raft.member_id,
             applied_index=lambda: applier.applied_index,
             leftover=left.incoming,
-            goes_on=self.note_progress,
+            on_progress=self.note_progress,
         )
         return True
 
@@ -232,14 +242,14 @@ class Snapshotter(Actor):
 
     def _sending_finished(self, to: int, index: int, ok: bool, reason: str) -> None:
         self.count(SnapshotterMetric.SENT if ok else SnapshotterMetric.SEND_FAILURES)
-        named = {"remote-peer-id": f"{to:x}"}
+        peer_field = {"remote-peer-id": f"{to:x}"}
         if ok:
-            self.log.info("sent database snapshot", **named, snapshot_index=index)
+            self.log.info("sent database snapshot", **peer_field, snapshot_index=index)
         else:
             self._sent.failures.observe(to, 0.0)
             self.log.warning(
                 "failed to send database snapshot",
-                **named,
+                **peer_field,
                 snapshot_index=index,
                 error=reason,
             )
@@ -252,9 +262,9 @@ class Snapshotter(Actor):
         for when in times:
             if when is not None:
                 self.actor_inbox.wake_at(when)
-        self._note_transfers(self._sender, self._receiver, now)
+        self._record_transfers(self._sender, self._receiver, now)
 
-    def _note_transfers(
+    def _record_transfers(
         self, sender: SnapshotSender, receiver: SnapshotReceiver, now: float
     ) -> None:
         sent, received = sender.counts, receiver.counts
@@ -291,18 +301,18 @@ class Snapshotter(Actor):
             receiver.problem = ""
 
     def _purge(self) -> None:
-        """Remove databases that snapshots have replaced, as soon as nobody has them open."""
-        checkpointer = self._living()
+        """Delete the databases that snapshots have replaced, once no process has them open."""
+        checkpointer = self._current_checkpointer()
         if checkpointer is None:
             return
-        applied = checkpointer.applied_index()  # before CURRENT is looked at, see snapshot_purge
+        applied = checkpointer.applied_index()  # must be read before CURRENT; see snapshot_purge
         removed = purge(self._directory, applied, self._files, checkpointer.generation)
         if removed:
             self.count(SnapshotterMetric.PURGED, len(removed))
             self.log.info("purged database files", files=removed)
 
     def stats(self) -> dict[str, Any]:
-        """Return how far the checkpoints are, and what is under way."""
+        """Return the checkpoint progress and the number of transfers in flight."""
         return {
             "durable_index": self._durable_index,
             "bytes_left": max(0, self._latest.log_bytes - self._copied),

@@ -1,24 +1,24 @@
-"""What two snapshotters say to each other over the transport's SNAPSHOT lane.
+"""The snapshot transfer protocol, which snapshotters speak on the transport's SNAPSHOT lane.
 
     sender                                   receiver
     Offer(id, size, checksum, payload)  ->
-                                        <-   Accept(id, offset)       what it has already
+                                        <-   Accept(id, offset)       where to start or resume
     Chunk(id, offset, crc, data) ...    ->
-                                        <-   Ack(id, offset)          everything below it is there
+                                        <-   Ack(id, offset)          all bytes before it arrived
                                         <-   Done(id, ok, reason)
 
 Rules:
-1. Nothing is relied upon to arrive: as long as nothing moves the sender repeats its Offer, and the
-   receiver, restarted or not, answers with an Accept: "send from here on".
-2. A chunk is taken only if it begins where the last one ended, its CRC is right and it fits the
-   size; anything else is counted and changes nothing. One behind a gap and a damaged one are
-   answered with an Accept, one that is there already with an Ack.
-3. WINDOW_BYTES at most are on their way without an Ack: that is all the back-pressure there is.
-4. The whole is believed only when its SHA-256 and its content are what the Offer said
-   (storage.snapshot.verify).
+1. Any message may be lost. While the transfer makes no progress the sender repeats its Offer, and
+   the receiver, even after a restart, answers with an Accept that says where to resume.
+2. A chunk is stored only if it starts where the previous one ended, has the right CRC and fits the
+   file size. Any other chunk is counted and dropped. The receiver answers a chunk after a gap or a
+   damaged chunk with an Accept, and a duplicate with an Ack.
+3. At most WINDOW_BYTES are unacknowledged. This window is the only backpressure.
+4. The file is trusted only if its SHA-256 and its contents match the Offer
+   (storage.maintenance.snapshot.verify).
 
-This table of tags is apart from the member's own (actors/wire.py): these are read by other
-members, perhaps of another version. Tags are never reused and messages only grow at their end.
+The message tags are separate from those used inside a member (actors/wire.py), because peers may
+run another version. Tags are never reused, and new fields are only appended.
 """
 
 from __future__ import annotations
@@ -39,16 +39,19 @@ CHUNK_BYTES_MAX: Final = 1 << 20
 WINDOW_BYTES: Final = 8 * CHUNK_BYTES
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 4.0
-UNHEARD_SECONDS_MAX: Final = 30.0
+SILENCE_SECONDS_MAX: Final = 30.0
 
 
 class TransferError(ValueError):
-    """What another member's snapshotter sent can't be used; the text says why."""
+    """A message from a peer's snapshotter is malformed or unusable. The text gives the reason."""
 
 
 @message
 class Offer:
-    """sender -> receiver: a file of `size` bytes with this SHA-256. `payload` is raft's MsgSnap."""
+    """Sender to receiver: offers a snapshot file of `size` bytes with the SHA-256 `checksum`.
+
+    `payload` is the encoded Raft MsgSnap.
+    """
 
     id: int
     size: int
@@ -58,7 +61,7 @@ class Offer:
 
 @message
 class Accept:
-    """receiver -> sender: send from `offset` on, whatever was sent before."""
+    """Receiver to sender: continue from `offset`, regardless of what was sent before."""
 
     id: int
     offset: int
@@ -66,7 +69,7 @@ class Accept:
 
 @message
 class Chunk:
-    """sender -> receiver: bytes from `offset` on; `crc` is their CRC-32."""
+    """Sender to receiver: the file's bytes starting at `offset`, with their CRC-32."""
 
     id: int
     offset: int
@@ -76,7 +79,7 @@ class Chunk:
 
 @message
 class Ack:
-    """receiver -> sender: everything before `offset` is there."""
+    """Receiver to sender: all bytes before `offset` have been received."""
 
     id: int
     offset: int
@@ -84,7 +87,11 @@ class Ack:
 
 @message
 class Done:
-    """receiver -> sender: the file is verified and on its way to raft, or `reason` says why not."""
+    """Receiver to sender: the transfer has ended.
+
+    With `ok`, the file was verified and passed to the raft node. Otherwise `reason` says what
+    failed.
+    """
 
     id: int
     ok: bool
@@ -93,7 +100,7 @@ class Done:
 
 Message = Offer | Accept | Chunk | Ack | Done
 _codec: Final = Codec({1: Offer, 2: Accept, 3: Chunk, 4: Ack, 5: Done})
-_KINDS: Final[dict[type, tuple[type, ...]]] = {
+_FIELD_TYPES: Final[dict[type, tuple[type, ...]]] = {
     Offer: (int, int, bytes, bytes),
     Accept: (int, int),
     Chunk: (int, int, int, bytes),
@@ -103,42 +110,44 @@ _KINDS: Final[dict[type, tuple[type, ...]]] = {
 
 
 def encode(body: Message) -> bytes:
-    """Return a message as the payload of a PeerMessages."""
+    """Serialise a transfer message as a peer payload."""
     return _codec.encode(body)
 
 
 def decode(payload: bytes) -> Message:
-    """Return the message that `encode` was given. Raises TransferError."""
+    """Parse a peer payload into a transfer message. Raises TransferError."""
     try:
         body: Any = _codec.decode(payload)
     except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
-        raise TransferError(f"not a message of a transfer: {error}") from error
+        raise TransferError(f"malformed snapshot transfer message: {error}") from error
     values = [getattr(body, name) for name in body.__slots__]
-    if not all(map(isinstance, values, _KINDS[type(body)])):
-        raise TransferError(f"{type(body).__name__} with fields of other types")
+    if not all(map(isinstance, values, _FIELD_TYPES[type(body)])):
+        raise TransferError(f"{type(body).__name__} has a field of the wrong type")
     return cast(Message, body)
 
 
-def announced_in(offer: Offer, sender: int, own_id: int) -> MsgSnap:
-    """Return the MsgSnap of an Offer from member `sender`. Raises TransferError."""
+def validate_offer(offer: Offer, sender: int, own_id: int) -> MsgSnap:
+    """Validate an Offer from member `sender`, and return its MsgSnap. Raises TransferError."""
     try:
         found = decode_peer(offer.payload)
     except PeerMessageError as error:
-        raise TransferError(f"an offer without a snapshot message: {error}") from error
+        raise TransferError(f"offer has no valid MsgSnap: {error}") from error
     if not isinstance(found, MsgSnap):
-        raise TransferError(f"an offer with a {type(found).__name__}")
+        raise TransferError(f"offer holds a {type(found).__name__}, not a MsgSnap")
     if found.from_ != sender or found.to != own_id:
-        raise TransferError(f"an offer from {found.from_:x} to {found.to:x} came from {sender:x}")
+        raise TransferError(f"offer from {found.from_:x} to {found.to:x} came from {sender:x}")
     metadata = found.snapshot.metadata
     if metadata.index <= 0 or metadata.term <= 0 or metadata.term > found.term:
-        raise TransferError(f"an offer of index {metadata.index} of term {metadata.term}")
+        raise TransferError(
+            f"offer has an invalid position: index {metadata.index}, term {metadata.term}"
+        )
     if offer.size <= 0 or len(offer.checksum) != CHECKSUM_BYTES:
-        raise TransferError("an offer without size or checksum")
+        raise TransferError("offer has no valid size or checksum")
     return found
 
 
-def is_sound(chunk: Chunk, size: int) -> bool:
-    """Tell whether a chunk is whole and fits into a file of `size` bytes."""
+def is_valid_chunk(chunk: Chunk, size: int) -> bool:
+    """Return whether a chunk has the right CRC and fits into a file of `size` bytes."""
     length = len(chunk.data)
     fits = 0 < length <= CHUNK_BYTES_MAX and 0 <= chunk.offset <= size - length
     return fits and crc32(chunk.data) == chunk.crc

@@ -1,13 +1,15 @@
-"""The receiving side of snapshot transfers: one at a time, from whoever leads the newest term.
+"""The receiving side of snapshot transfers: one at a time, from the leader with the newest term.
 
-Knows no clock and no socket: times are given (seconds, CLOCK_MONOTONIC), messages go out by a
-callback. `tick` works for about a millisecond and says when it wants to be called again.
+It reads no clock and owns no socket. The caller passes the time (CLOCK_MONOTONIC, in seconds), and
+messages leave through a callback. `tick` works for about a millisecond and returns when it should
+be called again.
 
-Order: all bytes -> verified -> synced -> final name -> folder synced -> the raft node is
-told -> only then Done. Whoever dies in between leaves a file whose name says how far it got.
+Order of steps: receive all bytes, verify, sync the file, rename it to its final name, sync the
+directory, notify the raft node, and only then send Done. After a crash at any point, the file's
+name shows how far the transfer got.
 
-Invariants: one transfer under way; nothing is written but to its partial file; a file that is
-complete is never written to again.
+Invariants: at most one transfer is in flight; only its partial file is written; a complete file is
+never written again.
 """
 
 from __future__ import annotations
@@ -27,8 +29,8 @@ from trouped.actors.snapshotter.peer_messages import (
     Message,
     Offer,
     TransferError,
-    announced_in,
-    is_sound,
+    is_valid_chunk,
+    validate_offer,
 )
 from trouped.base.records import slotted
 from trouped.raft.messages import MsgSnap
@@ -50,13 +52,13 @@ from trouped.storage.maintenance.snapshot_purge import waiting
 SYNC_BYTES: Final = 16 << 20
 IDLE_SECONDS_MAX: Final = 60.0
 WAITING_MAX: Final = 2
-"""Complete files that may wait for the raft node or the applier; no more are taken then."""
-TELL_SECONDS: Final = 0.1
+"""The maximum number of complete files waiting to be installed. Further offers are refused."""
+DELIVER_RETRY_SECONDS: Final = 0.1
 
 
 @slotted(eq=False)
 class _Incoming:
-    """A file on its way here: bytes below `offset` are written, those below `synced` durable."""
+    """The transfer in flight. Bytes before `offset` are written, those before `synced` durable."""
 
     sender: int
     id: int
@@ -67,14 +69,14 @@ class _Incoming:
     descriptor: int
     offset: int
     began: float
-    heard: float
+    last_heard: float
     synced: int = 0
     verifying: Generator[None, None, None] | None = None
 
 
 @slotted
 class ReceiverCounts:
-    """What the receiver has done, for the board."""
+    """Counters of the receiver's work, which the actor publishes as metrics."""
 
     received: int = 0
     failed: int = 0
@@ -82,11 +84,11 @@ class ReceiverCounts:
     rejected: int = 0
     receiving_seconds: float = 0.0
     sender: int = 0
-    """Who sent what was received, or what failed, last."""
+    """The peer whose transfer most recently finished or failed."""
 
 
 class SnapshotReceiver:
-    """See the module docstring."""
+    """Receives a snapshot file from the leader, verifies it and passes it to the raft node."""
 
     def __init__(
         self,
@@ -98,13 +100,15 @@ class SnapshotReceiver:
         own_id: Callable[[], int],
         applied_index: Callable[[], int],
         leftover: Announced | None = None,
-        goes_on: Callable[[], None] = lambda: None,
+        on_progress: Callable[[], None] = lambda: None,
     ) -> None:
-        """`emit(to, message)` sends or drops; `deliver(payload)` tells the raft node, False if not.
+        """Create a receiver that stores snapshot files in `directory`.
 
-        `own_id` and `applied_index` are this member's, `applied_index` perhaps an older one;
-        `leftover` is a half-received file: an offer of the same goes on with it. `goes_on()` is
-        called in what takes long.
+        - `emit(to, message)` sends a message to a peer, or drops it.
+        - `deliver(payload)` passes a MsgSnap to the raft node, and returns False if it could not.
+        - `own_id()` and `applied_index()` describe this member. The applied index may lag.
+        - `leftover` is a partially received file. An offer of the same snapshot resumes it.
+        - `on_progress()` is called during long operations, to show that the actor is not stuck.
         """
         self._directory = directory
         self._files = files
@@ -113,55 +117,55 @@ class SnapshotReceiver:
         self._own_id = own_id
         self._applied_index = applied_index
         self._leftover = leftover
-        self._goes_on = goes_on
+        self._on_progress = on_progress
         self._incoming: _Incoming | None = None
-        self._telling: tuple[int, int, bytes] | None = None
+        self._undelivered: tuple[int, int, bytes] | None = None
         self.counts = ReceiverCounts()
         self.problem = ""
-        """Why something was rejected last; the owner logs it, now and then, and clears it."""
+        """The reason for the latest rejection. The actor logs it, rate-limited, and clears it."""
 
     def __len__(self) -> int:
         return int(self._incoming is not None)
 
     @property
     def sender(self) -> int:
-        """Who is sending a file to this member; 0 if nobody is."""
+        """The ID of the peer that is sending a snapshot, or 0 if there is no transfer."""
         return self._incoming.sender if self._incoming is not None else 0
 
     def received(self, sender: int, body: object, now: float) -> None:
-        """Take an Offer or a Chunk of a member."""
+        """Handle an Offer or a Chunk from a peer."""
         if isinstance(body, Chunk):
             self._chunk(sender, body, now)
         elif isinstance(body, Offer):
             try:
-                self._offer(sender, body, announced_in(body, sender, self._own_id()), now)
+                self._offer(sender, body, validate_offer(body, sender, self._own_id()), now)
             except TransferError as error:
                 self.reject(sender, str(error))
         else:
-            self.reject(sender, f"a {type(body).__name__} for a receiver")
+            self.reject(sender, f"unexpected {type(body).__name__} sent to a receiver")
 
     def reject(self, sender: int, reason: str) -> None:
-        """Count something that can't be used."""
+        """Count an unusable message and remember the reason."""
         self.counts.rejected += 1
         self.problem = f"{sender:x}: {reason}"
 
     def tick(self, now: float) -> float | None:
-        """Verify and deliver what is due; return when to be called again (None: never)."""
-        if self._telling is not None:
-            self._tell()
+        """Continue verification and delivery. Return when to be called again, or None if idle."""
+        if self._undelivered is not None:
+            self._notify_raft()
         incoming = self._incoming
         if incoming is not None and incoming.verifying is not None:
             self._verify(incoming, now)
-        elif incoming is not None and now - incoming.heard >= IDLE_SECONDS_MAX:
-            self._abandon(incoming)  # its bytes stay: the sender may come back
-        if self._telling is not None:
-            return now + TELL_SECONDS
+        elif incoming is not None and now - incoming.last_heard >= IDLE_SECONDS_MAX:
+            self._abandon(incoming)  # keep the partial file: the sender may resume
+        if self._undelivered is not None:
+            return now + DELIVER_RETRY_SECONDS
         if self._incoming is None:
             return None
-        return now if self._incoming.verifying else self._incoming.heard + IDLE_SECONDS_MAX
+        return now if self._incoming.verifying else self._incoming.last_heard + IDLE_SECONDS_MAX
 
     def close(self) -> None:
-        """Stop everything; a half-received file stays for a successor."""
+        """Stop the transfer. A partial file stays on disk for the next process to resume."""
         if self._incoming is not None:
             self._abandon(self._incoming)
 
@@ -172,20 +176,20 @@ class SnapshotReceiver:
         announced = Announced(metadata.index, metadata.term, offer.size, offer.checksum)
         current = self._incoming
         if current is not None and (current.sender, current.id) == (sender, offer.id):
-            current.heard = now
+            current.last_heard = now
             self._emit(sender, Accept(offer.id, current.offset))
-        elif self._holds(announced):
-            # Nothing to fetch. Raft is told all the same: its answer is what the leader waits for.
-            self._telling = sender, offer.id, offer.payload
-            self._tell()
+        elif self._has_snapshot(announced):
+            # Nothing to transfer. Notify Raft anyway, because the leader waits for its response.
+            self._undelivered = sender, offer.id, offer.payload
+            self._notify_raft()
         elif current is not None and message.term < current.message.term:
-            self.reject(sender, f"an offer of term {message.term} beside a newer one")
+            self.reject(sender, f"offer of term {message.term} during a transfer of a newer term")
             self._emit(sender, Done(offer.id, False, "a newer leader sends a snapshot"))
         elif (
             len(names := waiting(self._directory, self._applied_index(), self._files))
             >= WAITING_MAX
         ):
-            self._tell_of(max(names, key=lambda name: place(name)[1]), message)
+            self._redeliver(max(names, key=lambda name: place(name)[1]), message)
             self._emit(sender, Done(offer.id, False, "other snapshots wait to be installed"))
         else:
             if current is not None:
@@ -193,21 +197,23 @@ class SnapshotReceiver:
                 self._emit(current.sender, Done(current.id, False, "replaced by a newer one"))
             self._begin(sender, offer, announced, message, now)
 
-    def _holds(self, announced: Announced) -> bool:
-        """Tell whether a snapshot is here, or what it holds is applied."""
+    def _has_snapshot(self, announced: Announced) -> bool:
+        """Return whether the offered snapshot is already applied or is complete on disk."""
         if announced.index <= self._applied_index():
             return True
         if not (self._directory / announced.final_name).exists():
             return False
-        # Complete and verified, but whoever named it may have died before the name was durable.
+        # The file is complete and verified, but the process that renamed it may have crashed before
+        # it synced the directory.
         self._files.sync_directory(self._directory)
         return True
 
-    def _tell_of(self, name: str, message: MsgSnap) -> None:
-        """Tell raft of a complete file in the name of who leads now.
+    def _redeliver(self, name: str, message: MsgSnap) -> None:
+        """Deliver an already complete file to the raft node as if the current leader had sent it.
 
-        Raft takes no snapshot of a leader of another term, and may have died with what it was told.
-        What is in the file is committed, whoever has sent it.
+        Raft rejects a snapshot from the leader of another term, and the raft node may have crashed
+        and lost the first notification. This is safe because the file holds only committed state,
+        whichever leader sent it.
         """
         term, index = place(name)
         try:
@@ -218,11 +224,11 @@ class SnapshotReceiver:
         if found[:2] != (index, term) or term > message.term:
             self.problem = f"{name}: holds index {found[0]} of term {found[1]}"
         else:
-            self._files.sync_directory(self._directory)  # as in _holds
+            self._files.sync_directory(self._directory)  # for the same reason as in _has_snapshot
             metadata = SnapshotMetadata(index, term, found[2])
             snapshot = Snapshot(message.snapshot.data, metadata)
-            told = MsgSnap(message.to, message.from_, message.term, snapshot)
-            self._deliver(encode_peer(told))
+            rewritten = MsgSnap(message.to, message.from_, message.term, snapshot)
+            self._deliver(encode_peer(rewritten))
 
     def _begin(
         self, sender: int, offer: Offer, announced: Announced, message: MsgSnap, now: float
@@ -256,7 +262,7 @@ class SnapshotReceiver:
             descriptor=descriptor,
             offset=offset,
             began=now,
-            heard=now,
+            last_heard=now,
         )
         self._emit(sender, Accept(offer.id, offset))
         if offset == announced.size:
@@ -267,13 +273,13 @@ class SnapshotReceiver:
     def _chunk(self, sender: int, chunk: Chunk, now: float) -> None:
         incoming = self._incoming
         if incoming is None or (incoming.sender, incoming.id) != (sender, chunk.id):
-            self.reject(sender, "a chunk of no transfer under way")
+            self.reject(sender, "chunk belongs to no transfer in flight")
             return
-        incoming.heard = now
+        incoming.last_heard = now
         if chunk.offset < incoming.offset:
-            self.reject(sender, f"a chunk at {chunk.offset} again, after {incoming.offset}")
-        elif chunk.offset > incoming.offset or not is_sound(chunk, incoming.announced.size):
-            self.reject(sender, f"a chunk at {chunk.offset} that does not fit or is damaged")
+            self.reject(sender, f"duplicate chunk at {chunk.offset}, expected {incoming.offset}")
+        elif chunk.offset > incoming.offset or not is_valid_chunk(chunk, incoming.announced.size):
+            self.reject(sender, f"chunk at {chunk.offset} is out of order or damaged")
             self._emit(sender, Accept(chunk.id, incoming.offset))
             return
         elif not self._write(incoming, chunk.data):
@@ -283,28 +289,30 @@ class SnapshotReceiver:
             self._complete(incoming)
 
     def _write(self, incoming: _Incoming, data: bytes) -> bool:
-        """Append to the partial file; False if the disk refused, and the transfer is over."""
+        """Append to the partial file. On a disk error, fail the transfer and return False."""
         try:
             self._files.pwrite(incoming.descriptor, [data], incoming.offset)
             incoming.offset += len(data)
             if incoming.offset - incoming.synced >= SYNC_BYTES:
-                self._files.fdatasync(incoming.descriptor)  # little by little: no storm at the end
+                # sync as it arrives, to avoid an I/O burst at the end
+                self._files.fdatasync(incoming.descriptor)
                 incoming.synced = incoming.offset
         except OSError as error:
-            # Full, or failing: what was written can't be believed, and nothing depends on it.
+            # The disk is full or failing. The partial file cannot be trusted, and nothing depends
+            # on it, so discard it.
             self._fail(incoming, str(error))
             return False
         self.counts.received_bytes += len(data)
         return True
 
-    # --- the end ----------------------------------------------------------------------------------
+    # --- completion -------------------------------------------------------------------------------
 
     def _complete(self, incoming: _Incoming) -> None:
         self._files.close(incoming.descriptor)
         incoming.descriptor = -1
         conf_state = incoming.message.snapshot.metadata.conf_state
         incoming.verifying = verify(
-            incoming.path, incoming.announced, conf_state, self._files, self._goes_on
+            incoming.path, incoming.announced, conf_state, self._files, self._on_progress
         )
 
     def _verify(self, incoming: _Incoming, now: float) -> None:
@@ -326,19 +334,19 @@ class SnapshotReceiver:
         self.counts.received += 1
         self.counts.receiving_seconds = now - incoming.began
         self.counts.sender = incoming.sender
-        self._telling = incoming.sender, incoming.id, incoming.payload
-        self._tell()
+        self._undelivered = incoming.sender, incoming.id, incoming.payload
+        self._notify_raft()
 
-    def _tell(self) -> None:
-        """Tell the raft node, until it takes it; then the sender."""
-        assert self._telling is not None
-        sender, transfer, payload = self._telling
+    def _notify_raft(self) -> None:
+        """Notify the raft node, then send Done. If the raft node is unreachable, `tick` retries."""
+        assert self._undelivered is not None
+        sender, transfer, payload = self._undelivered
         if self._deliver(payload):
-            self._telling = None
+            self._undelivered = None
             self._emit(sender, Done(transfer, True, ""))
 
     def _fail(self, incoming: _Incoming, reason: str) -> None:
-        """End a transfer and forget what came: none of it can be believed."""
+        """Fail the transfer and delete its partial file, which can no longer be trusted."""
         self._abandon(incoming)
         self._leftover = None
         if incoming.path.exists():

@@ -1,11 +1,12 @@
-"""The sending side of snapshot transfers: one file serves all followers that need it.
+"""The sending side of snapshot transfers. One snapshot file serves all followers that need it.
 
-Knows no clock and no socket: times are given (seconds, CLOCK_MONOTONIC), messages go out by a
-callback. `tick` works for about a millisecond and says when it wants to be called again.
+It reads no clock and owns no socket. The caller passes the time (CLOCK_MONOTONIC, in seconds), and
+messages leave through a callback. `tick` works for about a millisecond and returns when it should
+be called again.
 
-Invariants: at most TRANSFERS_MAX members are served, each by one transfer; at most FILES_MAX files
-exist; every SendSnapshot ends in exactly one call of `finished`, unless the same member is asked
-for again before that.
+Invariants: at most TRANSFERS_MAX peers are served, each by one transfer; at most FILES_MAX files
+exist; every SendSnapshot ends in exactly one call of `finished`, unless a new SendSnapshot for the
+same peer replaces it first.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
     RETRY_SECONDS,
     RETRY_SECONDS_MAX,
-    UNHEARD_SECONDS_MAX,
+    SILENCE_SECONDS_MAX,
     WINDOW_BYTES,
     Accept,
     Ack,
@@ -43,18 +44,18 @@ from trouped.storage.maintenance.snapshot import SnapshotFile, make, recheck
 TRANSFERS_MAX: Final = 16
 FILES_MAX: Final = 2
 RATE_BYTES_MAX: Final = 48 << 20
-"""Bytes a second over all transfers: the leader's clients come first."""
+"""The rate limit over all transfers, in bytes per second, which protects the leader's clients."""
 BURST_SECONDS: Final = 0.01
 LINGER_SECONDS: Final = 30.0
 STALLED_SECONDS_MAX: Final = 600.0
-"""A receiver that answers, but gets no further for so long, is given up."""
+"""A transfer fails if the receiver responds but makes no progress for this long."""
 
 Finished = Callable[[int, int, bool, str], None]
 
 
 @slotted(eq=False)
 class _File:
-    """A file with an open descriptor. `unused_since` counts while no transfer needs it."""
+    """An open snapshot file. `unused_since` is the last time that a transfer needed it."""
 
     facts: SnapshotFile
     descriptor: int
@@ -63,9 +64,10 @@ class _File:
 
 @slotted(kw_only=True, eq=False)
 class _Transfer:
-    """One file on its way to one member: `acked <= sent <= reached <= size`.
+    """The transfer of one file to one peer. Invariant: `acked <= sent <= reached <= size`.
 
-    Bytes below `acked` are there; `reached` is how far it ever got, before it went back.
+    The peer has all bytes before `acked`. `reached` is the highest value that `sent` has had;
+    `sent` moves back for a retransmission.
     """
 
     id: int
@@ -73,7 +75,7 @@ class _Transfer:
     file: _File
     payload: bytes
     began: float
-    heard: float
+    last_heard: float
     advanced: float
     repeat_at: float
     acked: int = 0
@@ -86,7 +88,7 @@ class _Transfer:
 
 @slotted
 class SenderCounts:
-    """What the sender has done, for the board. `seconds` are of transfers that went well."""
+    """Counters of the sender's work, which the actor publishes as metrics."""
 
     made: int = 0
     sent_bytes: int = 0
@@ -94,11 +96,11 @@ class SenderCounts:
     ignored: int = 0
     making_seconds: list[float] = field(default_factory=list)
     sending_seconds: list[tuple[int, float]] = field(default_factory=list)
-    """By the receiver."""
+    """(peer ID, duration) for each successful transfer."""
 
 
 class SnapshotSender:
-    """See the module docstring."""
+    """Creates snapshot files and streams them to followers, with retries and a rate limit."""
 
     def __init__(
         self,
@@ -110,9 +112,11 @@ class SnapshotSender:
         leftover: Path | None = None,
         rate: int = RATE_BYTES_MAX,
     ) -> None:
-        """`emit(to, message)` sends or drops; `finished(to, index, ok, reason)` ends an order.
+        """Create a sender that keeps snapshot files in `directory`.
 
-        `leftover` is a file that an earlier process made: it is used if it is still whole.
+        - `emit(to, message)` sends a message to a peer, or drops it.
+        - `finished(to, index, ok, reason)` reports the result of a SendSnapshot.
+        - `leftover` is a file created by an earlier process. It is reused if it is intact.
         """
         self._directory = directory
         self._storage = files
@@ -134,14 +138,15 @@ class SnapshotSender:
         return len(self._waiting) + len(self._transfers)
 
     def receivers(self) -> list[int]:
-        """Return the members that are being sent a file, or wait for one."""
+        """Return the IDs of the peers that are being sent a file or are waiting for one."""
         return [*self._waiting, *self._transfers]
 
     def start(self, message: MsgSnap, now: float) -> None:
-        """Send a file at least as new as a MsgSnap says to its receiver."""
+        """Start sending `message.to` a snapshot at least as new as the one in the MsgSnap."""
         to = message.to
         self._waiting.pop(to, None)
-        if to in self._transfers:  # a new raft node, or a new term: what was sent is not lost
+        # a restarted raft node or a new term; the peer keeps what it has received
+        if to in self._transfers:
             self._forget(self._transfers[to], now)
         if len(self) >= TRANSFERS_MAX:
             self._finished(to, message.snapshot.metadata.index, False, "too many transfers")
@@ -154,7 +159,7 @@ class SnapshotSender:
             self._waiting[to] = message
 
     def received(self, sender: int, body: object, now: float) -> None:
-        """Take an answer of a receiver; what belongs to no transfer is counted and ignored."""
+        """Handle a receiver's response. One that matches no transfer is counted and ignored."""
         transfer = self._transfers.get(sender)
         if not isinstance(body, Accept | Ack | Done) or transfer is None or body.id != transfer.id:
             self.counts.ignored += 1
@@ -167,16 +172,16 @@ class SnapshotSender:
             self._acked(transfer, body.offset, now)
 
     def tick(self, now: float) -> float | None:
-        """Make, send and repeat what is due; return when to be called again (None: never)."""
+        """Create files, send chunks and retry. Return when to be called again, or None if idle."""
         self._step_making(now)
         for transfer in list(self._transfers.values()):
-            self._look_after(transfer, now)
+            self._run_timers(transfer, now)
         self._send_chunks(now)
         self._drop_unused(now)
         return self._next_time()
 
     def close(self) -> None:
-        """Stop everything; files that were made stay for a successor."""
+        """Stop all work. Finished files stay on disk for the next process to reuse."""
         if self._making is not None:
             self._making.close()
         for file in self._files:
@@ -187,7 +192,7 @@ class SnapshotSender:
 
     def _step_making(self, now: float) -> None:
         if self._making is None:
-            if not self._waiting or not self._room(now):
+            if not self._waiting or not self._can_add_file(now):
                 return
             self._making_began = now
             if self._leftover is not None:
@@ -205,13 +210,13 @@ class SnapshotSender:
             self._making = None
             self._refuse_waiting("no space for the snapshot file")
         else:
-            # As long again for others: a copy takes one core's time, and the disk's.
+            # Pause for as long as the step took, because copying saturates a core and the disk.
             self._next_step = now + (time.monotonic() - started)
 
     def _made(self, facts: SnapshotFile | None, now: float) -> None:
         self._making = None
         rechecked, self._leftover = self._leftover, None
-        if facts is None:  # the leftover is not whole
+        if facts is None:  # the leftover file is damaged
             assert rechecked is not None
             self._storage.unlink(rechecked)
             return
@@ -232,8 +237,8 @@ class SnapshotSender:
                     reason = "the database is behind the log"
                 self._finished(to, facts.index, False, reason)
 
-    def _room(self, now: float) -> bool:
-        """Tell whether one more file may be made; an idle one makes place."""
+    def _can_add_file(self, now: float) -> bool:
+        """Delete idle files, then return whether another file may be created."""
         self._drop_unused(now, linger=0.0)
         return len(self._files) < FILES_MAX
 
@@ -252,7 +257,7 @@ class SnapshotSender:
                 self._storage.close(file.descriptor)
                 if linger:
                     unlink_gradually(file.facts.path, self._storage)
-                else:  # somebody needs the room
+                else:  # the space is needed right away
                     self._storage.unlink(file.facts.path)
 
     # --- transfers --------------------------------------------------------------------------------
@@ -269,25 +274,25 @@ class SnapshotSender:
             file=file,
             payload=encode_peer(own),
             began=now,
-            heard=now,
+            last_heard=now,
             advanced=now,
             repeat_at=now,
         )
         self._transfers[message.to] = transfer
-        self._look_after(transfer, now)
+        self._run_timers(transfer, now)
 
     def _accepted(self, transfer: _Transfer, offset: int, now: float) -> None:
-        transfer.heard = now
+        transfer.last_heard = now
         if not 0 <= offset <= transfer.file.facts.size:
             self.counts.ignored += 1
             return
         if not transfer.accepted or offset != transfer.acked:
-            # Less than was acknowledged: a restarted receiver lost what was not on its disk.
+            # The offset may be below `acked` if the receiver restarted and lost unsynced data.
             transfer.accepted = True
             transfer.acked = transfer.sent = offset
             transfer.reached = max(transfer.reached, offset)
             self._advanced(transfer, now)
-        elif not transfer.rewound:  # said for every chunk behind a gap; the first one counts
+        elif not transfer.rewound:  # every chunk after a gap causes an Accept; rewind only once
             transfer.rewound = True
             if transfer.sent > offset:
                 self.counts.repeated += 1
@@ -295,7 +300,7 @@ class SnapshotSender:
         self._send_chunks(now)
 
     def _acked(self, transfer: _Transfer, offset: int, now: float) -> None:
-        transfer.heard = now
+        transfer.last_heard = now
         if not transfer.accepted or not transfer.acked <= offset <= transfer.reached:
             self.counts.ignored += 1
         elif offset > transfer.acked:
@@ -310,9 +315,9 @@ class SnapshotSender:
         transfer.pause = RETRY_SECONDS
         transfer.repeat_at = now + transfer.pause
 
-    def _look_after(self, transfer: _Transfer, now: float) -> None:
-        """Repeat what got no answer; give up what gets none for too long."""
-        if now - transfer.heard >= UNHEARD_SECONDS_MAX:
+    def _run_timers(self, transfer: _Transfer, now: float) -> None:
+        """Resend the Offer if the transfer has stalled, and fail it after a timeout."""
+        if now - transfer.last_heard >= SILENCE_SECONDS_MAX:
             self._end(transfer, False, "no answer", now)
         elif now - transfer.advanced >= STALLED_SECONDS_MAX:
             self._end(transfer, False, "no progress", now)
@@ -326,27 +331,27 @@ class SnapshotSender:
             )
 
     def _send_chunks(self, now: float) -> None:
-        """Send in turns what windows and rate allow."""
+        """Send chunks round-robin, as far as the windows and the rate limit allow."""
         self._next_chunk = max(self._next_chunk, now - BURST_SECONDS)
-        going = [transfer for transfer in self._transfers.values() if _may_send(transfer)]
-        while going and self._next_chunk <= now:
-            for transfer in list(going):
+        ready = [transfer for transfer in self._transfers.values() if _may_send(transfer)]
+        while ready and self._next_chunk <= now:
+            for transfer in list(ready):
                 if self._next_chunk > now:
                     break
                 if not self._send_chunk(transfer):
-                    going.clear()
+                    ready.clear()
                     break
                 if not _may_send(transfer):
-                    going.remove(transfer)
+                    ready.remove(transfer)
 
     def _send_chunk(self, transfer: _Transfer) -> bool:
         file, offset = transfer.file, transfer.sent
         length = min(CHUNK_BYTES, file.facts.size - offset)
         data = self._storage.pread(file.descriptor, length, offset)
-        assert len(data) == length, f"{file.facts.path} has been cut"
+        assert len(data) == length, f"{file.facts.path} has been truncated"
         self._next_chunk += length / self._rate
         if not self._emit(transfer.to, Chunk(transfer.id, offset, crc32(data), data)):
-            return False  # dropped here: the timer repeats it
+            return False  # dropped locally; the retry timer recovers
         transfer.sent += length
         transfer.reached = max(transfer.reached, transfer.sent)
         self.counts.sent_bytes += length

@@ -1,4 +1,7 @@
-"""Methods for root alone: asked by the API, as in etcd, and not when they are carried out."""
+"""Restricts administrative gRPC methods to users that have etcd's root role.
+
+As in etcd, the API layer makes this check. It is not repeated when the request is applied.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from trouped.api.backend import Backend
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call, Method
 
-FOR_ROOT: Final = (
+ADMIN_METHODS: Final = (
     b"/etcdserverpb.KV/Compact",
     b"/etcdserverpb.Cluster/MemberAdd",
     b"/etcdserverpb.Cluster/MemberRemove",
@@ -25,25 +28,25 @@ FOR_ROOT: Final = (
 )
 
 
-def as_root(backend: Backend, call: Call, go_on: Callable[[], None]) -> None:
-    """Go on if the caller may do everything, or nobody is asked."""
+def as_root(backend: Backend, call: Call, proceed: Callable[[], None]) -> None:
+    """Call `proceed` if the caller has the root role or authentication is disabled."""
 
     def serve(view: Any, call: Call) -> None:
         backend.guard.check_root(call, view)
-        backend.soon(guarded(call, go_on))  # which may need a view itself
+        backend.soon(guarded(call, proceed))  # deferred: it may open a read view itself
 
     backend.read(call, serve, serializable=True)
 
 
 def guard_methods(backend: Backend, router: Mapping[bytes, Method]) -> None:
-    """Have the methods of FOR_ROOT ask first."""
-    for path in FOR_ROOT:
+    """Wrap the handler of each method in ADMIN_METHODS with a check for the root role."""
+    for path in ADMIN_METHODS:
         method = router[path]
         assert method.message is not None
-        method.message = partial(_ask_first, backend, method.message)
+        method.message = partial(_check_then_handle, backend, method.message)
 
 
-def _ask_first(
+def _check_then_handle(
     backend: Backend, handler: Callable[[Call, bytes], None], call: Call, data: bytes
 ) -> None:
     as_root(backend, call, partial(handler, call, data))

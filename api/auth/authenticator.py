@@ -1,12 +1,13 @@
-"""Who makes a call, and what that one may read.
+"""Identifies the user behind each call and checks that user's read permissions.
 
 Rules:
-1. Users and roles are those of the newest read transaction that was looked at (`look`): what is
-   served from a view is checked by a state at least as new.
-2. What writes is checked when it is applied. The gateway only says who asks, and as of which state;
-   if that has changed meanwhile the log refuses, and the gateway looks again and proposes again.
-3. A token is looked up once, not for each call; what was found holds for one state of users and
-   roles.
+1. Users and roles come from the newest read transaction that the authenticator has been shown. A
+   response served from a read view is therefore checked against an auth state at least as new as
+   that view.
+2. Writes are checked when they are applied. The gateway only attaches the user name and the auth
+   revision to the proposal. If the auth revision has changed by then, the state machine rejects the
+   request, and the gateway refreshes its auth state and proposes the request again.
+3. A token is looked up once, not for each call. The result is cached until users or roles change.
 """
 
 from __future__ import annotations
@@ -23,16 +24,17 @@ from trouped.kv.batch import Caller
 IDENTITIES_MAX: Final = 10_000
 TOKEN_BYTES_MAX: Final = 8192
 TOKENS_BYTES_MAX: Final = 8 << 20
-"""Of all identities together: who has no right to anything may bring any token."""
-STRAY_SECONDS: Final = 1.0
-"""How long an identity holds whose token has another one in the table."""
+"""Limit on the total size of cached tokens: even an unauthenticated client can send any token."""
+EVICTED_SECONDS: Final = 1.0
+"""How long an Identity stays valid after another object for its token replaced it in the cache."""
 _UNKNOWN: Final = -1
 
 
 class Identity:
-    """What all calls with one token share; `caller` and `reads` are as of the state `packed`.
+    """The cached result of a token lookup, shared by all calls that carry the token.
 
-    They hold until `ends`, in seconds of the guard's clock.
+    `caller` and `reads` (the readable keys) are valid for the auth state `packed`, and until the
+    time `ends`, in seconds on the clock `Authenticator.now`.
     """
 
     __slots__ = ("caller", "ends", "header", "packed", "reads", "token", "used")
@@ -48,24 +50,27 @@ class Identity:
 
 
 class Authenticator:
-    """Users, roles and tokens as one gateway knows them. Keep `now` at CLOCK_BOOTTIME."""
+    """One gateway's cache of users, roles and tokens, with the permission checks based on it.
+
+    The owner must keep `now` set to the current CLOCK_BOOTTIME, in seconds.
+    """
 
     def __init__(self, tokens: Tokens, *, by_certificate: bool = False) -> None:
-        """`by_certificate`: who brings no token is whom the client's certificate names."""
+        """With `by_certificate`, a call without a token acts as its certificate's Common Name."""
         self.tokens = tokens
         self.state = AuthState()
         self.packed = self.state.packed
         self.on = False
         self.now = 0.0
         self.changed: Callable[[], None] = lambda: None
-        """Is told that users, roles or permissions are others."""
+        """Called after users, roles or permissions have changed."""
         self._by_certificate = by_certificate
         self._identities: dict[bytes, Identity] = {}
         self._token_bytes = 0
-        self._asked_at = 0.0  # which tokens were used
+        self._usage_taken_at = 0.0  # when `take_used` was last called
 
     def look(self, source: Users) -> None:
-        """Take what a read transaction says, unless something newer was seen."""
+        """Load users and roles from a read transaction, unless the cached state is as new."""
         packed = source.auth
         if packed is not None and packed > self.packed:
             rows = source.auth_rows(USERS_AND_ROLES) if packed & 1 else None
@@ -73,14 +78,14 @@ class Authenticator:
             self.packed, self.on = packed, self.state.enabled
             self.changed()
 
-    def whole_state(self, source: Source) -> AuthState:
-        """Return users and roles also while nobody has to be checked by them."""
+    def full_state(self, source: Source) -> AuthState:
+        """Return all users and roles, even with authentication disabled, when none are cached."""
         return self.state if self.on else AuthState(self.packed, source.auth_rows(USERS_AND_ROLES))
 
     # --- callers ----------------------------------------------------------------------------------
 
     def identify(self, fields: Mapping[bytes, bytes]) -> Identity | None:
-        """Return who a call with these headers is of, None if it has no token."""
+        """Return the Identity for the token in a call's headers, or None if there is no token."""
         token = fields.get(b"token", fields.get(b"authorization"))
         if token is None:
             return None
@@ -90,7 +95,7 @@ class Authenticator:
                 token = b""
             self._token_bytes += len(token)
             if len(self._identities) >= IDENTITIES_MAX or self._token_bytes > TOKENS_BYTES_MAX:
-                for known in self._identities.values():  # connections still have them
+                for known in self._identities.values():  # connections still refer to them
                     known.packed = _UNKNOWN
                 self._identities.clear()
                 self._token_bytes = len(token)
@@ -99,7 +104,7 @@ class Authenticator:
         return found
 
     def known(self, call: Any) -> Caller | None:
-        """Return who makes a call; None if its token has to be looked up."""
+        """Return the caller from the cache, or None if the call's token must be looked up."""
         identity: Identity | None = getattr(call, "identity", None)
         if identity is None:
             name = getattr(call, "certificate_name", "") if self._by_certificate else ""
@@ -110,7 +115,7 @@ class Authenticator:
         return identity.caller
 
     def caller(self, call: Any, source: Source) -> Caller:
-        """Return who makes a call. Raises EtcdError for a token that is not valid."""
+        """Return the caller, looking up the token if needed. Raises EtcdError if it is invalid."""
         found = self.known(call)
         if found is not None:
             return found
@@ -119,15 +124,20 @@ class Authenticator:
         identity.caller = name, self.state.revision if revision is None else revision
         identity.reads = self.state.readable(identity.caller)
         identity.packed, identity.used = self.packed, self.now
-        kept = self._identities.setdefault(identity.header, identity)
-        if kept is not identity:  # the table was emptied; `take_used` sees what is in it alone
-            kept.caller, kept.reads, kept.ends = identity.caller, identity.reads, identity.ends
-            kept.packed, kept.used = identity.packed, identity.used
-            identity.ends = min(identity.ends, self.now + STRAY_SECONDS)
+        cached = self._identities.setdefault(identity.header, identity)
+        # The cache was cleared. Update the new entry too, because `take_used` sees only that.
+        if cached is not identity:
+            cached.caller, cached.reads, cached.ends = (
+                identity.caller,
+                identity.reads,
+                identity.ends,
+            )
+            cached.packed, cached.used = identity.packed, identity.used
+            identity.ends = min(identity.ends, self.now + EVICTED_SECONDS)
         return identity.caller
 
     def callers(self, answers: Sequence[Any]) -> list[Caller] | None:
-        """Return who asks for each request of a batch; None while nobody is asked who he is."""
+        """Return the caller of each request in a batch, or None if authentication is disabled."""
         if not self.on:
             return None
         known, packed, now = self.known, self.packed, self.now
@@ -141,8 +151,8 @@ class Authenticator:
         return callers
 
     def take_used(self) -> list[str]:
-        """Return the tokens used since this was asked last; others have to be looked up again."""
-        since, self._asked_at = self._asked_at, self.now
+        """Return the tokens used since the last call; unused tokens must be looked up again."""
+        since, self._usage_taken_at = self._usage_taken_at, self.now
         used = []
         for identity in self._identities.values():
             if identity.packed == self.packed:
@@ -153,7 +163,7 @@ class Authenticator:
         return used
 
     def may_read(self, call: Any, key: bytes) -> bool:
-        """Tell whether it is known already that a caller may read a key: the usual case."""
+        """Return True if the cache already shows that the caller may read `key` (fast path)."""
         identity: Identity | None = call.identity
         if identity is None or identity.packed != self.packed or identity.ends <= self.now:
             return False
@@ -161,7 +171,7 @@ class Authenticator:
         return identity.reads.holds(key)
 
     def may_still_read(self, call: Any, key: bytes) -> bool:
-        """Tell whether who was known before may read a key now, whatever became of his token."""
+        """Return whether an authenticated caller may read `key` now, even if its token expired."""
         if not self.on:
             return True
         identity: Identity | None = call.identity
@@ -171,19 +181,20 @@ class Authenticator:
     # --- checks -----------------------------------------------------------------------------------
 
     def check_known(self, call: Any, source: Source) -> None:
-        """Raise EtcdError unless a user makes the call, if anybody has to."""
+        """Raise EtcdError if authentication is enabled and the caller is not a known user."""
         if self.on:
             self.state.check_known(self.caller(call, source))
 
     def check_root(self, call: Any, source: Source) -> None:
-        """Raise EtcdError unless who makes the call may do everything."""
+        """Raise EtcdError if authentication is enabled and the caller lacks the root role."""
         if self.on:
             self.state.check_root(self.caller(call, source))
 
     def check_keys(self, call: Any, source: Source, keys: Callable[[], Iterable[bytes]]) -> None:
-        """Raise EtcdError unless who makes the call may read all that `keys()` returns.
+        """Raise EtcdError unless the caller may read every key that `keys()` returns.
 
-        They may be many, and are not asked for where it does not matter which they are.
+        There may be many keys, so `keys` is not called if authentication is disabled or the caller
+        has the root role.
         """
         if not self.on:
             return

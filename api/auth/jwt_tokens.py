@@ -1,7 +1,8 @@
-"""Tokens signed by whoever gave them: `--auth-token jwt,sign-method=RS256,priv-key=…,pub-key=…`.
+"""JSON Web Tokens: `--auth-token jwt,sign-method=RS256,priv-key=…,pub-key=…`.
 
-A token's `exp` and `nbf` are wall-clock times, as the JWT standard and etcd have it, so the
-machines that sign and verify need synchronised clocks. Loaded only where it is asked for.
+A token's `exp` and `nbf` are wall-clock times, as in the JWT standard and in etcd, so the machines
+that sign and verify tokens need synchronised clocks. This module is imported only if JWTs are
+configured.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ MISSING_KEY: Final = "auth: missing key data"
 MISMATCH: Final = "auth: public and private keys don't match"
 VERIFY_ONLY: Final = "auth: token signing attempted with verify-only key"
 _MALFORMED: Final = (ValueError, TypeError, OverflowError, RecursionError)
-"""What some versions of PyJWT let through: for JSON that is too deep, before they verify it."""
-_KINDS: Final[dict[str, Any]] = {
+"""Exceptions that some PyJWT versions leak, e.g. for deeply nested JSON before verification."""
+_KEY_TYPES: Final[dict[str, Any]] = {
     "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
     "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
     "ES": (ec.EllipticCurvePrivateKey, ec.EllipticCurvePublicKey),
@@ -57,10 +58,10 @@ class _AnySecretHmac(HMACAlgorithm):
 
 
 class JwtTokens:
-    """Signs and reads tokens with the keys that the options name."""
+    """Signs and verifies JWTs with the keys named in the --auth-token options."""
 
     def __init__(self, options: str) -> None:
-        """`options` are those of --auth-token, after `jwt,`. Raises ValueError with etcd's text."""
+        """Parse the part of --auth-token after `jwt,`. Raises ValueError with etcd's text."""
         named = dict(option.partition("=")[::2] for option in options.split(",") if option)
         self.method = named.get("sign-method", "")
         try:
@@ -72,43 +73,43 @@ class JwtTokens:
             )
         except (OSError, ValueError) as error:
             raise ValueError(INVALID_OPTIONS) from error
-        self._signs, self._reads = _keys(self.method, private, public)
+        self._signing_key, self._verifying_key = _load_keys(self.method, private, public)
         self._jws = jwt.PyJWS([self.method])
         if self.method.startswith("HS"):
             self._jws.unregister_algorithm(self.method)
             digest = getattr(HMACAlgorithm, "SHA" + self.method[2:])
             self._jws.register_algorithm(self.method, _AnySecretHmac(digest))
-        if self._signs is not None:
-            self._try_key()
+        if self._signing_key is not None:
+            self._check_key()
 
-    def _try_key(self) -> None:
-        """Raise ValueError if the key does not fit the method, so that no login finds that out."""
+    def _check_key(self) -> None:
+        """Raise ValueError at startup, not at a login, if the key does not fit the method."""
         try:
-            self._jws.decode(self.sign("", 0), self._reads, [self.method])
+            self._jws.decode(self.sign("", 0), self._verifying_key, [self.method])
         except (jwt.PyJWTError, ValueError) as error:
             raise ValueError(
                 f"auth: the key of --auth-token does not fit sign-method={self.method}: {error}"
             ) from error
 
     def sign(self, user: str, revision: int) -> str:
-        """Return a token of a user. Raises ValueError where there is only a public key."""
-        if self._signs is None:
+        """Return a signed token for `user`. Raises ValueError if there is only a public key."""
+        if self._signing_key is None:
             raise ValueError(VERIFY_ONLY)
         claims = {"username": user, "revision": revision, "exp": int(time.time() + self.ttl)}
         payload = json.dumps(claims, separators=(",", ":")).encode()
-        return self._jws.encode(payload, self._signs, self.method)
+        return self._jws.encode(payload, self._signing_key, self.method)
 
     def find(self, token: str, source: Source, now: float) -> tuple[str, int | None, float]:
-        """See Tokens."""
+        """Verify a JWT; return its user, auth revision and expiry time (see `Tokens.find`)."""
         try:
-            claims = json.loads(self._jws.decode(token, self._reads, [self.method]))
+            claims = json.loads(self._jws.decode(token, self._verifying_key, [self.method]))
             seconds_left = _seconds_left(claims)
         except (jwt.PyJWTError, *_MALFORMED) as error:
             raise EtcdError(INVALID_AUTH_TOKEN) from error
         user, revision = claims.get("username"), claims.get("revision")
         if not isinstance(user, str) or not isinstance(revision, int | float):
             raise EtcdError(INVALID_AUTH_TOKEN)
-        if not 0 <= revision < 1 << 63:  # JSON in Python has infinity, and what is no number
+        if not 0 <= revision < 1 << 63:  # Python's JSON parser accepts Infinity and NaN
             raise EtcdError(INVALID_AUTH_TOKEN)
         return user, int(revision), now + seconds_left
 
@@ -123,29 +124,33 @@ def _seconds_left(claims: Any) -> float:
     return float(expires) - now
 
 
-def _keys(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
-    """Return what signs, None without it, and what verifies. Raises ValueError."""
+def _load_keys(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
+    """Return the signing key (or None) and the verification key. Raises ValueError."""
     if method.startswith("HS"):
         if not private:
             raise ValueError(MISSING_KEY)
         return private, private
-    if method[:2] not in _KINDS:
+    if method[:2] not in _KEY_TYPES:
         raise ValueError("unsupported signing method: *jwt.signingMethodNone")
     if not private and not public:
         raise ValueError(MISSING_KEY)
-    wanted_private, wanted_public = _KINDS[method[:2]]
+    wanted_private, wanted_public = _KEY_TYPES[method[:2]]
     try:
-        signs = load_pem_private_key(pem.normalize(private), None) if private else None
-        reads = _public_key(pem.normalize(public)) if public else signs and signs.public_key()
-    except (TypeError, UnsupportedAlgorithm) as error:  # encrypted, or of an unknown kind
+        signing = load_pem_private_key(pem.normalize(private), None) if private else None
+        verifying = (
+            _public_key(pem.normalize(public)) if public else signing and signing.public_key()
+        )
+    except (TypeError, UnsupportedAlgorithm) as error:  # encrypted, or of an unknown type
         raise ValueError(f"auth: {error}") from error
-    if (signs and not isinstance(signs, wanted_private)) or not isinstance(reads, wanted_public):
+    if (signing and not isinstance(signing, wanted_private)) or not isinstance(
+        verifying, wanted_public
+    ):
         raise ValueError(f"auth: the key of --auth-token is of the wrong type for {method}")
-    if method in _CURVES and (curve := cast(Any, reads).curve.name) != _CURVES[method]:
+    if method in _CURVES and (curve := cast(Any, verifying).curve.name) != _CURVES[method]:
         raise ValueError(f"auth: {method} needs a key on the curve {_CURVES[method]}, not {curve}")
-    if signs and _raw(signs.public_key()) != _raw(reads):
+    if signing and _der_bytes(signing.public_key()) != _der_bytes(verifying):
         raise ValueError(MISMATCH)
-    return signs, reads
+    return signing, verifying
 
 
 def _public_key(data: bytes) -> Any:
@@ -154,6 +159,6 @@ def _public_key(data: bytes) -> Any:
     return load_pem_public_key(data)
 
 
-def _raw(key: Any) -> bytes:
+def _der_bytes(key: Any) -> bytes:
     found: bytes = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return found

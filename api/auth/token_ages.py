@@ -1,12 +1,12 @@
-"""Measures how long simple tokens have been unused, by this member's clock alone.
+"""Measures how long simple tokens have been unused, using only this member's clock.
 
-A token's row holds a *stamp*, which the member that issues or renews the token writes. A stamp is
-never compared with the local time, because members' clocks may differ by any amount. Each member
-notes when it first saw a stamp, and a token is as old as its stamp has been known.
+A token's database row holds a *stamp*, written by the member that issues or renews the token. A
+stamp is never compared with the local time, because members' clocks may differ by any amount.
+Instead, each member records when it first saw a stamp, and a token's age is the time since then.
 
 Stamps come from a hybrid logical clock in whole seconds. It never falls behind the newest stamp in
-the database, so a renewal always raises a token's stamp. Where clocks agree it equals the wall
-clock, which is how members of release 0.2 read it.
+the database, so a renewal always raises a token's stamp. When the members' clocks agree it equals
+the wall clock, which is how members of release 0.2 interpret it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from math import inf
 
 
 class TokenAges:
-    """The stamps that one gateway has seen. `now` is always in seconds of CLOCK_BOOTTIME."""
+    """Records when one gateway first saw each token stamp. `now` is CLOCK_BOOTTIME in seconds."""
 
     def __init__(self) -> None:
         self.wall_clock: Callable[[], float] = time.time
@@ -30,7 +30,7 @@ class TokenAges:
         self._offset = -inf  # the logical clock minus `now`
 
     def age(self, stamp: int, now: float) -> float:
-        """Return the seconds since a stamp was first seen, which may be now."""
+        """Return the seconds since `stamp` was first seen, recording it if it is new."""
         if stamp not in self.first_seen:
             self.note(stamp, now - max(0.0, self.wall_clock() - stamp) if self.inheriting else now)
         return now - self.first_seen[stamp]

@@ -1,8 +1,8 @@
-"""Tokens: what a client brings with each call instead of its password (--auth-token).
+"""Auth tokens, which a client sends with each call instead of its password (--auth-token).
 
-A *simple* token is 16 random letters and the log index of the entry that made it known to all
-members; what is kept of it, in the log and in the database, is a digest. A *JWT* is signed and says
-itself whose it is (jwt_tokens.py).
+A *simple* token is 16 random letters plus the index of the Raft log entry that registered it with
+all members. The Raft log and the database store only a digest of it. A *JWT* is signed and contains
+the user name itself (see jwt_tokens.py).
 """
 
 from __future__ import annotations
@@ -22,55 +22,58 @@ from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 LETTERS: Final = 16
 TTL_SECONDS: Final = 300
 KEEP_ALL: Final = 1 << 40
-"""The TTL in requests that add or renew tokens. With the real one the state machine would delete
-other tokens by comparing their stamps with the proposer's (see token_ages.py)."""
+"""The TTL sent in requests that add or renew tokens. With the real TTL, the state machine would
+
+delete other tokens by comparing their stamps with the proposer's (see token_ages.py).
+"""
 
 
 class Users(Protocol):
-    """What a read of the database says of users and roles."""
+    """The part of a read transaction that provides users and roles."""
 
     @property
     def auth(self) -> int | None:
-        """AuthState.packed; None if nothing was ever changed."""
+        """The packed auth state (`AuthState.packed`), or None if it has never been changed."""
 
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
-        """Return the rows whose names begin with a prefix."""
+        """Return the user, role or token rows whose names start with `prefix`."""
 
 
 class Source(Users, Protocol):
-    """One read transaction, as far as it is asked who somebody is."""
+    """The part of a read transaction that is needed to look up a token."""
 
     @property
     def applied_index(self) -> int:
-        """The index of the last entry in it."""
+        """The index of the last Raft log entry that the transaction reflects."""
 
 
 class TokenAheadError(EtcdError):
-    """A token of an entry that this member may not have applied yet."""
+    """The token was registered by a Raft log entry that this member may not have applied yet."""
 
     def __init__(self) -> None:
         super().__init__(INVALID_AUTH_TOKEN)
 
 
 class Tokens(Protocol):
-    """One kind of token."""
+    """A token provider: simple tokens or JWTs."""
 
     def find(self, token: str, source: Source, now: float) -> tuple[str, int | None, float]:
-        """Return whose a token is, the auth revision it says, and when it ends, used or not.
+        """Return a token's user name, its auth revision if it has one, and its hard expiry time.
 
-        `now` and the end are seconds of CLOCK_BOOTTIME. Raises EtcdError if it is invalid.
+        The token expires at that time whether or not it is used. `now` and the expiry time are
+        CLOCK_BOOTTIME in seconds. Raises EtcdError if the token is invalid.
         """
 
 
 class SimpleTokens:
-    """Tokens that the database knows, for `ttl` seconds after they were used last."""
+    """Tokens stored in the database, which expire `ttl` seconds after their last use."""
 
     def __init__(self, ttl: int) -> None:
         self.ttl = ttl
         self.ages = TokenAges()
 
     def find(self, token: str, source: Source, now: float) -> tuple[str, int | None, float]:
-        """See Tokens. Raises TokenAheadError if the database may yet come to know it."""
+        """Look up a token (see `Tokens.find`). Raises TokenAheadError if it may be too new."""
         letters, _, index = token.partition(".")
         if not (index.isascii() and index.isdigit()) or len(index) > 20:
             raise EtcdError(INVALID_AUTH_TOKEN)
@@ -84,19 +87,19 @@ class SimpleTokens:
 
 
 def new_letters() -> str:
-    """Return what begins a new simple token."""
+    """Return the random part of a new simple token."""
     return "".join(random.SystemRandom().choices(ascii_letters, k=LETTERS))
 
 
 def digest(letters: str) -> bytes:
-    """Return what is kept of a simple token."""
+    """Return the digest that is stored in place of a simple token's random part."""
     return sha256(letters.encode()).digest()
 
 
 def tokens_of(text: str, ttl: int) -> Tokens:
-    """Return the kind of token that --auth-token names; `ttl` in seconds is for simple ones.
+    """Return the token provider that --auth-token selects. Raises ValueError with etcd's text.
 
-    Raises ValueError with etcd's text.
+    `ttl`, in seconds, applies only to simple tokens.
     """
     kind, _, options = text.partition(",")
     if kind != "jwt":

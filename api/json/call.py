@@ -1,7 +1,7 @@
-"""A gRPC call that came as JSON over HTTP: its handler sees no difference.
+"""Presents a JSON-over-HTTP request as a gRPC call, so that the same handlers serve both.
 
-A long answer is written in slices, none before the client has read the one before, so that neither
-memory nor the event loop pays for it.
+A large response is written in slices with backpressure: the next slice is encoded only after the
+client has read the previous one. This bounds memory use and keeps the event loop responsive.
 """
 
 from __future__ import annotations
@@ -35,38 +35,38 @@ HTTP_STATUSES: Final = {
     Code.UNAVAILABLE: 503,
     Code.UNAUTHENTICATED: 401,
 }
-"""Of any other code: 500."""
+"""The HTTP status for each gRPC status code. Any other code maps to 500."""
 JSON: Final = "application/json"
 FROM_GRPC: Final = (("Grpc-Metadata-Content-Type", "application/grpc"),)
 SLICE_SECONDS: Final = 0.001
-AT_ONCE_BYTES: Final = 16 * 1024
+UNSLICED_BYTES_MAX: Final = 16 * 1024
 Soon = Callable[[Callable[[], None]], object]
 
 
-class _Slices:
-    """Writes a long answer as its client reads it, a millisecond's work at a time."""
+class _SlicedWriter:
+    """Writes a large response as fast as the client reads it, a millisecond of work at a time."""
 
     def __init__(self, request: Request, message: Message, soon: Soon) -> None:
         self._request = request
         self._pieces = pieces(message)
         self._soon = soon
         request.begin(Response(200, content_type=JSON, headers=FROM_GRPC))
-        self._go_on()
+        self._write_slice()
 
-    def _go_on(self) -> None:
+    def _write_slice(self) -> None:
         request = self._request
         request.on_room = None
-        if request.closed:  # its client has gone
+        if request.closed:  # the client has disconnected
             return
         if not request.writable:
-            request.on_room = self._go_on
+            request.on_room = self._write_slice
             return
         until = monotonic() + SLICE_SECONDS
         written: list[str] = []
         for piece in self._pieces:
             written.append(piece)
             if monotonic() >= until:
-                self._soon(guarded(request, self._go_on))
+                self._soon(guarded(request, self._write_slice))
                 request.write("".join(written).encode())
                 return
         request.write("".join(written).encode())
@@ -74,68 +74,77 @@ class _Slices:
 
 
 class JsonCall(Call):
-    """A call that came as JSON: its handler sees no difference."""
+    """A gRPC call that arrived as JSON over HTTP. Handlers use it like any other Call."""
 
-    __slots__ = ("_answer_type", "_soon", "request", "timer")
+    __slots__ = ("_response_type", "_soon", "request", "timer")
 
     def __init__(
-        self, request: Request, path: bytes, method: Method, answer_type: type[Message], soon: Soon
+        self,
+        request: Request,
+        path: bytes,
+        method: Method,
+        response_type: type[Message],
+        soon: Soon,
     ) -> None:
-        connection = cast(Any, request.connection)  # has a peer, and is one client's
+        connection = cast(Any, request.connection)  # like a gRPC connection: one client, one peer
         super().__init__(connection, 0, method, path, None)
         self.half_closed = True
         self.request = request
         self.timer: Any = None
-        self._answer_type = answer_type
+        self._response_type = response_type
         self._soon = soon
         request.on_close = lambda: self.abandon(Code.CANCELED)
 
     @property
     def unread_bytes(self) -> int:
-        """What waits to be sent to the client."""
+        """The number of bytes queued for the client."""
         return self.request.connection.queued
 
     @property
     def writable(self) -> bool:
-        """Whether the client has read enough; False asks for on_drain."""
+        """Whether more may be written. If not, `on_drain` is called once the client has read."""
         if self.closed:
             return False
         if self.request.writable:
             return True
-        self.request.on_room = self._tell_room
+        self.request.on_room = self._on_writable
         return False
 
-    def _tell_room(self) -> None:
+    def _on_writable(self) -> None:
         self.request.on_room = None
         if not self.closed:
             self.resume()
 
     def abort(self) -> None:
-        """End the call after an unexpected exception, even if its response was begun."""
+        """End the call after an unexpected exception, even if its response has started."""
         if self.closed:
             self.request.abort()
         else:
             self.cut_off(INTERNAL_ERROR)
 
     def take_room(self, size: int) -> bool:
-        """Answers of one connection are made one by one, and written as they are read."""
+        """Grant buffer space for a response, unless the call is closed.
+
+        No reservation is needed: a connection's responses are produced one at a time and are
+        written as the client reads them.
+        """
         return not self.closed
 
     def reply(self, message: Payload) -> None:
-        """Answer a unary call with its message."""
+        """Send the response of a unary call."""
         if self.closed:
             return
         self.method.sent += 1
         self._close(0)
         data = message if isinstance(message, bytes) else b"".join(message)
-        answer = parse_trusted(self._answer_type, data)
-        if len(data) <= AT_ONCE_BYTES:
+        answer = parse_trusted(self._response_type, data)
+        if len(data) <= UNSLICED_BYTES_MAX:
             self.request.reply(Response(200, to_json(answer).encode(), JSON, headers=FROM_GRPC))
         else:
-            _Slices(self.request, answer, self._soon)
+            _SlicedWriter(self.request, answer, self._soon)
 
     def finish(self, code: int = 0, text: str = "") -> None:
-        """End the call with a code and a text."""
+        """End the call with a gRPC status code and message."""
         if not self.closed:
             self._close(code)
             self.request.reply(failure(code, text))
@@ -147,11 +156,11 @@ class JsonCall(Call):
         request.on_close = request.on_room = request.on_drain = None
         if self.timer is not None:
             self.timer.cancel()
-        self._soon(self.forget)  # once whoever ends the call has told its handler
+        self._soon(self.forget)  # deferred until the call's handler has been notified
 
 
 class StreamCall(JsonCall):
-    """A call whose answers are lines: `{"result":…}` each, `{"error":…}` if it fails."""
+    """A server-streaming call. Each message is a line `{"result":…}`; an error is `{"error":…}`."""
 
     __slots__ = ()
 
@@ -160,7 +169,7 @@ class StreamCall(JsonCall):
         self.request.on_drain = lambda: self.cut_off(STOPPED)
 
     def send_headers(self) -> None:
-        """Begin with the first message, as etcd does."""
+        """Do nothing: as in etcd, the headers are sent with the first message."""
 
     def send(self, message: Payload) -> None:
         """Send one message."""
@@ -169,19 +178,19 @@ class StreamCall(JsonCall):
         self.method.sent += 1
         data = message if isinstance(message, bytes) else b"".join(message)
         try:
-            line = f'{{"result":{to_json(self._answer_type.FromString(data))}}}\n'.encode()
+            line = f'{{"result":{to_json(self._response_type.FromString(data))}}}\n'.encode()
             if self.request.begun:
                 self.request.write(line)
             else:
                 self.request.begin(Response(200, line, JSON, headers=FROM_GRPC))
         except Exception as error:  # noqa: BLE001
-            # The sender may be looping over many streams: its handler hears of it afterwards.
+            # The sender may be iterating over many streams, so notify the handler later.
             contain(error)
             self._soon(self._tell)
             self.fail(INTERNAL_ERROR)
 
     def send_framed(self, data: bytes, messages: int) -> None:
-        """Send several messages, each with its prefix."""
+        """Send `messages` messages from `data`, where each has gRPC's length prefix."""
         at = 0
         for _ in range(messages):
             _, size = PREFIX.unpack_from(data, at)
@@ -189,7 +198,7 @@ class StreamCall(JsonCall):
             self.send(data[at - size : at])
 
     def finish(self, code: int = 0, text: str = "") -> None:
-        """End the stream; messages sent before still arrive."""
+        """End the stream. Messages that were already sent are still delivered."""
         if self.closed:
             return
         self._close(code)
@@ -206,13 +215,13 @@ def _status(code: int, text: str) -> dict[str, Any]:
 
 
 def failure(code: int, text: str) -> Response:
-    """Return the answer that tells a unary call's error."""
+    """Return the HTTP response for a unary call that failed."""
     headers = (("Www-Authenticate", text),) if code == Code.UNAUTHENTICATED else ()
     body = dumped(_status(code, text)).encode()
     return Response(HTTP_STATUSES.get(Code(code), 500), body, JSON, headers=headers)
 
 
 def stream_failure(code: int, text: str) -> Response:
-    """Return the answer that tells the error of a stream without messages."""
+    """Return the HTTP response for a stream that failed before its first message."""
     body = dumped({"error": _status(code, text)}).encode() + b"\n"
     return Response(HTTP_STATUSES.get(Code(code), 500), body, JSON)

@@ -1,7 +1,7 @@
-"""Messages as JSON and back, as etcd's gRPC gateway writes and reads them.
+"""Converts between protobuf messages and JSON, as etcd's gRPC gateway does.
 
-It is protobuf's JSON with the names of the .proto files: bytes in base64, 64-bit numbers as
-strings, no field that has its default value.
+The format is protobuf's JSON mapping with the field names of the .proto files: bytes are base64,
+64-bit integers are strings, and fields that have their default value are omitted.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from google.protobuf.message import Message
 from trouped.api.json.go_errors import reason
 from trouped.etcdpb import pool
 
-PIECE_BYTES: Final = 4096  # of a message: what is longer is written part by part, if it has parts
+PIECE_BYTES: Final = 4096  # a larger message is encoded field by field
 
 
 # --- JSON -> messages -----------------------------------------------------------------------------
 
 
 class MalformedError(Exception):
-    """A body is no JSON, or not that of the message it should be; says why, mostly as etcd."""
+    """A request body is not JSON or does not match its message type. Most texts are etcd's."""
 
 
-class _Doubled(dict[str, Any]):
-    """An object that has names more than once: an error only where they mean something."""
+class _ObjectWithDuplicates(dict[str, Any]):
+    """A JSON object with duplicate keys. They are an error only if they name a known field."""
 
     names: frozenset[str]
 
@@ -41,15 +41,15 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) == len(pairs):
         return found
-    doubled = _Doubled(found)
-    doubled.names = frozenset(
+    duplicates = _ObjectWithDuplicates(found)
+    duplicates.names = frozenset(
         name for name, times in Counter(n for n, _ in pairs).items() if times > 1
     )
-    return doubled
+    return duplicates
 
 
-class _Literal(float):
-    """A number with a fraction or an exponent, and its text: a float is exact up to 2**53 only."""
+class _FloatLiteral(float):
+    """A JSON number with a fraction or exponent. Keeps its text: floats are exact only to 2**53."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -60,26 +60,26 @@ def _refuse_constant(name: str) -> None:
 
 
 M = TypeVar("M", bound=Message)
-_UNBROKEN: Final = {ord("\r"): None, ord("\n"): None, ord("+"): "-", ord("/"): "_"}
+_TO_URLSAFE: Final = {ord("\r"): None, ord("\n"): None, ord("+"): "-", ord("/"): "_"}
 _DECODER: Final = json.JSONDecoder(
-    object_pairs_hook=_object, parse_constant=_refuse_constant, parse_float=_Literal
+    object_pairs_hook=_object, parse_constant=_refuse_constant, parse_float=_FloatLiteral
 )
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
-_NO_UTF8: Final = re.compile("[\udc80-\udcff]")
-_HALF_A_SURROGATE: Final = re.compile(r"\\u[dD][89a-fA-F]")
+_INVALID_UTF8: Final = re.compile("[\udc80-\udcff]")
+_SURROGATE_ESCAPE: Final = re.compile(r"\\u[dD][89a-fA-F]")
 
 
 def values_in(body: bytes) -> Iterator[Any]:
-    """Return the JSON values in a body, one after the other. Raises MalformedError."""
+    """Yield the consecutive JSON values in a request body. Raises MalformedError."""
     try:
         text = body.decode("utf-8", "surrogateescape")
-        is_utf8 = text.isascii() or _NO_UTF8.search(text) is None
-        may_be_broken = not is_utf8 or _HALF_A_SURROGATE.search(text) is not None
-        at = _SPACE.match(text).end()  # type: ignore[union-attr]  # it matches anything
+        is_utf8 = text.isascii() or _INVALID_UTF8.search(text) is None
+        may_be_broken = not is_utf8 or _SURROGATE_ESCAPE.search(text) is not None
+        at = _SPACE.match(text).end()  # type: ignore[union-attr]  # always matches
         while at < len(text):
             value, at = _DECODER.raw_decode(text, at)
             if may_be_broken:
-                dumped(value).encode()  # or the first answer that repeats it can't be written
+                dumped(value).encode()  # fail now, not in a response that echoes the string
             yield value
             at = _SPACE.match(text, at).end()  # type: ignore[union-attr]
     except json.JSONDecodeError as error:
@@ -87,7 +87,7 @@ def values_in(body: bytes) -> Iterator[Any]:
     except UnicodeEncodeError:
         what = "invalid escape code" if is_utf8 else "invalid UTF-8"
         raise MalformedError(f"proto: syntax error: {what} in string") from None
-    except ValueError as error:  # a number of thousands of digits
+    except ValueError as error:  # a number with thousands of digits
         raise MalformedError(f"proto: {error}") from None
     except RecursionError as error:
         opening = "[" if "array" in str(error) else "{"
@@ -107,15 +107,15 @@ _BOUNDS: Final = {
 
 
 def to_message(value: Any, message_type: type[M]) -> M:
-    """Return the message that a JSON value stands for. Raises MalformedError.
+    """Convert a JSON value to a message of `message_type`. Raises MalformedError.
 
-    protobuf's own parser skips what is no base64, so that a key in plain text would become another
-    key without an error.
+    protobuf's own JSON parser is not used because it skips characters that are not base64. A key
+    sent as plain text would silently become a different key.
     """
     message = message_type()
     try:
         _fill(message, value)
-    except (ValueError, RecursionError) as error:  # half a surrogate; too deep
+    except (ValueError, RecursionError) as error:  # a lone surrogate, or nesting too deep
         raise MalformedError(f"proto: {error}") from None
     return message
 
@@ -125,46 +125,46 @@ def _fill(message: Any, value: Any) -> None:
         raise MalformedError(f"proto: syntax error: unexpected token {_token(value)}")
     descriptor = message.DESCRIPTOR
     by_name, by_json_name = descriptor.fields_by_name, descriptor.fields_by_camelcase_name
-    doubled = value.names if isinstance(value, _Doubled) else ()
+    duplicates = value.names if isinstance(value, _ObjectWithDuplicates) else ()
     seen = set()
     for name, given in value.items():
         field = by_name.get(name) or by_json_name.get(name)
         if field is None:
             continue
-        if name in doubled or field.number in seen:
+        if name in duplicates or field.number in seen:
             raise MalformedError(f"proto: duplicate field {json.dumps(name)}")
         seen.add(field.number)
         if given is None:
             continue
         union = field.containing_oneof
         if union is not None and message.WhichOneof(union.name):
-            whose = f"oneof {union.full_name} is already set"
-            raise MalformedError(f"proto: error parsing {json.dumps(name)}, {whose}")
-        known = getattr(message, field.name)
-        if hasattr(known, "extend"):
+            detail = f"oneof {union.full_name} is already set"
+            raise MalformedError(f"proto: error parsing {json.dumps(name)}, {detail}")
+        target = getattr(message, field.name)
+        if hasattr(target, "extend"):
             if not isinstance(given, list):
                 raise MalformedError(f"proto: syntax error: unexpected token {_token(given)}")
             for item in given:
                 if field.message_type is not None:
-                    _fill(known.add(), item)
+                    _fill(target.add(), item)
                 else:
-                    known.extend(_scalar(field, item))
+                    target.extend(_scalar(field, item))
         elif field.message_type is not None:
-            known.SetInParent()
-            _fill(known, given)
+            target.SetInParent()
+            _fill(target, given)
         else:
             for scalar in _scalar(field, given):
                 setattr(message, field.name, scalar)
 
 
 def _scalar(field: Any, value: Any) -> tuple[Any, ...]:
-    """Return a field's value; none for a name that its enum does not know."""
+    """Return a scalar field's value as a 1-tuple, or `()` for an unknown enum name."""
     kind = "bytes"
     if field.type == pool.TYPE_BYTES:
         found = _BASE64.fullmatch(value) if isinstance(value, str) else None
         if found is not None and not (found[1] and len(value) % 4):
-            digits = value.translate(_UNBROKEN)
-            with suppress(binascii.Error):  # Go counts line breaks when it asks for padding
+            digits = value.translate(_TO_URLSAFE)
+            with suppress(binascii.Error):  # Go counts line breaks when it checks the padding
                 return (urlsafe_b64decode(digits + ("==" if len(value) % 4 else "")),)
     elif field.type == pool.TYPE_STRING:
         kind = "string"
@@ -177,9 +177,9 @@ def _scalar(field: Any, value: Any) -> tuple[Any, ...]:
     else:
         kind, least, end = _BOUNDS[field.type]
         if kind == "enum" and isinstance(value, str):
-            known = field.enum_type.values_by_name.get(value)
-            return () if known is None else (known.number,)
-        number = _whole(value)
+            entry = field.enum_type.values_by_name.get(value)
+            return () if entry is None else (entry.number,)
+        number = _integer(value)
         if number is not None and least <= number < end:
             return (number,)
     raise MalformedError(
@@ -187,11 +187,11 @@ def _scalar(field: Any, value: Any) -> tuple[Any, ...]:
     )
 
 
-def _whole(value: Any) -> int | None:
-    """Return a whole number, which may be in quotes; None if it is none."""
+def _integer(value: Any) -> int | None:
+    """Return the integer in a JSON number or numeric string, or None if it is not an integer."""
     if type(value) is int:
         return value
-    text = value.text if isinstance(value, _Literal) else value
+    text = value.text if isinstance(value, _FloatLiteral) else value
     if not (isinstance(text, str) and _NUMBER.fullmatch(text)):
         return None
     try:
@@ -204,8 +204,8 @@ def _whole(value: Any) -> int | None:
 
 
 def _token(value: Any) -> str:
-    """Return how Go names what it finds in a wrong place."""
-    if isinstance(value, _Literal):
+    """Return an unexpected JSON value as Go's error messages show it."""
+    if isinstance(value, _FloatLiteral):
         return value.text
     return (
         json.dumps(value, ensure_ascii=False)
@@ -218,7 +218,7 @@ def _token(value: Any) -> str:
 
 
 def dumped(value: Any) -> str:
-    """Return a value as JSON without spaces: scripts look for parts of it."""
+    """Return a value as JSON without spaces, because scripts match substrings of the output."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
@@ -229,14 +229,14 @@ def to_json(message: Message) -> str:
 
 def _fields(message: Message) -> dict[str, Any]:
     return {
-        field.name: [_shown(field, one) for one in value]
+        field.name: [_json_value(field, one) for one in value]
         if hasattr(value, "extend")
-        else _shown(field, value)
+        else _json_value(field, value)
         for field, value in message.ListFields()
     }
 
 
-def _shown(field: Any, value: Any) -> Any:
+def _json_value(field: Any, value: Any) -> Any:
     if field.message_type is not None:
         return _fields(value)
     if field.type == pool.TYPE_BYTES:
@@ -244,32 +244,32 @@ def _shown(field: Any, value: Any) -> Any:
     if field.type in (pool.TYPE_INT64, pool.TYPE_UINT64):
         return str(value)
     if field.type == pool.TYPE_ENUM:
-        known = field.enum_type.values_by_number.get(value)
-        return value if known is None else known.name
+        entry = field.enum_type.values_by_number.get(value)
+        return value if entry is None else entry.name
     return value
 
 
 def pieces(message: Message) -> Iterator[str]:
-    """Return a message as JSON, bit by bit: what is long and has parts is never whole."""
+    """Yield a message's JSON in pieces, so that a large message is never encoded all at once."""
     if message.ByteSize() <= PIECE_BYTES:
         yield to_json(message)
         return
-    mark = "{"
+    separator = "{"
     for field, value in message.ListFields():
-        yield f'{mark}"{field.name}":'
-        mark = ","
+        yield f'{separator}"{field.name}":'
+        separator = ","
         if field.message_type is None:
             yield dumped(
-                [_shown(field, one) for one in value]
+                [_json_value(field, one) for one in value]
                 if hasattr(value, "extend")
-                else _shown(field, value)
+                else _json_value(field, value)
             )
         elif isinstance(value, Message):
             yield from pieces(value)
         else:
             yield "["
-            for place, item in enumerate(value):
-                if place:
+            for position, item in enumerate(value):
+                if position:
                     yield ","
                 yield from pieces(item)
             yield "]"

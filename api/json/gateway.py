@@ -1,13 +1,14 @@
-"""The gRPC gateway: JSON posted to /v3/…, answered by the methods that gRPC calls go to.
+"""The JSON gateway: serves JSON posted to /v3/… with the same handlers as gRPC calls.
 
-What differs from a gRPC call is only how requests and answers are written. Loaded with the first
-such request: a member whose clients speak gRPC never needs it.
+Only the encoding of requests and responses differs from gRPC. The module is imported on the first
+such request, so a member that has only gRPC clients never loads it.
 
 Rules:
-1. One value is read of a unary call's body, as etcd does; what follows it is ignored.
-2. The body of a stream is read whole before the call is made: HTTP/1.1 answers after the request.
-   By WebSocket (websocket.py) requests come while answers go.
-3. A body of more values than any txn may have is refused unread: it would hold up all clients.
+1. As in etcd, only the first JSON value in a unary call's body is read. The rest is ignored.
+2. The body of a streaming call is read completely before the call starts, because in HTTP/1.1 the
+   response follows the request. Over WebSocket (websocket.py), requests and responses interleave.
+3. A body with more values than any txn may contain is rejected without being parsed, because
+   parsing it would stall all other clients.
 """
 
 from __future__ import annotations
@@ -82,24 +83,31 @@ PATHS: Final = {
     "election/observe": "Election/Observe",
     "election/resign": "Election/Resign",
 }
-"""What follows /v3/ -> service and method."""
+"""Maps the path after /v3/ to a gRPC service and method."""
 _SERVICES: Final = {
     name: (service, module)
     for module in (rpc_pb2, lock_pb2, election_pb2)
     for name, service in module.DESCRIPTOR.services_by_name.items()
 }
-"""By name: what it consists of, and the module that has its messages."""
+"""Maps a service name to its descriptor and the module that defines its messages."""
 _METADATA: Final = "grpc-metadata-"
 PARTS_MAX: Final = 10_000
-PARTS_OF_AN_OP: Final = 16
-"""Of a body: its commas and opening braces, since values need none between them."""
+PARTS_PER_OP: Final = 16
+"""A body may have PARTS_MAX parts, plus PARTS_PER_OP for each operation that a txn may have.
+
+Parts are commas and opening braces. Braces count because top-level values need no separator.
+"""
 NOT_FOUND: Final = failure(Code.NOT_FOUND, "Not Found")
 Later = Callable[[float, Callable[[], None]], Any]
 
 
 @frozen
 class _Target:
-    """A method and its messages. `has_many` requests, `is_stream` of answers."""
+    """A gRPC method and its message types.
+
+    `has_many` means that the client streams requests, `is_stream` that the server streams
+    responses.
+    """
 
     path: bytes
     message_type: type[Message]
@@ -110,7 +118,7 @@ class _Target:
     @classmethod
     @cache
     def of(cls, name: str) -> _Target:
-        """Find one by its name in PATHS."""
+        """Return the target for a "Service/Method" name from PATHS."""
         service, _, method = name.partition("/")
         service_type, module = _SERVICES[service]
         found = service_type.methods_by_name[method]
@@ -124,7 +132,7 @@ class _Target:
 
 
 class JsonGateway:
-    """Makes calls of requests to /v3/."""
+    """Turns HTTP requests to /v3/ into gRPC calls."""
 
     def __init__(
         self,
@@ -141,16 +149,16 @@ class JsonGateway:
         self._intercept = intercept
         self._identify = identify
         self._message_bytes_max = message_bytes_max
-        self._parts_max = PARTS_MAX + PARTS_OF_AN_OP * max_txn_ops
+        self._parts_max = PARTS_MAX + PARTS_PER_OP * max_txn_ops
         self._soon = soon
         self._later = later
 
     def handle(self, request: Request) -> None:
-        """Answer a request now or later; its path is /v3/… or, as of old, /v3beta/…."""
+        """Serve a request whose path starts with /v3/ or the legacy prefix /v3beta/."""
         name = PATHS.get(request.path[1:].partition("/")[2])
         target = _Target.of(name) if name is not None else None
         if request.offers_websocket:
-            self._speak(request, target)
+            self._serve_websocket(request, target)
         elif target is None:
             request.reply(NOT_FOUND)
         elif request.method != "POST":
@@ -158,7 +166,7 @@ class JsonGateway:
         else:
             self._call(request, target)
 
-    def _speak(self, request: Request, target: _Target | None) -> None:
+    def _serve_websocket(self, request: Request, target: _Target | None) -> None:
         from trouped.api.json.websocket import accept
 
         if target is None:
@@ -167,17 +175,17 @@ class JsonGateway:
             return
         if not target.has_many:
 
-            def take(message: bytes) -> None:
-                if message.strip() and request.on_close is None:  # there is no call yet
+            def receive(message: bytes) -> None:
+                if message.strip() and request.on_close is None:  # the call has not started yet
                     request.body = message
                     self._call(request, target)
 
-            if accept(request, take):
+            if accept(request, receive):
                 request.on_drain = lambda: request.reply(failure(STOPPED.code, STOPPED.text))
             return
-        dialog = _Dialog(self, request, target)
-        if accept(request, dialog.take):
-            dialog.open()
+        stream = _WebSocketStream(self, request, target)
+        if accept(request, stream.receive):
+            stream.open()
 
     def _call(self, request: Request, target: _Target) -> None:
         timeout = request.headers.get("grpc-timeout")
@@ -197,12 +205,12 @@ class JsonGateway:
         if seconds:
             call.timer = self._later(seconds, lambda: call.abandon(Code.DEADLINE_EXCEEDED))
         try:
-            _hand_over(call, call.method, messages)
+            _dispatch(call, call.method, messages)
         except Exception as error:  # noqa: BLE001
             fail_request(call, error)
 
     def messages_in(self, body: bytes, target: _Target) -> list[bytes]:
-        """Return the messages of a body. Raises MalformedError."""
+        """Return the serialised request messages in a JSON body. Raises MalformedError."""
         if body.count(b",") + body.count(b"{") > self._parts_max:
             raise MalformedError(TOO_MANY_OPS.text)
         messages: list[bytes] = []
@@ -213,14 +221,17 @@ class JsonGateway:
         return messages if messages or target.has_many else [b""]
 
     def begin(self, request: Request, target: _Target) -> JsonCall | None:
-        """Make a call of a request; None if it is over, as gRPC would not let it through either.
+        """Create the call for a request. Return None if it was rejected, as it would be over gRPC.
 
-        Who decides is given the metadata that etcd's gateway passes on.
+        The interceptor and the authenticator see the same metadata that etcd's JSON gateway
+        forwards.
         """
         method = self._router.get(target.path)
         if method is None:
-            tell = stream_failure if target.is_stream else failure
-            request.reply(tell(Code.UNIMPLEMENTED, unknown_method(self._router, target.path)))
+            error_response = stream_failure if target.is_stream else failure
+            request.reply(
+                error_response(Code.UNIMPLEMENTED, unknown_method(self._router, target.path))
+            )
             return None
         kind = StreamCall if target.is_stream else JsonCall
         call = kind(request, target.path, method, target.answer_type, self._soon)
@@ -238,7 +249,7 @@ class JsonGateway:
         return None if call.closed else call
 
     def is_too_long(self, call: Call, messages: list[bytes]) -> bool:
-        """End a call one of whose messages is too long."""
+        """Fail the call if a message exceeds the size limit; return whether the call is closed."""
         limit, longest = self._message_bytes_max, max(map(len, messages), default=0)
         if longest > limit:
             text = f"grpc: received message larger than max ({longest} vs. {limit})"
@@ -246,8 +257,8 @@ class JsonGateway:
         return call.closed
 
 
-class _Dialog:
-    """A stream by WebSocket: its requests come one after the other, and are carried out at once."""
+class _WebSocketStream:
+    """A client-streaming call over WebSocket. Each request is executed as soon as it arrives."""
 
     def __init__(self, gateway: JsonGateway, request: Request, target: _Target) -> None:
         self._gateway = gateway
@@ -256,7 +267,7 @@ class _Dialog:
         self._call: JsonCall | None = None
 
     def open(self) -> None:
-        """Begin, unless that was done."""
+        """Start the call, unless it has already started."""
         if self._call is None and not self._request.closed:
             call = self._call = self._gateway.begin(self._request, self._target)
             if call is not None:
@@ -266,8 +277,8 @@ class _Dialog:
                 except Exception as error:  # noqa: BLE001
                     fail_request(call, error)
 
-    def take(self, message: bytes) -> None:
-        """Take the next requests."""
+    def receive(self, message: bytes) -> None:
+        """Handle the requests in one WebSocket message."""
         self.open()
         call = self._call
         if call is None or call.closed:
@@ -283,8 +294,8 @@ class _Dialog:
             fail_request(call, error)
 
 
-def _hand_over(call: Call, method: Method, messages: list[bytes]) -> None:
-    """Give a call's messages to its handler. Raises EtcdError."""
+def _dispatch(call: Call, method: Method, messages: list[bytes]) -> None:
+    """Pass a call's request messages to its handler. Raises EtcdError."""
     if method.message is not None:
         method.received += 1
         method.message(call, messages[0])

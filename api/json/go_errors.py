@@ -1,6 +1,6 @@
-"""What is wrong with a text that is no JSON, in the words of Go's parser.
+"""Translates Python's JSON syntax errors into the messages of Go's parser.
 
-Clients and scripts look for these words in the answers of etcd's JSON gateway.
+Clients and scripts match these messages in the responses of etcd's JSON gateway.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ TOO_SOON: Final = "unexpected EOF"
 DEPTH_MAX: Final = 10_000
 _EXPECTING_NAME: Final = "Expecting property name enclosed in double quotes"
 _LITERALS: Final = ("true", "false", "null")
-_EXPECTED: Final = {  # the parser's words -> Go's
+_EXPECTED: Final = {  # Python's message -> Go's
     "Expecting value": "looking for beginning of value",
     _EXPECTING_NAME: "looking for beginning of object key string",
     "Expecting ':' delimiter": "after object key",
     "Expecting ',' delimiter": "after object key:value pair",
 }
-_NUMBERS: Final = (  # what a number may break off after
+_NUMBERS: Final = (  # the points at which a number can be incomplete
     (re.compile(r"(?<![\d\"\]}el])-"), "in numeric literal"),
     (re.compile(r"(?<=\d)\."), "after decimal point in numeric literal"),
     (re.compile(r"(?<=\d)[eE][+-]?"), "in exponent of numeric literal"),
@@ -28,15 +28,15 @@ _HEXADECIMAL: Final = re.compile(r"u[0-9a-fA-F]{0,4}")
 _STRINGS: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"')
 _BRACKETS: Final = re.compile(r"[\[\]{}]")
 _ESCAPES: Final = {"'": "\\'", "\a": "\\a", "\b": "\\b", "\f": "\\f", "\v": "\\v"}
-"""What Go writes otherwise than Python."""
+"""Characters that Go escapes differently from Python."""
 
 
 def reason(error: JSONDecodeError) -> str:
-    """Return Go's words for an error of Python's parser."""
+    """Return Go's message for an error raised by Python's JSON parser."""
     text, at = error.doc, error.pos
-    if text.count("[", 0, at) - text.count("]", 0, at) > DEPTH_MAX:  # Python 3.14 goes deeper
+    if text.count("[", 0, at) - text.count("]", 0, at) > DEPTH_MAX:  # Python 3.14 nests deeper
         return "invalid character '[' exceeded max depth"
-    if error.msg.startswith("Illegal trailing comma"):  # since Python 3.13, at the comma
+    if error.msg.startswith("Illegal trailing comma"):  # Python 3.13+; points at the comma
         at = len(text) - len(text[at + 1 :].lstrip(" \t\r\n"))
         before = "Expecting value" if "array" in error.msg else _EXPECTING_NAME
         return _invalid(text, at, _EXPECTED[before])
@@ -50,7 +50,7 @@ def reason(error: JSONDecodeError) -> str:
         return _invalid(text, end, "in \\u hexadecimal character escape")
     if error.msg.startswith("Invalid \\"):
         return _invalid(text, at + 1, "in string escape code")
-    at += len(text[at:]) - len(text[at:].lstrip(" \t\r\n"))  # all that is space in JSON
+    at += len(text[at:]) - len(text[at:].lstrip(" \t\r\n"))  # skip JSON whitespace
     for literal in _LITERALS if error.msg == "Expecting value" else ():
         same = next((n for n, c in enumerate(literal) if text[at + n : at + n + 1] != c), 0)
         if same:
@@ -65,7 +65,7 @@ def reason(error: JSONDecodeError) -> str:
 
 
 def _is_in_array(text: str) -> bool:
-    """Tell whether a text breaks off in an array, not in an object."""
+    """Return whether the innermost unclosed bracket in `text` opens an array, not an object."""
     closed = 0
     for bracket in reversed(_BRACKETS.findall(_STRINGS.sub("", text))):
         if bracket in "]}":
@@ -78,7 +78,7 @@ def _is_in_array(text: str) -> bool:
 
 
 def _invalid(text: str, at: int, where: str) -> str:
-    """Name the character at a place as Go does, which reads bytes."""
+    """Return Go's "invalid character" message for offset `at`. Go shows only the first byte."""
     if at >= len(text):
         return TOO_SOON
     character = chr(text[at].encode("utf-8", "surrogateescape")[0])

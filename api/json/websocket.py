@@ -1,13 +1,15 @@
-"""The JSON gateway over WebSocket, as etcd's grpc-websocket-proxy serves it.
+"""The JSON gateway over WebSocket, compatible with etcd's grpc-websocket-proxy.
 
-A text message is what a line is over HTTP: a request, or a part of the answer. Requests may follow
-each other for as long as a stream lives, and are answered at once. Loaded with the first client.
+Each text message corresponds to one line over HTTP: a request, or one part of the response. The
+client may send requests for as long as the stream is open, and each is handled immediately. The
+module is imported when the first WebSocket client connects.
 
 Rules:
-1. A message has whole requests, and no more bytes than the body of an HTTP request.
-2. Of what a client may say of itself only its token counts: behind `Bearer` in the subprotocols,
-   since a browser can send no other header, or in the cookie `token`.
-3. An answer that is over ends the connection with a Close frame, a Close frame ends the call.
+1. A message must contain complete requests, and has the same size limit as an HTTP request body.
+2. The only metadata accepted from the client is its token. It comes after `Bearer` in the
+   subprotocol list, because a browser cannot set other headers, or in the cookie `token`.
+3. When the response ends, the server closes the connection with a Close frame. A Close frame from
+   the client ends the call.
 """
 
 from __future__ import annotations
@@ -32,23 +34,23 @@ _REFUSED: Final = Response(
 
 
 class WebSocket:
-    """What speaks on a connection after its request was accepted; `on_message` has a client's."""
+    """The WebSocket protocol on an upgraded connection. Passes client messages to `on_message`."""
 
     def __init__(self, request: Request, on_message: Callable[[bytes], None]) -> None:
         assert isinstance(request.connection, Http1Connection)
         self._connection = request.connection
         self._on_message = on_message
         self._frames = Connection(ConnectionType.SERVER)
-        self._message = bytearray()  # as much as has come of it
-        self._is_open = False  # whether a message to the client has begun
+        self._message = bytearray()  # the incoming message, as far as it has arrived
+        self._mid_message = False  # whether an outgoing message is unfinished
 
     def receive(self, data: bytes) -> None:
-        """Take bytes from the client."""
+        """Process bytes received from the client."""
         connection = self._connection
         self._frames.receive_data(data)
         for event in self._frames.events():
             if isinstance(event, TextMessage | BytesMessage):
-                self._take(event)
+                self._append(event)
             elif isinstance(event, Ping):
                 connection.put(self._frames.send(event.response()))
             elif isinstance(event, CloseConnection):
@@ -56,7 +58,7 @@ class WebSocket:
             if connection.closed:
                 return
 
-    def _take(self, event: TextMessage | BytesMessage) -> None:
+    def _append(self, event: TextMessage | BytesMessage) -> None:
         self._message += event.data.encode() if isinstance(event, TextMessage) else event.data
         if len(self._message) > self._connection.limits.http1_body_bytes_max:
             self._close(CloseReason.MESSAGE_TOO_BIG)
@@ -65,33 +67,33 @@ class WebSocket:
             self._on_message(message)
 
     def _close(self, code: int) -> None:
-        """End the connection, and the call with it."""
+        """Close the connection, which also ends the call."""
         connection = self._connection
         if self._frames.state in (ConnectionState.OPEN, ConnectionState.REMOTE_CLOSING):
-            told = CloseReason.NORMAL_CLOSURE if code == CloseReason.NO_STATUS_RCVD else code
-            connection.put(self._frames.send(CloseConnection(told)))
+            close_code = CloseReason.NORMAL_CLOSURE if code == CloseReason.NO_STATUS_RCVD else code
+            connection.put(self._frames.send(CloseConnection(close_code)))
         connection.end_now()
 
     def framed(self, data: bytes) -> bytes:
-        """Return a part of an answer as the client gets it: each line is a message."""
+        """Return part of a response as WebSocket frames, with one message per line."""
         sent = []
         for line in data.splitlines(keepends=True):
             ends = line.endswith(b"\n")
-            self._is_open = not ends
+            self._mid_message = not ends
             text = line.removesuffix(b"\n").decode()
             sent.append(self._frames.send(TextMessage(text, message_finished=ends)))
         return b"".join(sent)
 
     def ending(self) -> bytes:
-        """Return what is sent behind the answer."""
-        rest = self.framed(b"\n") if self._is_open else b""
+        """Return the frames that follow the response: the end of its last message, and Close."""
+        rest = self.framed(b"\n") if self._mid_message else b""
         if self._frames.state is ConnectionState.OPEN:
             rest += self._frames.send(CloseConnection(CloseReason.NORMAL_CLOSURE))
         return rest
 
 
 def accept(request: Request, on_message: Callable[[bytes], None]) -> bool:
-    """Go on by WebSocket, or refuse a client whose offer is none."""
+    """Upgrade the connection to WebSocket. Reply 400 and return False if the handshake is bad."""
     headers = request.headers
     key = headers.get("sec-websocket-key", "")
     try:
@@ -116,7 +118,7 @@ def accept(request: Request, on_message: Callable[[bytes], None]) -> bool:
 
 
 def _metadata(headers: dict[str, str], protocols: str) -> dict[str, str]:
-    """Return the headers that the call has (rule 2)."""
+    """Return the call's headers, which contain at most the client's token (rule 2)."""
     found = {}
     if protocols:
         offered = protocols.partition("Bearer,")[2].strip()
@@ -127,7 +129,7 @@ def _metadata(headers: dict[str, str], protocols: str) -> dict[str, str]:
 
 
 def _cookie(header: str, wanted: str) -> str | None:
-    """Return a cookie's value. As in Go, and unlike in http.cookies, odd ones hide no others."""
+    """Return a cookie's value. Unlike http.cookies, and like Go, skip over malformed cookies."""
     for pair in header.split(";"):
         name, _, value = pair.strip().partition("=")
         if name.strip() == wanted:

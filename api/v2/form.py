@@ -1,7 +1,8 @@
-"""The parameters of /v2/keys, read and refused as by etcd, which goes by Go's rules.
+"""Parses and validates the parameters of /v2/keys requests as etcd does, by Go's rules.
 
-They come from the query and from a form in the body; the body's are first, and of equal names the
-first counts. All that are known are checked, whatever the method; the first fault is told.
+Parameters come from the query string and from a form in the body. The body takes precedence, and if
+a name is repeated, its first value is used. Every known parameter is validated, whatever the HTTP
+method, and the first error is reported.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ from trouped.net.http.http1 import Request
 FORM: Final = "application/x-www-form-urlencoded"
 UINT64_MAX: Final = (1 << 64) - 1
 PARAMETERS_MAX: Final = 10_000
-"""In a query or a form, as newer releases of Go have it."""
+"""The limit on parameters in one query string or form, as in recent Go releases."""
 _VALUE: Final = frozenset((b"value",))
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2}).{0,2}", re.DOTALL)
 
 
 @frozen
 class Parameters:
-    """What a request says beside its method and its path. None: not given."""
+    """The query and form parameters of a /v2/keys request. None means that one was not given."""
 
     value: bytes = b""
     prev_value: bytes = b""
@@ -63,11 +64,11 @@ def read_parameters(request: Request) -> Parameters:
         raise fault
     if not fields.keys() - _VALUE:  # most requests
         return Parameters(fields.get(b"value", b""))
-    return _checked(fields, request.method)
+    return _validate(fields, request.method)
 
 
-def _checked(fields: dict[bytes, bytes], method: str) -> Parameters:
-    """Return what the fields say, looking at them in the order in which etcd does."""
+def _validate(fields: dict[bytes, bytes], method: str) -> Parameters:
+    """Validate the fields in the same order as etcd, and return them as Parameters."""
     prev_index, wait_index = _number(fields, "prevIndex"), _number(fields, "waitIndex")
     flags = {
         name: _flag(fields, name)
@@ -107,7 +108,7 @@ def _checked(fields: dict[bytes, bytes], method: str) -> Parameters:
 
 
 def _uint(text: bytes) -> int | None:
-    """Return a number as Go's ParseUint reads it, None if it is none or too big."""
+    """Parse an unsigned 64-bit integer like Go's ParseUint; None if malformed or too large."""
     digits = text.lstrip(b"0") or text[:1]
     if not re.fullmatch(rb"[0-9]{1,20}", digits) or (number := int(digits)) > UINT64_MAX:
         return None
@@ -136,7 +137,7 @@ def _flag(fields: dict[bytes, bytes], name: str, *, quoted: bool = True) -> bool
 
 
 def _add_fields(fields: dict[bytes, bytes], text: bytes) -> V2Error | None:
-    """Add what `text` says of names not yet known; return its first fault, as Go's ParseQuery."""
+    """Parse a query like Go's ParseQuery, adding new names to `fields`; return its first error."""
     if text.count(b"&") >= PARAMETERS_MAX:
         return V2Error(V2Code.INVALID_FORM, b"number of URL query parameters exceeded limit")
     fault: str | None = None

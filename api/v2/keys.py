@@ -1,10 +1,11 @@
-"""/v2/keys: changes go through the log, reads come from a view, watches wait for events.
+"""Serves /v2/keys: writes go through Raft, reads use a read view, and watches wait for events.
 
 Rules:
-1. What is refused before it comes to the log, or for the log's sake, tells the index 0, as in etcd.
-2. The v2 API has no users here. While those of v3 have to say who they are nothing is served,
-   unless the member is told to serve everybody (`unguarded`).
-3. A change is given its time here, by this member's clock: the log knows none.
+1. As in etcd, an error has index 0 if the request was rejected before it was proposed, or if the
+   proposal itself failed.
+2. trouped's v2 API has no users. While v3 authentication is enabled, all v2 requests are rejected,
+   unless the member is configured to serve them without authentication (`unguarded`).
+3. A write gets its timestamp here, from this member's clock, because the state machine has none.
 """
 
 from __future__ import annotations
@@ -36,23 +37,24 @@ from trouped.kv.v2.tree import why_missing
 from trouped.net.containment import guarded
 from trouped.net.http.http1 import Request, Response, form_of
 
-SHORT_TEXTS: Final = 300
+SHORT_PIECES: Final = 300
 SHORT_CHARACTERS: Final = 1 << 20
-"""An answer of fewer pieces, about one for each node, and not much longer is given at once."""
+"""A response within both limits (about one piece per node) is sent at once, not incrementally."""
 JSON: Final = "application/json"
 VALUE_BYTES_MAX: Final = 128 << 20
-"""An event has the value before as well, and the database takes a gigabyte in a row."""
+"""An event also holds the previous value, and a database row is limited to a gigabyte."""
 TIME_MAX: Final = (1 << 63) - 1
-"""The end of Go's clock, in the year 2262: who would expire later never does."""
-ABLE_RELEASE: Final = 2
-"""kv.version.RELEASE of members that can carry out what is asked for here."""
-OLD_MEMBERS: Final = b"trouped: a member of an older release could not carry this out"
-SILENT_MEMBERS: Final = b"trouped: a member that has not been up yet may be too old for this"
+"""The last time that Go can represent, in the year 2262. A later expiry time means never."""
+V2_RELEASE: Final = 2
+"""The first `kv.version.RELEASE` whose members can apply v2 writes."""
+OLD_MEMBERS: Final = b"trouped: a member of an older release cannot apply this request"
+SILENT_MEMBERS: Final = b"trouped: a member has not started yet and may be too old for v2 writes"
 START_SECONDS: Final = 5.0
-"""How long a change waits for members that nobody has heard of since the cluster was founded."""
-LOOK_SECONDS: Final = 0.05
-AHEAD_MAX: Final = 200
-"""Files of one turn that are read together."""
+"""How long a write waits for members that have not been heard from since the cluster's bootstrap.
+"""
+POLL_SECONDS: Final = 0.05
+PREFETCH_MAX: Final = 200
+"""The maximum number of paths from one event-loop iteration that are fetched in one query."""
 NO_USERS: Final = b"Insufficient credentials"
 _HEADERS: Final = (
     b"X-Etcd-Cluster-Id: %x\r\nX-Etcd-Index: %d\r\nX-Raft-Index: %d\r\nX-Raft-Term: %d\r\n"
@@ -62,16 +64,16 @@ _INDEX_HEADERS: Final = b"X-Etcd-Cluster-Id: %x\r\nX-Etcd-Index: %d\r\n"
 
 
 class Watches(Protocol):
-    """Who waits for events."""
+    """The registry of v2 watch requests that wait for events."""
 
     def add(
         self, request: Request, view: Any, path: bytes, parameters: Parameters, lines: bytes
     ) -> None:
-        """Answer a watch with what has happened, or once it happens. Raises V2Error."""
+        """Answer a watch from the event history, or when its event occurs. Raises V2Error."""
 
 
 class Listings(Protocol):
-    """Long answers."""
+    """Produces large directory listings incrementally."""
 
     def start(
         self,
@@ -81,15 +83,16 @@ class Listings(Protocol):
         found: Callable[[int], bytes],
         refused: Callable[[V2Error, int], None],
     ) -> None:
-        """Have `write(reads)` read a state that is not older than the applied index `floor`.
+        """Answer `request` with the text that `write(reads)` yields.
 
-        `found` and `refused` are told the store's index; the first returns the headers
-        (Response.lines).
+        `reads` reflects at least the applied index `floor`. `found` (on success) or `refused` (on
+        error) is called with the store's index. `found` returns the header lines
+        (`Response.lines`).
         """
 
 
 class PendingRequest:
-    """A request that waits, for a view or for its result."""
+    """An HTTP request that waits for a read view or for the result of its proposal."""
 
     __slots__ = ("_done", "_failed", "closed", "request")
 
@@ -99,7 +102,7 @@ class PendingRequest:
         failed: Callable[[Request, Status], None],
         done: Callable[[Request, bytes], None] = lambda request, result: None,
     ) -> None:
-        """`done(request, result)` is called with the result of a change."""
+        """`done(request, result)` is called when a write is applied, `failed` on an error."""
         self.closed = False
         self.request = request
         self._failed = failed
@@ -107,24 +110,27 @@ class PendingRequest:
         request.on_close = self.close
 
     def close(self) -> None:
-        """Wait no more."""
+        """Stop waiting."""
         self.closed = True
         self.request.on_close = None
 
     def answered(self, revision: int, body: bytes) -> None:
-        """See Answer: the log has a result."""
+        """Pass on the result of the applied proposal (the `Answer` protocol)."""
         self.closed = True
         self.request.on_close = None
         self._done(self.request, body)
 
     def fail(self, status: Status) -> None:
-        """See Answer: it was not carried out, or nobody can tell."""
+        """Report that the request failed or that its outcome is unknown (the `Answer` protocol)."""
         self.close()
         self._failed(self.request, status)
 
 
 class KeysService:
-    """Answers requests for nodes of the tree. Their paths are clean; the root's is empty."""
+    """Serves requests for nodes of the v2 key tree.
+
+    Paths must already be normalised. The path of the root directory is empty.
+    """
 
     def __init__(
         self,
@@ -132,22 +138,25 @@ class KeysService:
         watches: Watches,
         listings: Listings,
         cluster_id: int,
-        told: Callable[[bool, bool], None],
+        count_get: Callable[[bool, bool], None],
         *,
         unguarded: bool,
     ) -> None:
-        """`told(found, recursive)` is called for each get; with `unguarded` everybody is served."""
-        self._told = told
+        """`count_get(found, recursive)` is called for each get, for the statistics.
+
+        With `unguarded`, requests are served even while v3 authentication is enabled.
+        """
+        self._count_get = count_get
         self._backend = backend
-        self._status = backend.status()  # words that change by themselves
+        self._status = backend.status()  # a live view of shared memory
         self._watches = watches
         self._listings = listings
         self._cluster_id = cluster_id
-        self._ahead: list[bytes] = []  # paths of gets that the next view serves
+        self._prefetch: list[bytes] = []  # paths of the gets that wait for a read view
         self._unguarded = unguarded
 
     def handle(self, request: Request, path: bytes) -> None:
-        """Answer a request now or later."""
+        """Serve a request for `path`, immediately or once its result is available."""
         try:
             if self._status.asks_for_users and not self._unguarded:
                 raise V2Error(V2Code.UNAUTHORIZED, NO_USERS)
@@ -156,27 +165,30 @@ class KeysService:
                 self._read(request, path, parameters)
                 return
             size = len(parameters.value) + len(parameters.prev_value)
-            data = encode_request(change_of(request.method, path, parameters, self._unguarded))
+            data = encode_request(_to_v2_request(request.method, path, parameters, self._unguarded))
             brief = parameters.no_value and request.method != "DELETE"
             self._change(request, data, size, brief=brief)
         except V2Error as error:
             self._refuse(request, error)
 
-    def takes_changes(self) -> bool:
-        """Tell whether there is nothing for which a change would be refused, or would wait."""
+    def accepts_writes(self) -> bool:
+        """Return whether a write can be proposed at once, with no reason to reject or delay it."""
         status = self._status
         return (
-            status.lowest_release > ABLE_RELEASE
+            status.lowest_release > V2_RELEASE
             and not status.no_space
             and (self._unguarded or not status.asks_for_users)
         )
 
     def propose(self, path: bytes, value: bytes, answer: Any) -> None:
-        """Have a file written, as `takes_changes` allows."""
+        """Propose setting the key `path` to `value`.
+
+        The caller must check that writes are allowed.
+        """
         data = encode_set(path, time.time_ns(), value, unguarded=self._unguarded)
         self._backend.propose(Op.V2, data, answer)
 
-    # --- answers ----------------------------------------------------------------------------------
+    # --- responses --------------------------------------------------------------------------------
 
     def _headers(self, index: int) -> bytes:
         status = self._status
@@ -188,28 +200,32 @@ class KeysService:
         request.reply(Response(status, error_text(error, index).encode(), JSON, lines=lines))
 
     def failed(self, request: Request, status: Status) -> None:
-        """Answer whose change was not carried out, or may not have been."""
+        """Send the error for a request that failed or whose outcome is unknown."""
         self._refuse(request, V2Error(V2Code.RAFT_INTERNAL, status.text.encode()))
 
-    # --- changes ----------------------------------------------------------------------------------
+    # --- writes -----------------------------------------------------------------------------------
 
     def _change(
         self, request: Request, data: bytes, value_bytes: int, *, brief: bool = False
     ) -> None:
-        """Have a change made; `brief`: its answer tells only what was done."""
+        """Propose a write. With `brief` (noValueOnSuccess), the response has only the action."""
         status = self._status
         if status.no_space and request.method != "DELETE":
             raise V2Error(V2Code.RAFT_INTERNAL, NO_SPACE.text.encode())
         if value_bytes > VALUE_BYTES_MAX:
             raise V2Error(V2Code.RAFT_INTERNAL, REQUEST_TOO_LARGE.text.encode())
-        asked: Any = PendingRequest(request, self.failed, self._brief_done if brief else self.done)
-        if status.lowest_release > ABLE_RELEASE:
-            self._backend.propose(Op.V2, data, asked)
+        pending: Any = PendingRequest(
+            request, self.failed, self._brief_done if brief else self.done
+        )
+        if status.lowest_release > V2_RELEASE:
+            self._backend.propose(Op.V2, data, pending)
         else:
-            self._when_all_can(asked, lambda: self._backend.propose(Op.V2, data, asked))
+            self._propose_when_supported(
+                pending, lambda: self._backend.propose(Op.V2, data, pending)
+            )
 
     def put(self, request: Request, result: bytes) -> None:
-        """Do as `done`, quicker for what most puts come to: a file has another value."""
+        """Respond like `done`, with a fast path for a put that replaced an existing key's value."""
         index, code, rest = decode_result(result)
         is_text = code == DONE and rest.startswith(b"{")
         answer = request.connection.answer_as
@@ -217,7 +233,7 @@ class KeysService:
             self.done(request, result)
 
     def done(self, request: Request, result: bytes) -> None:
-        """Answer with what the log has made of a change."""
+        """Send the response for a write that the state machine has applied."""
         index, code, rest = decode_result(result)
         if code <= MADE:
             status, lines = 201 if code == MADE else 200, self._headers(index)
@@ -227,54 +243,56 @@ class KeysService:
             self._refuse(request, error, 0 if code == V2Code.UNAUTHORIZED else index)
 
     def _brief_done(self, request: Request, result: bytes) -> None:
-        """Answer only with what was done."""
+        """Respond like `done`, but on success send only the action (noValueOnSuccess)."""
         index, code, rest = decode_result(result)
         if code <= MADE:
             result = encode_result(index, brief_line(event_line(rest)), made=code == MADE)
         self.done(request, result)
 
-    def _when_all_can(self, asked: Any, propose: Callable[[], None]) -> None:
-        """Propose a change once no member is known that could not carry it out.
+    def _propose_when_supported(self, pending: Any, propose: Callable[[], None]) -> None:
+        """Call `propose` once it is known that no member is too old to apply v2 writes.
 
-        Those of a cluster that was just founded may still be starting: they are waited for.
+        The members of a newly bootstrapped cluster may still be starting, so wait for them for up
+        to START_SECONDS.
         """
         backend, begun = self._backend, time.monotonic()
 
         def refuse(why: bytes) -> None:
-            asked.close()
-            self._refuse(asked.request, V2Error(V2Code.RAFT_INTERNAL, why))
+            pending.close()
+            self._refuse(pending.request, V2Error(V2Code.RAFT_INTERNAL, why))
 
-        def look() -> None:
-            lowest = self._status.lowest_release  # one more than that; 0: unknown
-            if asked.closed:
+        def poll() -> None:
+            lowest = self._status.lowest_release  # the release plus one; 0 if unknown
+            if pending.closed:
                 return
-            if lowest > ABLE_RELEASE:
+            if lowest > V2_RELEASE:
                 propose()
             elif lowest:
                 refuse(OLD_MEMBERS)
             else:
-                backend.read(asked, serve, serializable=True)
+                backend.read(pending, serve, serializable=True)
 
         def serve(view: Any, _: Any) -> None:
-            # Who is silent meets the changes that the log has already, one more does no harm.
-            if view.release() >= ABLE_RELEASE or view.v2().index() > FIRST_INDEX:
-                backend.soon(guarded(asked, propose))
+            # If the Raft log already has v2 writes, a member that has not been heard from must
+            # apply those anyway, so one more does no harm.
+            if view.release() >= V2_RELEASE or view.v2().index() > FIRST_INDEX:
+                backend.soon(guarded(pending, propose))
             elif view.release():
                 refuse(OLD_MEMBERS)
             elif time.monotonic() - begun < START_SECONDS:
-                backend.later(LOOK_SECONDS, guarded(asked, look))
+                backend.later(POLL_SECONDS, guarded(pending, poll))
             else:
                 refuse(SILENT_MEMBERS)
 
-        look()
+        poll()
 
     # --- reads ------------------------------------------------------------------------------------
 
     def _read(self, request: Request, path: bytes, parameters: Parameters) -> None:
         waits = parameters.wait and not parameters.quorum and request.method == "GET"
 
-        def serve(view: Any, asked: Any) -> None:
-            asked.close()
+        def serve(view: Any, pending: Any) -> None:
+            pending.close()
             try:
                 if waits:
                     self._watch(request, view, path, parameters)
@@ -284,25 +302,25 @@ class KeysService:
                 self._refuse(request, error, view.v2().index())
 
         quorum = parameters.quorum and request.method == "GET"
-        if not (quorum or waits) and path and len(self._ahead) < AHEAD_MAX:
-            self._ahead.append(path)
-        asked: Any = PendingRequest(request, self.failed)
-        self._backend.read(asked, serve, serializable=not quorum)
+        if not (quorum or waits) and path and len(self._prefetch) < PREFETCH_MAX:
+            self._prefetch.append(path)
+        pending: Any = PendingRequest(request, self.failed)
+        self._backend.read(pending, serve, serializable=not quorum)
 
     def _watch(self, request: Request, view: Any, path: bytes, parameters: Parameters) -> None:
         lines = self._headers(view.v2().index())
         self._watches.add(request, view, path, parameters, lines)
 
     def _get(self, request: Request, view: Any, path: bytes, *, recursive: bool) -> None:
-        """Answer at once, or, if that takes long, when it is put together."""
+        """Serve a get: at once if the response is small, otherwise as an incremental listing."""
         now = time.time_ns()
         reads = view.v2()
-        ahead, self._ahead = self._ahead, []
-        if len(ahead) > 1:
-            reads.look_up(ahead)
+        prefetch, self._prefetch = self._prefetch, []
+        if len(prefetch) > 1:
+            reads.look_up(prefetch)
         node = reads.node(path) if path else ROOT
         if node is not None and not node.is_dir:
-            self._told(True, recursive)
+            self._count_get(True, recursive)
             body = file_text(node, now).encode()
             request.reply(Response(200, body, JSON, lines=self._headers(reads.index())))
             return
@@ -314,15 +332,15 @@ class KeysService:
             return get_texts(reads, node, now, recursive=recursive)
 
         def found(index: int) -> bytes:
-            self._told(True, recursive)
+            self._count_get(True, recursive)
             return self._headers(index)
 
         def refused(error: V2Error, index: int) -> None:
-            self._told(False, recursive)
+            self._count_get(False, recursive)
             self._refuse(request, error, index)
 
         try:
-            text = _short(write(reads))
+            text = _join_if_short(write(reads))
         except V2Error as error:
             refused(error, reads.index())
             return
@@ -332,20 +350,20 @@ class KeysService:
             self._listings.start(request, view.applied_index, write, found, refused)
 
 
-def _short(pieces: Iterator[str]) -> str | None:
-    """Return a whole answer, None if it is long."""
+def _join_if_short(pieces: Iterator[str]) -> str | None:
+    """Join the pieces of a response, or return None if it is too large to send at once."""
     texts: list[str] = []
     size = 0
     for text in pieces:
-        if len(texts) == SHORT_TEXTS - 1 or (size > SHORT_CHARACTERS and len(texts) > 1):
-            return None  # a file has two, whatever its size
+        if len(texts) == SHORT_PIECES - 1 or (size > SHORT_CHARACTERS and len(texts) > 1):
+            return None  # never for a single key: it has two pieces, whatever its size
         texts.append(text)
         size += len(text)
     return "".join(texts)
 
 
-def change_of(method: str, path: bytes, parameters: Parameters, unguarded: bool) -> V2Request:
-    """Return what a PUT, POST or DELETE asks for."""
+def _to_v2_request(method: str, path: bytes, parameters: Parameters, unguarded: bool) -> V2Request:
+    """Translate a PUT, POST or DELETE into a request for the v2 state machine."""
     now = time.time_ns()
     expires = NEVER
     if parameters.ttl is not None:

@@ -1,4 +1,4 @@
-"""/v2/members and /v2/machines: who the members are, and changes to them, as JSON."""
+"""Serves /v2/members and /v2/machines: listing and changing the cluster's members."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from trouped.net.urls import URLS_MAX, parse_urls
 
 JSON: Final = "application/json"
 START_SECONDS: Final = 5.0
-"""How long who asks for the members waits for the first to tell where it serves."""
-LOOK_SECONDS: Final = 0.05
-_ENDED: Final = "unexpected end of JSON input"
-_UNFIT: Final = "json: cannot unmarshal {} into Go"
+"""How long a listing waits for the first member of a new cluster to publish its client URLs."""
+POLL_SECONDS: Final = 0.05
+_UNEXPECTED_END: Final = "unexpected end of JSON input"
+_WRONG_TYPE: Final = "json: cannot unmarshal {} into Go"
 _GO_TYPE: Final = 'struct { PeerURLs []string "json:\\"peerURLs\\"" }'
 _HEX_ID: Final = re.compile(r"[0-9a-fA-F]{1,16}")
-_BROKEN: Final = re.compile("[\ud800-\udfff]")
-"""Bytes that are no UTF-8, and halves of escaped characters: Go reads U+FFFD instead."""
+_SURROGATES: Final = re.compile("[\ud800-\udfff]")
+"""Matches invalid UTF-8 bytes and lone surrogates, which Go replaces with U+FFFD."""
 
 
 def failure(status: int, text: str, headers: tuple[tuple[str, str], ...] = ()) -> Response:
-    """Return an answer that tells what is wrong."""
+    """Return an error response with the body `{"message": text}`."""
     return Response(status, f'{{"message":{quoted(text.encode())}}}'.encode(), JSON, headers)
 
 
@@ -45,31 +45,35 @@ def member_text(member: Member) -> str:
 
 
 def _peer_urls(body: bytes) -> list[str]:
-    """Return the URLs that a body lists. Raises ValueError with the text of Go's decoder."""
+    """Return the `peerURLs` of a JSON body. Raises ValueError with the text of Go's decoder."""
     found = json.loads(body.decode("utf-8", "surrogateescape"))
     if not isinstance(found, dict | None):
-        raise ValueError(f"{_UNFIT.format(_kind(found))} value of type {_GO_TYPE}")
+        raise ValueError(f"{_WRONG_TYPE.format(_kind(found))} value of type {_GO_TYPE}")
     urls = (found or {}).get("peerURLs")
     if not isinstance(urls, list | None):
-        raise ValueError(f"{_UNFIT.format(_kind(urls))} struct field .peerURLs of type []string")
+        raise ValueError(
+            f"{_WRONG_TYPE.format(_kind(urls))} struct field .peerURLs of type []string"
+        )
     if urls and len(urls) > URLS_MAX:
-        raise ValueError(f"trouped: a member has {URLS_MAX} URLs at most")
+        raise ValueError(f"trouped: a member may have at most {URLS_MAX} URLs")
     for url in urls or ():
         if not isinstance(url, str):
-            raise ValueError(f"{_UNFIT.format(_kind(url))} struct field .peerURLs of type string")
+            raise ValueError(
+                f"{_WRONG_TYPE.format(_kind(url))} struct field .peerURLs of type string"
+            )
     if not urls:
         raise ValueError("no valid URLs given")
-    return [_BROKEN.sub("\ufffd", url) for url in urls]
+    return [_SURROGATES.sub("\ufffd", url) for url in urls]
 
 
 def _kind(value: Any) -> str:
-    """Return Go's word for what a JSON value is."""
+    """Return Go's name for the type of a JSON value."""
     kinds = {bool: "bool", str: "string", dict: "object", list: "array"}
     return kinds.get(type(value), "number")
 
 
-class _Change:
-    """A request for a change of the members; waits for it as a call does."""
+class _PendingRequest:
+    """A pending /v2/members request, with the part of the Call interface that the backend uses."""
 
     def __init__(self, service: MembersService, request: Request, member_id: int) -> None:
         self.closed = False
@@ -91,24 +95,28 @@ class _Change:
             self.reply(self._service.failure(409, "membership: peerURL exists"))
         elif status is MEMBER_NOT_FOUND:
             self.close()
-            self._service.tell_missing(self._request, self._member_id)
+            self._service.reply_missing(self._request, self._member_id)
         else:
             self.reply(self._service.failure(500, "Internal Server Error"))
 
 
 class MembersService:
-    """Answers for the members. Changes are for root where v3 has users: who asks here has none."""
+    """Serves the v2 members API.
+
+    While v3 authentication is enabled, membership changes are rejected: they need the root role,
+    and a v2 client cannot authenticate.
+    """
 
     def __init__(self, backend: Backend, cluster_id: int) -> None:
         self._backend = backend
         self._headers = (("X-Etcd-Cluster-Id", f"{cluster_id:x}"),)
 
     def failure(self, status: int, text: str) -> Response:
-        """Return an answer that tells what is wrong."""
+        """Return an error response that includes the cluster ID header."""
         return failure(status, text, self._headers)
 
     def machines(self, request: Request) -> None:
-        """Tell the client URLs of all members, as text."""
+        """Respond with the client URLs of all members, as plain text."""
 
         def serve(members: Sequence[Member]) -> Response:
             urls = sorted(url for member in members for url in member.client_urls)
@@ -117,11 +125,14 @@ class MembersService:
         self._read(request, serve)
 
     def users(self, request: Request, *, enabled: bool) -> None:
-        """Tell whether users are `enabled`, and nothing else of them: there are none."""
+        """Serve /v2/auth: report v2 authentication as disabled, and reject everything else.
+
+        `enabled` is true if the request is for the endpoint that reports whether it is enabled.
+        """
         if enabled and request.method == "GET":
             request.reply(Response(200, b'{"enabled":false}\n', JSON, self._headers))
         else:
-            request.reply(self.failure(501, "trouped: the v2 API has no users here"))
+            request.reply(self.failure(501, "trouped: v2 authentication is not supported"))
 
     def members(self, request: Request) -> None:
         """List the members."""
@@ -133,7 +144,7 @@ class MembersService:
         self._read(request, serve)
 
     def leader(self, request: Request) -> None:
-        """Tell which member leads."""
+        """Respond with the current leader."""
 
         def serve(members: Sequence[Member]) -> Response:
             leader = self._backend.status().leader
@@ -145,8 +156,8 @@ class MembersService:
         self._read(request, serve)
 
     def _read(self, request: Request, answer: Any) -> None:
-        """Answer from the list of members, once a founded cluster has told where they serve."""
-        waiting: Any = _Change(self, request, 0)
+        """Respond with `answer(members)`; in a new cluster, first wait for a client URL."""
+        waiting: Any = _PendingRequest(self, request, 0)
         until = time.monotonic() + START_SECONDS
 
         def serve(view: Any, waiting: Any) -> None:
@@ -154,7 +165,7 @@ class MembersService:
             if any(member.client_urls for member in members) or time.monotonic() > until:
                 waiting.reply(answer(members))
             else:
-                self._backend.later(LOOK_SECONDS, guarded(waiting, ask))
+                self._backend.later(POLL_SECONDS, guarded(waiting, ask))
 
         def ask() -> None:
             self._backend.read(waiting, serve, serializable=True)
@@ -170,7 +181,7 @@ class MembersService:
             self._change(request, "add", Member(0, peer_urls=urls))
 
     def change(self, request: Request, name: str) -> None:
-        """Give a member other peer URLs, or remove it; `name` is its id in hexadecimal."""
+        """Update a member's peer URLs, or remove the member. `name` is its ID in hexadecimal."""
         if not name:
             headers = (*self._headers, *NO_SNIFFING)
             request.reply(Response(405, b"Method Not Allowed\n", headers=headers))
@@ -182,7 +193,10 @@ class MembersService:
             self._change(request, "update", Member(int(name, 16), peer_urls=urls))
 
     def _urls(self, request: Request) -> tuple[str, ...] | None:
-        """Return the peer URLs that a request brings; without any it is answered."""
+        """Return the peer URLs in a request.
+
+        If they are invalid, send the error and return None.
+        """
         kind = request.headers.get("content-type", "")
         if kind.partition(";")[0].strip().lower() != JSON:
             text = f"Bad Content-Type {kind}, accept application/json"
@@ -192,7 +206,7 @@ class MembersService:
             return tuple(map(str, parse_urls(_peer_urls(request.body))))
         except json.JSONDecodeError as error:
             text = reason(error)
-            request.reply(self.failure(400, _ENDED if text == TOO_SOON else text))
+            request.reply(self.failure(400, _UNEXPECTED_END if text == TOO_SOON else text))
         except (ValueError, RecursionError) as error:
             request.reply(self.failure(400, str(error)))
         return None
@@ -201,7 +215,7 @@ class MembersService:
         if self._backend.status().asks_for_users:
             request.reply(self.failure(401, "Insufficient credentials"))
             return
-        waiting: Any = _Change(self, request, member.id)
+        waiting: Any = _PendingRequest(self, request, member.id)
 
         def done(members: Sequence[Member], member: Member) -> None:
             if kind == "add":
@@ -212,9 +226,9 @@ class MembersService:
 
         self._backend.change_members(waiting, kind, member, done)
 
-    def tell_missing(self, request: Request, member_id: int) -> None:
-        """Answer who asks for a member that is not there, or not there any more."""
-        waiting: Any = _Change(self, request, member_id)
+    def reply_missing(self, request: Request, member_id: int) -> None:
+        """Send the error for a member that never existed or has been removed."""
+        waiting: Any = _PendingRequest(self, request, member_id)
 
         def serve(view: Any, waiting: Any) -> None:
             if member_id not in view.past().removed:

@@ -1,8 +1,8 @@
-"""Puts as most clients of the v2 API send them, from their bytes straight into the log.
+"""Fast path for the most common v2 request: a PUT that only sets the value of a key.
 
-A new value for a file and nothing else, from a client whose head is known, is asked none of the
-questions that other requests are: those cost more than all else about it. What is unusual in any
-way is left to KeysService, and so are all answers.
+If the request's headers are already in the header cache, the put is proposed directly from the
+received bytes. This skips HTTP parsing, routing and parameter validation, which cost more than the
+rest of such a request. Any unusual request takes the normal path. KeysService writes all responses.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ if TYPE_CHECKING:
     from trouped.api.v2.keys import KeysService
     from trouped.net.http.header_cache import HeaderCache
 
-_BEGINNING: Final = b"PUT /v2/keys/"
+_REQUEST_START: Final = b"PUT /v2/keys/"
 _LINE_END: Final = b" HTTP/1.1\r\n"
 _HEAD_END: Final = b"\r\n\r\n"
 _VALUE: Final = b"value="
 _PATH: Final = re.compile(rb"(?:/[\w-][\w.-]*)+")
-"""A path that has no other spelling."""
+"""Matches a path that needs no normalisation or unescaping."""
 PATH_BYTES_MAX: Final = 1024
 _PERCENT, _AND, _PLUS, _SEMICOLON = b"%&+;"
-"""As numbers: those are looked for in bytes many times sooner."""
+"""Integers, because `int in bytes` is many times faster than a substring search."""
 
 
 class Put(Request):
-    """Such a request; it waits for its result itself (actors.gateway.kv.proposals.Answer)."""
+    """A fast-path PUT request. It is also the `Answer` that receives the proposal's result."""
 
     method = "PUT"
     raw_path = b""
@@ -44,30 +44,30 @@ class Put(Request):
         self._service = service
 
     def answered(self, revision: int, body: bytes) -> None:
-        """See Answer."""
+        """Send the response for the applied put."""
         self._service.put(self, body)
 
     def fail(self, status: Status) -> None:
-        """See Answer."""
+        """Send the error for a put that failed or whose outcome is unknown."""
         self._service.failed(self, status)
 
 
 class PlainPuts:
-    """See the module docstring."""
+    """Recognises simple v2 PUT requests in raw bytes and proposes them without HTTP parsing."""
 
     def __init__(self, service: KeysService, heads: HeaderCache) -> None:
         self._service = service
         self._heads = heads.known
 
     def take(self, connection: Http1Connection, data: bytes) -> bool:
-        """Propose the put that `data` is; if it is none, return False: nothing has happened."""
-        if not data.startswith(_BEGINNING):
+        """Propose the put in `data`. If it is not a simple put, do nothing and return False."""
+        if not data.startswith(_REQUEST_START):
             return False
         line_end, head_end = data.find(_LINE_END), data.find(_HEAD_END)
         known = self._heads.get(data[line_end + len(_LINE_END) - 2 : head_end])
         if known is None:
             return False
-        path = data[len(_BEGINNING) - 1 : line_end]
+        path = data[len(_REQUEST_START) - 1 : line_end]
         body = data[head_end + len(_HEAD_END) :]
         if (
             known[1] != len(body)
@@ -76,7 +76,7 @@ class PlainPuts:
             or (_PERCENT in body or _AND in body or _PLUS in body or _SEMICOLON in body)
             or len(path) > PATH_BYTES_MAX
             or not _PATH.fullmatch(path)
-            or not self._service.takes_changes()
+            or not self._service.accepts_writes()
         ):
             return False
         put = Put(connection, known[0], self._service)

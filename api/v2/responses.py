@@ -1,4 +1,4 @@
-"""Answers of the v2 API as etcd writes them: files, directories and errors as JSON."""
+"""Formats v2 API responses (keys, directories and errors) as JSON, exactly as etcd does."""
 
 from __future__ import annotations
 
@@ -29,27 +29,27 @@ ERRORS: Final = {
     V2Code.RAFT_INTERNAL: (500, "Raft Internal Error"),
     V2Code.EVENT_CLEARED: (400, "The event in requested index is outdated and cleared"),
 }
-"""Status and message of each code."""
+"""The HTTP status and the message for each v2 error code."""
 PAGE_NODES: Final = 500
 FIRST_NODES: Final = 20
 PAGE_BYTES: Final = 1 << 20
-"""Of values, about so many are read at once: as many nodes as that were before."""
+"""The target size of the values in one page of children, estimated from the previous page."""
 
 
 def error_text(error: V2Error, index: int) -> str:
-    """Return the body that tells an error."""
+    """Return the JSON body of an error response."""
     _, message = ERRORS[error.code]
     cause = f'"cause":{quoted(error.cause)},' if error.cause else ""
     return f'{{"errorCode":{int(error.code)},"message":"{message}",{cause}"index":{index}}}\n'
 
 
 def file_text(node: Node, now: int) -> str:
-    """Return the answer to a get of a file."""
+    """Return the JSON body for a get of a single key (a "file" in v2 terms)."""
     return f'{{"action":"get","node":{node_text(node, now)}}}\n'
 
 
 def get_texts(reads: Reads, node: Node, now: int, *, recursive: bool) -> Iterator[str]:
-    """Return the answer to a get, bit by bit: a directory may be long, and as deep as paths go."""
+    """Yield the JSON body for a get in pieces, because a directory may be very large or deep."""
     yield f'{{"action":"get","node":{node_head(node, now)}'
     if node.is_dir:
         yield from _children(reads, node, now, recursive=recursive)
@@ -57,23 +57,23 @@ def get_texts(reads: Reads, node: Node, now: int, *, recursive: bool) -> Iterato
 
 
 def _children(reads: Reads, directory: Node, now: int, *, recursive: bool) -> Iterator[str]:
-    """Return the part `nodes` of a directory, empty if there is nothing that is not hidden."""
-    open_: list[tuple[Node, Iterator[Node]]] = [(directory, _visible(reads, directory.path))]
-    mark = ',"nodes":['
-    while open_:
-        parent, rest = open_[-1]
+    """Yield the `nodes` field of a directory, which is omitted if it has no visible children."""
+    stack: list[tuple[Node, Iterator[Node]]] = [(directory, _visible(reads, directory.path))]
+    separator = ',"nodes":['
+    while stack:
+        parent, rest = stack[-1]
         node = next(rest, None)
         if node is None:
-            open_.pop()
-            yield ("]" if mark == "," else "") + (node_tail(parent) if open_ else "")
-            mark = ","
+            stack.pop()
+            yield ("]" if separator == "," else "") + (node_tail(parent) if stack else "")
+            separator = ","
         elif recursive and node.is_dir:
-            yield mark + node_head(node, now)
-            open_.append((node, _visible(reads, node.path)))
-            mark = ',"nodes":['
+            yield separator + node_head(node, now)
+            stack.append((node, _visible(reads, node.path)))
+            separator = ',"nodes":['
         else:
-            yield mark + node_text(node, now)
-            mark = ","
+            yield separator + node_text(node, now)
+            separator = ","
 
 
 def _visible(reads: Reads, path: bytes) -> Iterator[Node]:

@@ -1,11 +1,11 @@
-"""etcdserverpb.Auth: users, roles, permissions, and tokens for passwords.
+"""The etcdserverpb.Auth service: users, roles, permissions and password authentication.
 
 Rules:
-1. Changes go through the log, with a password as bcrypt made it. Who may not make them is told so
-   before a password is hashed, and asked again when the change is applied.
-2. What only reads is linearizable, as etcd's, whose every method goes through the log.
-3. A password is compared as of one state of the users; if that has changed when the token is made
-   known to the members, it is compared again.
+1. Changes go through the Raft log, with any password replaced by its bcrypt hash. The caller's
+   permission is checked before a password is hashed, and again when the change is applied.
+2. Reads are linearizable, as in etcd, where every Auth method goes through the Raft log.
+3. A password is verified against one auth revision. If users have changed by the time the token's
+   Raft log entry is applied, the password is verified again.
 """
 
 from __future__ import annotations
@@ -41,10 +41,14 @@ from trouped.net.grpc.connection import Call, Method
 
 M = TypeVar("M", bound=Message)
 PREFIX: Final = b"/etcdserverpb.Auth/"
-AN_OLD_ONE: Final = 1
-"""Of `lowest_release`: a member of the first release is there now, whatever was agreed before."""
+FIRST_RELEASE: Final = 1
+"""The value of `lowest_release` while a member runs the first release, which has no auth.
+
+It overrides whatever release the cluster recorded earlier.
+"""
 OLD_MEMBERS: Final = (
-    "trouped: not all members are known to check permissions: upgrade them, and let all run at once"
+    "trouped: not all members are known to check permissions: "
+    "upgrade all members and run them at the same time"
 )
 AGREEMENT_SECONDS: Final = 3.0
 """How long a change waits for a new cluster to record that all members check permissions."""
@@ -59,32 +63,35 @@ CHANGES: Final = {
     b"RoleGrantPermission": (AuthOp.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest),
     b"RoleRevokePermission": (AuthOp.ROLE_REVOKE_PERMISSION, pb.AuthRoleRevokePermissionRequest),
 }
-"""Methods whose requests go into the log as they are."""
+"""The methods whose requests are proposed unchanged, with their operation and request type."""
 PASSWORD_BYTES_MAX: Final = 72
 TOO_LONG: Final = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
 
 
 class Asker(Protocol):
-    """Who waits for a password: a call, or what stands for one."""
+    """A call, or a stand-in for one, that waits for a password to be hashed or verified."""
 
     @property
     def closed(self) -> bool:
-        """Whether nobody waits any more."""
+        """Whether the result is no longer wanted."""
 
     def fail(self, status: Status) -> None:
-        """Take a refusal."""
+        """Report that the password could not be processed."""
 
 
 class Hasher(Protocol):
-    """Hashes passwords without holding anybody up. Who asks is told either `done` or why not."""
+    """Hashes and verifies passwords without blocking the event loop.
+
+    Each request ends with a call of either `done` or `asker.fail`.
+    """
 
     def hash(self, password: str, done: Callable[[bytes], None], asker: Asker) -> None:
-        """Tell `done` the hash."""
+        """Hash `password`, then call `done` with the hash."""
 
     def check(
         self, password: str, hashed: bytes, done: Callable[[bool], None], asker: Asker
     ) -> None:
-        """Tell `done` whether this is the password."""
+        """Compare `password` with `hashed`, then call `done` with whether they match."""
 
 
 class AuthService:
@@ -92,11 +99,11 @@ class AuthService:
 
     def __init__(self, backend: Backend, passwords: Hasher) -> None:
         self._backend = backend
-        self._guard = backend.guard
+        self._authenticator = backend.guard
         self._passwords = passwords
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handlers, keyed by gRPC method path."""
         changes = {
             PREFIX + name: Method.unary(partial(self._change, kind, request))
             for name, (kind, request) in CHANGES.items()
@@ -117,24 +124,26 @@ class AuthService:
 
     def _change(self, kind: AuthOp, request_type: type[Message], call: Call, data: bytes) -> None:
         if parsed(request_type, call, data) is not None:
-            self._admitted(call, partial(self._propose, kind, data, call))
+            self._authorize_change(call, partial(self._propose, kind, data, call))
 
     def _propose(self, kind: AuthOp, data: bytes, call: Call) -> None:
         self._backend.propose(Op.AUTH, bytes((kind,)) + data, call)
 
-    def _admitted(self, call: Call, go_on: Callable[[], None]) -> None:
-        """Go on if the caller may change users, and every member could carry it out."""
+    def _authorize_change(self, call: Call, proceed: Callable[[], None]) -> None:
+        """Call `proceed` if the caller has the root role and all members support auth changes."""
         backend, deadline = self._backend, time.monotonic() + AGREEMENT_SECONDS
 
         def check() -> None:
-            an_old_one = backend.status().lowest_release == AN_OLD_ONE  # not during a read
-            backend.read(call, partial(serve, an_old_one), serializable=True)
+            has_old_member = (
+                backend.status().lowest_release == FIRST_RELEASE
+            )  # read outside the view
+            backend.read(call, partial(serve, has_old_member), serializable=True)
 
-        def serve(an_old_one: bool, view: Any, call: Call) -> None:
-            self._guard.check_root(call, view)
-            if view.release() and not an_old_one:
-                backend.soon(guarded(call, go_on))
-            elif an_old_one or time.monotonic() >= deadline:
+        def serve(has_old_member: bool, view: Any, call: Call) -> None:
+            self._authenticator.check_root(call, view)
+            if view.release() and not has_old_member:
+                backend.soon(guarded(call, proceed))
+            elif has_old_member or time.monotonic() >= deadline:
                 call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
             else:
                 backend.later(AGREEMENT_POLL_SECONDS, guarded(call, check))
@@ -142,7 +151,7 @@ class AuthService:
         check()
 
     def disable(self, call: Call, data: bytes) -> None:
-        """Ask nobody who he is from now on; to turn off what never was on changes nothing."""
+        """Disable authentication. If auth was never configured, reply without proposing."""
         if parsed(pb.AuthDisableRequest, call, data) is None:
             return
 
@@ -155,31 +164,34 @@ class AuthService:
         self._backend.read(call, serve, serializable=False)
 
     def add_user(self, call: Call, data: bytes) -> None:
-        """Add a user, with a password unless it is to have none."""
+        """Add a user, with a password unless the `no_password` option is set."""
         request = parsed(pb.AuthUserAddRequest, call, data)
         if request is None:
             return
         if request.options.no_password:
             request.password = ""
             data = request.SerializeToString()
-            self._admitted(call, partial(self._propose, AuthOp.USER_ADD, data, call))
+            self._authorize_change(call, partial(self._propose, AuthOp.USER_ADD, data, call))
         else:
-            self._hashed(call, request, AuthOp.USER_ADD)
+            self._hash_and_propose(call, request, AuthOp.USER_ADD)
 
     def change_password(self, call: Call, data: bytes) -> None:
-        """Give a user another password; who brings none may bring its hash."""
+        """Change a user's password. The request may carry a hash instead of the password."""
         request = parsed(pb.AuthUserChangePasswordRequest, call, data)
         if request is None:
             return
         if request.password:
-            self._hashed(call, request, AuthOp.USER_CHANGE_PASSWORD)
+            self._hash_and_propose(call, request, AuthOp.USER_CHANGE_PASSWORD)
         else:
-            self._admitted(call, partial(self._propose, AuthOp.USER_CHANGE_PASSWORD, data, call))
+            self._authorize_change(
+                call, partial(self._propose, AuthOp.USER_CHANGE_PASSWORD, data, call)
+            )
 
-    def _hashed(self, call: Call, request: Any, kind: AuthOp) -> None:
-        """Propose a request with the hash of its password instead of that.
+    def _hash_and_propose(self, call: Call, request: Any, kind: AuthOp) -> None:
+        """Replace the password in a request with its hash, then propose the request.
 
-        One that is too long is refused before it is asked who brings it, as by etcd.
+        As in etcd, a password that is too long is rejected before the caller's permission is
+        checked.
         """
         if len(request.password.encode()) > PASSWORD_BYTES_MAX:
             call.finish(Code.UNKNOWN, TOO_LONG)
@@ -190,12 +202,12 @@ class AuthService:
             request.password = ""
             self._propose(kind, request.SerializeToString(), call)
 
-        self._admitted(call, lambda: self._passwords.hash(request.password, done, call))
+        self._authorize_change(call, lambda: self._passwords.hash(request.password, done, call))
 
     # --- passwords --------------------------------------------------------------------------------
 
     def authenticate(self, call: Call, data: bytes) -> None:
-        """Give a token for a name and a password."""
+        """Verify a user name and password, and respond with a token."""
         request = parsed(pb.AuthenticateRequest, call, data)
         if request is not None:
             _Authentication(self._backend, self._passwords, call, request).begin()
@@ -210,14 +222,14 @@ class AuthService:
         self._backend.read(call, serve, serializable=False)
 
     def status(self, call: Call, data: bytes) -> None:
-        """Tell whether authentication is on, to everybody but who brings a token that is none."""
+        """Report whether authentication is enabled. Needs no token, but rejects an invalid one."""
         if parsed(pb.AuthStatusRequest, call, data) is None:
             return
 
         def answer(view: Any) -> Message:
-            state = self._guard.state
+            state = self._authenticator.state
             if state.enabled:
-                self._guard.caller(call, view)
+                self._authenticator.caller(call, view)
             return pb.AuthStatusResponse(enabled=state.enabled, authRevision=state.revision)
 
         self._read(call, answer)
@@ -228,8 +240,10 @@ class AuthService:
             return
 
         def answer(view: Any) -> Message:
-            self._guard.check_root(call, view)
-            return pb.AuthUserListResponse(users=_sorted(self._guard.whole_state(view).users))
+            self._authenticator.check_root(call, view)
+            return pb.AuthUserListResponse(
+                users=_sorted(self._authenticator.full_state(view).users)
+            )
 
         self._read(call, answer)
 
@@ -239,21 +253,23 @@ class AuthService:
             return
 
         def answer(view: Any) -> Message:
-            self._guard.check_root(call, view)
-            return pb.AuthRoleListResponse(roles=_sorted(self._guard.whole_state(view).roles))
+            self._authenticator.check_root(call, view)
+            return pb.AuthRoleListResponse(
+                roles=_sorted(self._authenticator.full_state(view).roles)
+            )
 
         self._read(call, answer)
 
     def user(self, call: Call, data: bytes) -> None:
-        """Tell a user's roles, to root and to itself."""
+        """Respond with a user's roles. The caller must be that user or have the root role."""
         request = parsed(pb.AuthUserGetRequest, call, data)
         if request is None:
             return
 
         def answer(view: Any) -> Message:
-            state = self._guard.whole_state(view)
-            if state.enabled and self._guard.caller(call, view)[0] != request.name:
-                self._guard.check_root(call, view)
+            state = self._authenticator.full_state(view)
+            if state.enabled and self._authenticator.caller(call, view)[0] != request.name:
+                self._authenticator.check_root(call, view)
             if request.name not in state.users:
                 raise EtcdError(USER_NOT_FOUND)
             return pb.AuthUserGetResponse(roles=state.users[request.name].roles)
@@ -261,17 +277,17 @@ class AuthService:
         self._read(call, answer)
 
     def role(self, call: Call, data: bytes) -> None:
-        """Tell a role's permissions, to root and to whom it was granted."""
+        """Respond with a role's permissions. The caller must have that role or the root role."""
         request = parsed(pb.AuthRoleGetRequest, call, data)
         if request is None:
             return
 
         def answer(view: Any) -> Message:
-            state = self._guard.whole_state(view)
+            state = self._authenticator.full_state(view)
             if state.enabled:
-                user = state.users.get(self._guard.caller(call, view)[0])
+                user = state.users.get(self._authenticator.caller(call, view)[0])
                 if user is None or request.role not in user.roles:
-                    self._guard.check_root(call, view)
+                    self._authenticator.check_root(call, view)
             role = state.roles.get(request.role)
             if role is None:
                 raise EtcdError(ROLE_NOT_FOUND)
@@ -283,7 +299,10 @@ class AuthService:
 
 
 class _Authentication:
-    """A name and a password on their way to a token; waits for the log as a call does."""
+    """One Authenticate call in progress: verifies the password, then issues a token.
+
+    It is also the `Answer` for the proposal that registers a simple token.
+    """
 
     def __init__(
         self, backend: Backend, passwords: Hasher, call: Call, request: pb.AuthenticateRequest
@@ -296,11 +315,11 @@ class _Authentication:
 
     @property
     def closed(self) -> bool:
-        """Whether nobody waits for the token any more."""
+        """Whether the call has ended, so that the token is no longer wanted."""
         return self._call.closed
 
     def begin(self) -> None:
-        """Compare the password with what a fresh view has."""
+        """Start verifying the password against a linearizable read view."""
         self._backend.read(self._call, self._serve, serializable=False)
 
     def _serve(self, view: Any, call: Call) -> None:
@@ -312,13 +331,13 @@ class _Authentication:
             raise EtcdError(AUTH_FAILED)
         if user.options.no_password:
             raise EtcdError(NO_PASSWORD_USER)
-        checked = partial(self._checked, guard.state.revision, view.revision)
+        issue_token = partial(self._issue_token, guard.state.revision, view.revision)
         compare = self._passwords.check
-        self._backend.soon(guarded(call, compare, self._password, user.password, checked, self))
+        self._backend.soon(guarded(call, compare, self._password, user.password, issue_token, self))
 
-    def _checked(self, auth_revision: int, revision: int, is_right: bool) -> None:
+    def _issue_token(self, auth_revision: int, revision: int, matches: bool) -> None:
         tokens = self._backend.guard.tokens
-        if not is_right:
+        if not matches:
             self._call.fail(AUTH_FAILED)
         elif isinstance(tokens, SimpleTokens):
             self._letters = new_letters()
@@ -336,11 +355,14 @@ class _Authentication:
                 self._reply(revision, token)
 
     def answered(self, revision: int, body: bytes) -> None:
-        """Every member knows the token by the time it is asked for; `body` is the log index."""
+        """Respond with the registered token. `body` is the index of its Raft log entry.
+
+        The index in the token lets any member catch up to that entry before it checks the token.
+        """
         self._reply(revision, f"{self._letters}.{body.decode()}")
 
     def fail(self, status: Status) -> None:
-        """Begin anew if users have changed meanwhile."""
+        """Start again if users changed after the password was verified; otherwise fail the call."""
         if status == PASSWORD_CHECKED_EARLY:
             self.begin()
         else:

@@ -1,4 +1,4 @@
-"""etcdserverpb.Cluster: who the members are, and changes to them."""
+"""The etcdserverpb.Cluster service: listing and changing the cluster's members."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class ClusterService:
         self._backend = backend
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handlers, keyed by gRPC method path."""
         prefix = b"/etcdserverpb.Cluster/"
         return {
             prefix + b"MemberList": Method.unary(self.member_list),
@@ -34,14 +34,14 @@ class ClusterService:
         }
 
     def member_list(self, call: Call, data: bytes) -> None:
-        """List the members; linearizable unless the request says otherwise."""
+        """List the members. The read is linearizable if the request's `linearizable` is set."""
         request = parsed(pb.MemberListRequest, call, data)
         if request is None:
             return
 
         def serve(view: Any, call: Call) -> None:
             self._backend.guard.check_known(call, view)
-            self._answer(call, pb.MemberListResponse(members=listed(view.members())))
+            self._answer(call, pb.MemberListResponse(members=_to_protobuf(view.members())))
 
         self._backend.read(call, serve, serializable=not request.linearizable)
 
@@ -59,38 +59,38 @@ class ClusterService:
             return
 
         def done(members: Sequence[Member], member: Member) -> None:
-            (added,) = listed([member])
-            self._answer(call, pb.MemberAddResponse(member=added, members=listed(members)))
+            (added,) = _to_protobuf([member])
+            self._answer(call, pb.MemberAddResponse(member=added, members=_to_protobuf(members)))
 
         member = Member(0, peer_urls=urls, is_learner=request.isLearner)
         self._backend.change_members(call, "add", member, done)
 
     def member_remove(self, call: Call, data: bytes) -> None:
-        """Remove a member for ever."""
+        """Remove a member permanently."""
         request = parsed(pb.MemberRemoveRequest, call, data)
         if request is not None:
             self._change(call, "remove", Member(request.ID), pb.MemberRemoveResponse)
 
     def member_update(self, call: Call, data: bytes) -> None:
-        """Change where the others dial a member; what is no URL is taken as well, as by etcd."""
+        """Change a member's peer URLs. As in etcd, malformed URLs are accepted."""
         request = parsed(pb.MemberUpdateRequest, call, data)
         if request is None:
             return
-        if len(request.peerURLs) > URLS_MAX:  # every member's transport reads them at each tick
+        if len(request.peerURLs) > URLS_MAX:  # every member's transport reads them on each tick
             call.fail(MEMBER_BAD_URLS)
             return
         member = Member(request.ID, peer_urls=tuple(request.peerURLs))
         self._change(call, "update", member, pb.MemberUpdateResponse)
 
     def member_promote(self, call: Call, data: bytes) -> None:
-        """Make a learner that has caught up a voter."""
+        """Promote a learner that has caught up to a voter."""
         request = parsed(pb.MemberPromoteRequest, call, data)
         if request is not None:
             self._change(call, "promote", Member(request.ID), pb.MemberPromoteResponse)
 
     def _change(self, call: Call, kind: Kind, member: Member, response: Any) -> None:
         def done(members: Sequence[Member], _: Member) -> None:
-            self._answer(call, response(members=listed(members)))
+            self._answer(call, response(members=_to_protobuf(members)))
 
         self._backend.change_members(call, kind, member, done)
 
@@ -98,8 +98,8 @@ class ClusterService:
         call.reply(self._backend.header(0) + response.SerializeToString())
 
 
-def listed(members: Sequence[Member]) -> list[pb.Member]:
-    """Return members as responses have them."""
+def _to_protobuf(members: Sequence[Member]) -> list[pb.Member]:
+    """Convert members to their protobuf form."""
     return [
         pb.Member(
             ID=member.id,

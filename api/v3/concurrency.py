@@ -1,17 +1,18 @@
-"""Recipes: work in several steps for one call, by the KV, Watch and Lease services of this gateway.
+"""Runs *recipes*: the multi-step procedures behind the Lock and Election services.
 
-A recipe is a generator. It yields one step after the other and is sent what came of it:
-
-  Write   an (operation, request) for the log        -> (revision, body)
-  Range   a RangeRequest, linearizable               -> RangeResponse with header
-  Wait    for an event of a range from a revision on -> the first one that is wanted
-  ROOM    until the caller has read enough           -> None
+A recipe is a generator that serves one call. It yields steps, and is sent the result of each:
+- `Write` proposes a request to the Raft log. The result is (revision, response body).
+- `RangeRequest` is a linearizable read. The result is a RangeResponse with its header.
+- `Wait` watches a key range from a revision. The result is the first matching event.
+- `WRITABLE` waits until the client has read enough of the stream. The result is None.
 
 Rules:
-1. An error of a step is raised in the recipe. What leaves the recipe ends the call: etcd runs its
-   recipes through a client of its own, so every error reaches the caller as UNKNOWN, with its text.
-2. When the caller has gone, CallEndedError is raised in the recipe at its next step that is no
-   write, so that it can tidy up by further steps. A write under way is waited for.
+1. If a step fails, its error is raised inside the recipe. An error that escapes the recipe ends the
+   call with the code UNKNOWN and the error's text. This matches etcd, which runs its recipes
+   through an internal client.
+2. If the caller disconnects, CallEndedError is raised inside the recipe at its next step that is
+   not a write, and the recipe may yield further steps to clean up. A write in flight is always
+   awaited.
 """
 
 from __future__ import annotations
@@ -40,21 +41,21 @@ from trouped.kv.watch import Watcher, watched_range
 from trouped.net.containment import fail_request
 from trouped.net.grpc.connection import Call
 
-SESSION_SECONDS: Final = 60  # etcd's TTL of a session whose caller brings no lease
-OPS_MAX: Final = 2  # of a branch, more than any recipe has
+SESSION_SECONDS: Final = 60  # etcd's session TTL when the caller provides no lease
+OPS_MAX: Final = 2  # operations per txn branch; no recipe needs more
 
 
 class CallEndedError(Exception):
-    """The caller has gone; raised in a recipe."""
+    """Raised inside a recipe when its caller has disconnected or cancelled the call."""
 
 
 class RecipeError(Exception):
-    """A recipe comes to nothing; the text is the answer."""
+    """Raised by a recipe to fail its call with the exception's text."""
 
 
 @frozen
 class Write:
-    """Put a request into the log."""
+    """A recipe step that proposes a request to the Raft log."""
 
     op: int
     request: bytes
@@ -62,7 +63,10 @@ class Write:
 
 @frozen
 class Wait:
-    """Wait for an event that `wanted` takes; comes to None if the start is compacted."""
+    """A recipe step that waits for the first event in a key range for which `wanted` is true.
+
+    Its result is None if the revision `start` has been compacted.
+    """
 
     key: bytes
     range_end: bytes
@@ -71,31 +75,31 @@ class Wait:
 
 
 @frozen
-class Room:
-    """Wait until the caller has room for more of a stream."""
+class Writable:
+    """A recipe step that waits until the response stream accepts more data (backpressure)."""
 
 
-ROOM: Final = Room()
-Step: TypeAlias = Write | RangeRequest | Wait | Room
+WRITABLE: Final = Writable()
+Step: TypeAlias = Write | RangeRequest | Wait | Writable
 Recipe: TypeAlias = Generator[Step, Any, None]
 
 
 class RecipeRunner:
-    """Carries a recipe out for a call."""
+    """Executes the steps of one recipe for one call."""
 
     def __init__(self, backend: Backend, hub: Hub, call: Call, recipe: Recipe) -> None:
         self._backend = backend
         self._hub = hub
         self.call = call
         self._recipe = recipe
-        self._under_way: _Answer | _Waiting | None = None
-        self._ended = False  # the recipe has been told that the call is over
+        self._in_flight: _StepAnswer | _EventWaiter | None = None
+        self._ended = False  # whether CallEndedError has been raised in the recipe
         call.on_close = self._on_close
         self._advance(lambda: recipe.send(None))
 
     def _on_close(self) -> None:
-        step = self._under_way
-        if isinstance(step, _Answer) and step.is_write:
+        step = self._in_flight
+        if isinstance(step, _StepAnswer) and step.is_write:
             return
         if step is not None:
             step.drop()
@@ -105,10 +109,10 @@ class RecipeRunner:
         self._ended = True
         self._advance(lambda: self._recipe.throw(CallEndedError()))
 
-    def _advance(self, go: Callable[[], Step]) -> None:
-        self._under_way = None
+    def _advance(self, resume: Callable[[], Step]) -> None:
+        self._in_flight = None
         try:
-            step = go()
+            step = resume()
         except StopIteration:
             return
         except CallEndedError:
@@ -120,7 +124,7 @@ class RecipeRunner:
             self.call.finish(Code.UNKNOWN, str(error))
             return
         except Exception as error:  # noqa: BLE001
-            self.call.on_close = None  # the recipe is over, and cannot tidy up
+            self.call.on_close = None  # the recipe has crashed and cannot clean up
             fail_request(self.call, error)
             return
         self._begin(step)
@@ -129,85 +133,85 @@ class RecipeRunner:
         if self.call.closed and not self._ended and not isinstance(step, Write):
             self._end()
             return
-        if isinstance(step, Room):
-            self.call.on_drain = self._make_room
-            self._make_room()
+        if isinstance(step, Writable):
+            self.call.on_drain = self._resume_if_writable
+            self._resume_if_writable()
             return
         if isinstance(step, Wait):
-            self._under_way = _Waiting(self, self._hub, step)
+            self._in_flight = _EventWaiter(self, self._hub, step)
             return
-        answer = self._under_way = _Answer(self, is_write=isinstance(step, Write))
+        answer = self._in_flight = _StepAnswer(self, is_write=isinstance(step, Write))
         if isinstance(step, Write):
             self._backend.propose(step.op, step.request, answer)
         else:
             reader: Any = answer
             self._backend.scan(reader, step, serializable=False, stream=False)
 
-    def came(self, value: Any) -> None:
-        """Go on with what a step came to."""
+    def step_done(self, value: Any) -> None:
+        """Resume the recipe with the result of its current step."""
         self._advance(lambda: self._recipe.send(value))
 
-    def saw(self, event: Event) -> None:
-        """Go on with an event, unless the caller's right to read it has gone meanwhile."""
+    def event_arrived(self, event: Event) -> None:
+        """Resume the recipe with a watch event, unless the caller may no longer read its key."""
         if self._backend.guard.may_still_read(self.call, event.kv.key):
-            self.came(event)
+            self.step_done(event)
         else:
-            self.failed(PERMISSION_DENIED)
+            self.step_failed(PERMISSION_DENIED)
 
-    def _make_room(self) -> None:
+    def _resume_if_writable(self) -> None:
         if self.call.writable:
             self.call.on_drain = None
-            self.came(None)
+            self.step_done(None)
 
-    def failed(self, status: Status) -> None:
-        """Go on with what a step failed for."""
+    def step_failed(self, status: Status) -> None:
+        """Resume the recipe by raising the error of its current step inside it."""
         self._advance(lambda: self._recipe.throw(EtcdError(status)))
 
 
-class _Answer:
-    """What a write or a read is answered to."""
+class _StepAnswer:
+    """Stands in for a Call, to receive the result of a recipe's write or read."""
 
-    path = b""  # no client's request, so nobody is told how long it took
+    path = b""  # not a client request, so its latency is not reported
 
-    def __init__(self, cook: RecipeRunner, *, is_write: bool) -> None:
-        self._cook = cook
+    def __init__(self, runner: RecipeRunner, *, is_write: bool) -> None:
+        self._runner = runner
         self.is_write = is_write
         self.closed = False
-        self.identity = cook.call.identity
-        self.certificate_name = cook.call.certificate_name
+        self.identity = runner.call.identity
+        self.certificate_name = runner.call.certificate_name
 
     def drop(self) -> None:
-        """Want no answer any more."""
+        """Ignore the result when it arrives."""
         self.closed = True
 
     def take_room(self, size: int) -> bool:
-        """See Call: what a recipe reads waits for no client."""
+        """Always grant buffer space: a recipe's reads are not subject to client backpressure."""
         return True
 
     def answered(self, revision: int, body: bytes) -> None:
-        """Take a write's result."""
+        """Resume the recipe with the result of a write."""
         if not self.closed:
             self.closed = True
-            self._cook.came((revision, body))
+            self._runner.step_done((revision, body))
 
     def reply(self, message: bytes) -> None:
-        """Take a read's response."""
+        """Resume the recipe with the response to a read."""
         if not self.closed:
             self.closed = True
-            self._cook.came(RangeResponse.FromString(message))
+            self._runner.step_done(RangeResponse.FromString(message))
 
     def fail(self, status: Status) -> None:
-        """Take a refusal."""
+        """Raise the step's error inside the recipe."""
         if not self.closed:
             self.closed = True
-            self._cook.failed(status)
+            self._runner.step_failed(status)
 
 
-class _Waiting:
-    """A watcher of the gateway's own; a kv.watch.Sink."""
+class _EventWaiter:
+    """The internal watcher behind a `Wait` step. Implements `kv.watch.Sink`."""
 
-    def __init__(self, cook: RecipeRunner, hub: Hub, wait: Wait) -> None:
-        self._cook = cook
+    def __init__(self, runner: RecipeRunner, hub: Hub, wait: Wait) -> None:
+        self._runner = runner
         self._hub = hub
         self._wanted = wait.wanted
         self._found: Event | None = None
@@ -216,38 +220,38 @@ class _Waiting:
         hub.add(self._watcher)
 
     def drop(self) -> None:
-        """Wait no longer."""
+        """Stop watching."""
         self._hub.remove(self._watcher)
 
     def take(self, watcher: Watcher, revision: int, events: list[bytes], size: int) -> bool:
-        """See Sink."""
+        """Remember the first event that the step is waiting for."""
         if self._found is None:
-            told = WatchResponse.FromString(b"".join(events)).events
-            self._found = next((event for event in told if self._wanted(event)), None)
+            decoded = WatchResponse.FromString(b"".join(events)).events
+            self._found = next((event for event in decoded if self._wanted(event)), None)
         return True
 
     def flush(self) -> None:
-        """See Sink."""
+        """Resume the recipe if a matching event has arrived."""
         if self._found is not None:
             self.drop()
-            self._cook.saw(self._found)
+            self._runner.event_arrived(self._found)
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
-        """See Sink."""
-        self._cook.came(None)
+        """Resume the recipe with None, because the watch's start revision is compacted."""
+        self._runner.step_done(None)
 
 
-# --- parts of recipes ---------------------------------------------------------------------------
+# --- building blocks for recipes ----------------------------------------------------------------
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    r"""Return the end of the range of all keys with a prefix; b"\0" if it has none."""
+    r"""Return the range end that covers all keys with `prefix`; b"\0" if there is no bound."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes((stem[-1] + 1,)) if stem else b"\0"
 
 
 def first_created(prefix: bytes) -> RangeRequest:
-    """Return the request for the key with a prefix that was created first."""
+    """Return a request for the key under `prefix` that has the lowest create revision."""
     return RangeRequest(
         key=prefix,
         range_end=prefix_end(prefix),
@@ -258,7 +262,7 @@ def first_created(prefix: bytes) -> RangeRequest:
 
 
 def session(lease: int, new_id: Callable[[], int]) -> Generator[Step, Any, int]:
-    """Return the caller's lease, or one of our own."""
+    """Return the caller's lease ID, or grant a new lease if the caller provided none."""
     if lease:
         return lease
     request = LeaseGrantRequest(ID=new_id(), TTL=SESSION_SECONDS)
@@ -269,9 +273,9 @@ def session(lease: int, new_id: Callable[[], int]) -> Generator[Step, Any, int]:
 def if_created(
     key: bytes, revision: int, then: list[RequestOp], otherwise: list[RequestOp]
 ) -> Generator[Step, Any, tuple[int, TxnResponse]]:
-    """Do `then` if the key was created at a revision (0: does not exist), else the other.
+    """Run a txn: `then` if `key` was created at `revision` (0: is absent), else `otherwise`.
 
-    Raises EtcdError: a caller's own key may be none.
+    Raises EtcdError if the txn is invalid, for example because the caller supplied an empty key.
     """
     request = TxnRequest(success=then, failure=otherwise)
     request.compare.add(
@@ -283,12 +287,12 @@ def if_created(
 
 
 def is_delete(event: Event) -> bool:
-    """Whether a key was deleted."""
+    """Return whether an event is a deletion."""
     return event.type == Event.DELETE
 
 
-def wait_for_turn(prefix: bytes, revision: int) -> Generator[Step, Any, None]:
-    """Wait until no key with the prefix is left that was created before a revision."""
+def wait_for_predecessors(prefix: bytes, revision: int) -> Generator[Step, Any, None]:
+    """Wait until every key under `prefix` that was created before `revision` has been deleted."""
     while True:
         response = yield RangeRequest(
             key=prefix,
@@ -303,7 +307,7 @@ def wait_for_turn(prefix: bytes, revision: int) -> Generator[Step, Any, None]:
         yield Wait(response.kvs[0].key, b"", response.header.revision, is_delete)
 
 
-def own_key(key: bytes) -> Generator[Step, Any, tuple[int, KeyValue | None]]:
-    """Return the store's revision and the pair of a key, None if it is lost."""
+def read_key(key: bytes) -> Generator[Step, Any, tuple[int, KeyValue | None]]:
+    """Read `key`; return the store's revision and the key-value pair, or None if it is gone."""
     response = yield RangeRequest(key=key)
     return response.header.revision, response.kvs[0] if response.kvs else None

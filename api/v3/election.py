@@ -1,7 +1,8 @@
-"""v3electionpb.Election: campaign for a name, proclaim as its leader, observe who leads.
+"""The v3electionpb.Election service: leader election for client applications.
 
-Candidates queue as for a lock (lock.py), and each key's value is what its owner proclaims. After
-waiting a candidate looks at its key again: a lost lease is no leadership.
+Candidates queue in the same way as for a lock (see lock.py), and the value of each candidate's key
+is the value that it proclaims. After waiting, a candidate reads its own key again, because it must
+not become the leader if its lease expired in the meantime.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Final
 
 from trouped.api.backend import Backend
 from trouped.api.v3.concurrency import (
-    ROOM,
+    WRITABLE,
     CallEndedError,
     Recipe,
     RecipeError,
@@ -20,10 +21,10 @@ from trouped.api.v3.concurrency import (
     first_created,
     if_created,
     is_delete,
-    own_key,
     prefix_end,
+    read_key,
     session,
-    wait_for_turn,
+    wait_for_predecessors,
 )
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.watch import Hub
@@ -54,10 +55,10 @@ class ElectionService:
     def __init__(self, backend: Backend, hub: Hub) -> None:
         self._backend = backend
         self._hub = hub
-        self._chance = random.SystemRandom()
+        self._random = random.SystemRandom()
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handlers, keyed by gRPC method path."""
         prefix = b"/v3electionpb.Election/"
         return {
             prefix + b"Campaign": Method.unary(self.campaign),
@@ -68,52 +69,52 @@ class ElectionService:
         }
 
     def campaign(self, call: Call, data: bytes) -> None:
-        """Answer when the caller leads, with the key that proves it."""
+        """Wait until the caller wins the election, then respond with its leader key."""
         request = parsed(CampaignRequest, call, data)
         if request is not None:
-            self._cook(call, self._campaigning(call, request))
+            self._run(call, self._campaign_recipe(call, request))
 
     def proclaim(self, call: Call, data: bytes) -> None:
-        """Set a new value as leader."""
+        """Update the value of the election's leader, without a new election."""
         request = parsed(ProclaimRequest, call, data)
         if request is None:
             return
         if request.HasField("leader"):
-            self._cook(call, self._proclaiming(call, request))
+            self._run(call, self._proclaim_recipe(call, request))
         else:
             call.finish(Code.UNKNOWN, MISSING_LEADER_KEY)
 
     def leader(self, call: Call, data: bytes) -> None:
-        """Tell who leads."""
+        """Respond with the key and value of the election's current leader."""
         request = parsed(LeaderRequest, call, data)
         if request is not None:
-            self._cook(call, self._telling(call, request))
+            self._run(call, self._leader_recipe(call, request))
 
     def observe(self, call: Call, data: bytes) -> None:
-        """Tell who leads and what it proclaims, now and whenever that changes."""
+        """Stream the key and value of the election's leader, now and whenever they change."""
         request = parsed(LeaderRequest, call, data)
         if request is not None:
-            self._cook(call, self._observing(call, request.name + b"/"))
+            self._run(call, self._observe_recipe(call, request.name + b"/"))
 
     def resign(self, call: Call, data: bytes) -> None:
-        """Give a leadership up; one that is lost already is no error."""
+        """Give up leadership of an election. It is not an error if it was already lost."""
         request = parsed(ResignRequest, call, data)
         if request is None:
             return
         if request.HasField("leader"):
-            self._cook(call, self._resigning(call, request.leader))
+            self._run(call, self._resign_recipe(call, request.leader))
         else:
             call.finish(Code.UNKNOWN, MISSING_LEADER_KEY)
 
-    def _cook(self, call: Call, recipe: Recipe) -> None:
+    def _run(self, call: Call, recipe: Recipe) -> None:
         RecipeRunner(self._backend, self._hub, call, recipe)
 
     def _new_id(self) -> int:
-        return self._chance.getrandbits(62) + 1
+        return self._random.getrandbits(62) + 1
 
     # --- recipes --------------------------------------------------------------------------------
 
-    def _campaigning(self, call: Call, request: CampaignRequest) -> Recipe:
+    def _campaign_recipe(self, call: Call, request: CampaignRequest) -> Recipe:
         lease = yield from session(request.lease, self._new_id)
         prefix = request.name + b"/"
         key = prefix + format(lease, "x").encode()
@@ -123,28 +124,28 @@ class ElectionService:
             [_put(key, request.value, lease)],
             [RequestOp(request_range=RangeRequest(key=key))],
         )
-        place = revision
+        created = revision
         try:
             if not response.succeeded:
                 before = response.responses[0].response_range.kvs[0]
-                place = before.create_revision
+                created = before.create_revision
                 if before.value != request.value:
                     put = [_put(key, request.value, lease)]
-                    _, proclaimed = yield from if_created(key, place, put, [])
+                    _, proclaimed = yield from if_created(key, created, put, [])
                     if not proclaimed.succeeded:
                         raise RecipeError(NOT_LEADER)
-            yield from wait_for_turn(prefix, place)
-            _, pair = yield from own_key(key)
+            yield from wait_for_predecessors(prefix, created)
+            _, pair = yield from read_key(key)
         except (CallEndedError, EtcdError):
-            yield from if_created(key, place, [_delete(key)], [])
+            yield from if_created(key, created, [_delete(key)], [])
             raise
-        if pair is None or pair.create_revision != place:
+        if pair is None or pair.create_revision != created:
             raise RecipeError(NOT_LEADER)
-        leader = LeaderKey(name=request.name, key=key, rev=place, lease=lease)
+        leader = LeaderKey(name=request.name, key=key, rev=created, lease=lease)
         answer = CampaignResponse(leader=leader).SerializeToString()
         call.reply(self._backend.header(revision) + answer)
 
-    def _proclaiming(self, call: Call, request: ProclaimRequest) -> Recipe:
+    def _proclaim_recipe(self, call: Call, request: ProclaimRequest) -> Recipe:
         leader = request.leader
         put = [_put(leader.key, request.value, leader.lease)]
         revision, response = yield from if_created(leader.key, leader.rev, put, [])
@@ -152,17 +153,17 @@ class ElectionService:
             raise RecipeError(NOT_LEADER)
         call.reply(self._backend.header(revision) + ProclaimResponse().SerializeToString())
 
-    def _resigning(self, call: Call, leader: LeaderKey) -> Recipe:
+    def _resign_recipe(self, call: Call, leader: LeaderKey) -> Recipe:
         revision, _ = yield from if_created(leader.key, leader.rev, [_delete(leader.key)], [])
         call.reply(self._backend.header(revision) + ResignResponse().SerializeToString())
 
-    def _telling(self, call: Call, request: LeaderRequest) -> Recipe:
+    def _leader_recipe(self, call: Call, request: LeaderRequest) -> Recipe:
         response = yield first_created(request.name + b"/")
         if not response.kvs:
             raise RecipeError(NO_LEADER)
-        call.reply(self._told(response.header.revision, response.kvs[0]))
+        call.reply(self._leader_response(response.header.revision, response.kvs[0]))
 
-    def _observing(self, call: Call, prefix: bytes) -> Recipe:
+    def _observe_recipe(self, call: Call, prefix: bytes) -> Recipe:
         while True:
             response = yield first_created(prefix)
             revision = response.header.revision
@@ -175,13 +176,13 @@ class ElectionService:
                 pair = event.kv
                 revision = pair.mod_revision
             while pair is not None:
-                yield ROOM
-                call.send(self._told(revision, pair))
+                yield WRITABLE
+                call.send(self._leader_response(revision, pair))
                 event = yield Wait(pair.key, b"", revision + 1, lambda _: True)
                 pair = None if event is None or is_delete(event) else event.kv
                 revision = 0 if pair is None else pair.mod_revision
 
-    def _told(self, revision: int, pair: KeyValue) -> bytes:
+    def _leader_response(self, revision: int, pair: KeyValue) -> bytes:
         return self._backend.header(revision) + LeaderResponse(kv=pair).SerializeToString()
 
 

@@ -1,4 +1,4 @@
-"""grpc.health.v1.Health: SERVING once the member is ready."""
+"""The grpc.health.v1.Health service, which reports SERVING once the member is ready."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ class HealthService:
 
     def __init__(self, is_ready: Callable[[], bool]) -> None:
         self._is_ready = is_ready
-        self._watchers: dict[Call, int] = {}  # the status that each was sent last
+        self._watchers: dict[Call, int] = {}  # the status last sent to each watcher
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handlers, keyed by gRPC method path."""
         prefix = b"/grpc.health.v1.Health/"
         return {
             prefix + b"Check": Method.unary(self.check),
@@ -27,23 +27,23 @@ class HealthService:
         }
 
     def check(self, call: Call, data: bytes) -> None:
-        """Answer SERVING or NOT_SERVING; another service's name is NOT_FOUND."""
+        """Respond with SERVING or NOT_SERVING, or fail with NOT_FOUND for a named service."""
         request = parsed(HealthCheckRequest, call, data)
         if request is None:
             return
         if request.service:
             call.finish(Code.NOT_FOUND, "unknown service")
         else:
-            call.reply(self._now().SerializeToString())
+            call.reply(self._current_status().SerializeToString())
 
     def list_all(self, call: Call, data: bytes) -> None:
-        """Answer the state of every service known: the whole server."""
+        """Respond with the status of every known service, which is only the whole server."""
         response = HealthListResponse()
-        response.statuses[""].CopyFrom(self._now())
+        response.statuses[""].CopyFrom(self._current_status())
         call.reply(response.SerializeToString())
 
     def watch(self, call: Call, data: bytes) -> None:
-        """Send the state now and whenever it changes."""
+        """Stream the serving status, now and whenever it changes."""
         request = parsed(HealthCheckRequest, call, data)
         if request is None:
             return
@@ -52,11 +52,11 @@ class HealthService:
             call.send(unknown.SerializeToString())
             return
         call.on_close = lambda: self._forget(call)
-        self._send(call, self._now())
+        self._send(call, self._current_status())
 
     def changed(self) -> None:
-        """Send the state to every watcher that was last sent another."""
-        state = self._now()
+        """Send the current status to every watcher that last received a different one."""
+        state = self._current_status()
         for call in [call for call, sent in self._watchers.items() if sent != state.status]:
             self._send(call, state)
 
@@ -67,7 +67,7 @@ class HealthService:
     def _forget(self, call: Call) -> None:
         self._watchers.pop(call, None)
 
-    def _now(self) -> HealthCheckResponse:
+    def _current_status(self) -> HealthCheckResponse:
         ready = self._is_ready()
         serving = HealthCheckResponse.SERVING if ready else HealthCheckResponse.NOT_SERVING
         return HealthCheckResponse(status=serving)

@@ -1,10 +1,11 @@
-"""etcdserverpb.KV: validate, then put into the log or read a view.
+"""The etcdserverpb.KV service: validates each request, then proposes it or serves it as a read.
 
-Rules, in the order they are applied:
-1. What is malformed or invalid is refused here, with etcd's error, and changes nothing.
-2. Put, DeleteRange, Compact and a Txn that writes go through the log as the client's own bytes.
-3. Range and a Txn that only reads are served from the database, linearizable unless the request
-   says serializable (for a Txn: every range in it).
+Rules, in the order in which they apply:
+1. A malformed or invalid request is rejected here with etcd's error, and changes nothing.
+2. Put, DeleteRange, Compact and a Txn that writes go through the Raft log, as the bytes that the
+   client sent.
+3. Range and a read-only Txn are served from the database. They are linearizable unless the request
+   is marked serializable (for a Txn: every range in it).
 """
 
 from __future__ import annotations
@@ -49,18 +50,18 @@ from trouped.net.grpc.frames import MALFORMED_MESSAGE, MALFORMED_REQUEST
 
 M = TypeVar("M", bound=Message)
 ROOMLESS_BYTES: Final = 1024
-"""An answer this small is sent whether the client reads or not: requests cost it as much."""
+"""Responses up to this size ignore backpressure: the client's requests cost it just as much."""
 NO_CUSTOM_SORT = "RangeStream does not support custom sort orders"
 NO_FILTERS = "RangeStream does not support revision filters"
 
 
 def parsed(message_type: type[M], call: Call, data: bytes) -> M | None:
-    """Parse a request; a malformed one is answered as grpc-go does and None is returned."""
+    """Parse a request. If it is malformed, fail the call as grpc-go does and return None."""
     try:
         return message_type.FromString(data)
     except DecodeError as error:
         if message_type is TxnRequest and "MaxDepth" in str(error):
-            call.fail(TOO_MANY_OPS)  # nested more than 50 deep; etcd says this at --max-txn-ops
+            call.fail(TOO_MANY_OPS)  # over 50 levels deep; etcd's error at --max-txn-ops
             return None
         text = MALFORMED_REQUEST if call.method.is_unary else MALFORMED_MESSAGE
         call.finish(Code.INTERNAL, text)
@@ -72,13 +73,13 @@ class KvService:
 
     def __init__(self, backend: Backend, *, max_txn_ops: int, max_request_bytes: int) -> None:
         self._backend = backend
-        self._guard = backend.guard
+        self._authenticator = backend.guard
         self._status = backend.status()
         self._max_txn_ops = max_txn_ops
         self._max_request_bytes = max_request_bytes
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handlers, keyed by gRPC method path."""
         prefix = b"/etcdserverpb.KV/"
         return {
             prefix + b"Range": Method.unary(self.range),
@@ -105,7 +106,7 @@ class KvService:
 
     def range(self, call: Call, data: bytes) -> None:
         """Read a key or a range."""
-        request = self._checked(RangeRequest, call, data, check_range_request)
+        request = self._parse_and_check(RangeRequest, call, data, check_range_request)
         if request is None:
             return
         if not request.serializable and self._status.is_learner:
@@ -115,14 +116,15 @@ class KvService:
             self._backend.scan(call, request, serializable=request.serializable, stream=False)
             return
 
-        guard = self._guard
+        guard = self._authenticator
 
         def serve(view: Any, call: Call) -> None:
             if guard.on and (request.range_end or not guard.may_read(call, request.key)):
                 check_range(guard.state, guard.caller(call, view), request)
             body = view.range(request)
             if len(body) > ROOMLESS_BYTES and not call.take_room(len(body)):
-                # Once more, when the client has read: no later view is staler than this one.
+                # Repeat the read once the client has caught up. It can be serializable, because no
+                # later view is older than this one.
                 self._backend.scan(call, request, serializable=True, stream=False)
                 return
             call.reply(self._backend.header(view.revision) + body)
@@ -134,17 +136,17 @@ class KvService:
             short = len(body) <= ROOMLESS_BYTES
             return self._backend.header(view.revision) + body if short else None
 
-        # A range may take longer than the waiting that is saved.
-        ahead = None if request.range_end else found
-        self._backend.read(call, serve, serializable=request.serializable, found=ahead)
+        # Read only single keys speculatively: a range could take longer than the wait it saves.
+        speculative = None if request.range_end else found
+        self._backend.read(call, serve, serializable=request.serializable, found=speculative)
 
     def range_stream(self, call: Call, data: bytes) -> None:
-        """Read a range in pieces of one revision; what comes is what `range` would answer.
+        """Stream a range in chunks, all at one revision. Together they equal `range`'s response.
 
-        With a sort target and no order etcd sorts each piece by itself, and so repeats and loses
-        keys of more than ten.
+        This differs from etcd if the request has a sort target but no sort order. etcd then sorts
+        each chunk separately, so it repeats and loses keys when there are more than ten.
         """
-        request = self._checked(RangeRequest, call, data, check_range_request)
+        request = self._parse_and_check(RangeRequest, call, data, check_range_request)
         if request is None:
             return
         if not is_in_key_order(request):
@@ -156,17 +158,17 @@ class KvService:
 
     def delete_range(self, call: Call, data: bytes) -> None:
         """Delete a key or a range."""
-        request = self._checked(DeleteRangeRequest, call, data, check_delete_request)
+        request = self._parse_and_check(DeleteRangeRequest, call, data, check_delete_request)
         if request is not None:
             self._write(call, Op.DELETE_RANGE, data)
 
     def txn(self, call: Call, data: bytes) -> None:
-        """Compare, then do one of two branches, at one revision."""
+        """Evaluate the comparisons and execute one of the two branches, atomically."""
 
         def check(request: TxnRequest) -> None:
             check_txn_request(request, self._max_txn_ops)
 
-        request = self._checked(TxnRequest, call, data, check)
+        request = self._parse_and_check(TxnRequest, call, data, check)
         if request is None:
             return
         if not is_read_only(request):
@@ -182,7 +184,7 @@ class KvService:
             self._backend.scan_txn(call, request, serializable=serializable)
             return
 
-        guard = self._guard
+        guard = self._authenticator
 
         def serve(view: Any, call: Call) -> None:
             if guard.on:
@@ -196,8 +198,8 @@ class KvService:
         self._backend.read(call, serve, serializable=serializable)
 
     def compact(self, call: Call, data: bytes) -> None:
-        """Forget history below a revision; with `physical`, answer when it is gone from disk."""
-        request = self._checked(CompactionRequest, call, data, check_compact_request)
+        """Discard history before a revision. With `physical`, respond once it is pruned on disk."""
+        request = self._parse_and_check(CompactionRequest, call, data, check_compact_request)
         if request is None:
             return
         answer = _PhysicalCompaction(self._backend, call, request) if request.physical else call
@@ -209,7 +211,7 @@ class KvService:
         else:
             self._backend.propose(op, data, call)
 
-    def _checked(
+    def _parse_and_check(
         self, message_type: type[M], call: Call, data: bytes, check: Callable[[M], None]
     ) -> M | None:
         request = parsed(message_type, call, data)
@@ -224,16 +226,17 @@ class KvService:
 
 
 def check_space(view: Any) -> None:
-    """Refuse to put anything while the NOSPACE alarm is raised."""
+    """Raise etcd's "database space exceeded" error while the NOSPACE alarm is active."""
     if any(kind == AlarmType.NOSPACE for _, kind in view.alarms()):
         raise EtcdError(NO_SPACE)
 
 
 def refused(backend: Backend, call: Call, status: Status) -> None:
-    """Answer a call whose request the log has refused.
+    """Fail a call whose proposal the state machine has rejected.
 
-    Of several faults of a txn etcd names the first one's. Nothing has changed, so whatever refuses
-    the txn a moment later is as true an answer.
+    If a txn has several errors, etcd reports the first, so the txn is checked again against a read
+    view. The rejected txn changed nothing, so an error found in this slightly later state is
+    equally valid.
     """
     request = call.context
     if not isinstance(request, TxnRequest) or status not in CHECKS:
@@ -248,7 +251,7 @@ def refused(backend: Backend, call: Call, status: Status) -> None:
 
 
 class _PhysicalCompaction:
-    """Answers a Compact when the pruning has reached its revision."""
+    """Delays the response to a physical Compact until pruning has reached its revision."""
 
     def __init__(self, backend: Backend, call: Call, request: CompactionRequest) -> None:
         self._backend = backend
@@ -260,11 +263,11 @@ class _PhysicalCompaction:
         return self._call.closed
 
     def fail(self, status: Any) -> None:
-        """Refuse the call."""
+        """Fail the call."""
         self._call.fail(status)
 
     def answered(self, revision: int, body: bytes) -> None:
-        """The compaction is logged; wait for the disk."""
+        """Wait for pruning, now that the compaction has been applied."""
 
         def done() -> None:
             self._call.reply(self._backend.header(revision) + body)

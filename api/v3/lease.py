@@ -1,14 +1,18 @@
-"""etcdserverpb.Lease: grants and revocations go into the log, clocks are the lessor's to tell.
+"""The etcdserverpb.Lease service.
 
-Rules (etcd's v3rpc/lease.go and v3_server.go):
-1. A grant's id and its least TTL are settled here, before it is logged, so that every member comes
-   to the same.
-2. Keep-alives of a stream are answered in their order; an unknown lease has TTL 0. The header is
-   made before the lessor is asked: its revision is never later than the renewal.
-3. TimeToLive of an unknown lease is -1, no error. Keys and granted TTL are read from the database,
-   what is left is asked of the leader's lessor. Keys are read last: they may be many.
-4. What may be long is read when the client has room for it: one that does not read has little
-   kept ready for it.
+Grants and revocations go through the Raft log. Keep-alives and remaining TTLs are handled by the
+leader's lessor.
+
+Rules (from etcd's v3rpc/lease.go and v3_server.go):
+1. A grant's lease ID and minimum TTL are fixed here, before it is proposed, so that every member
+   applies the same values.
+2. The keep-alives of a stream are answered in order, and an unknown lease gets TTL 0. The response
+   header is built before the lessor is asked, so its revision is never later than the renewal.
+3. TimeToLive returns -1 for an unknown lease, not an error. The keys and the granted TTL come from
+   the database, and the remaining TTL from the leader's lessor. Keys are read last, because there
+   may be many.
+4. A response that may be large is built only when the client's send buffer has space, so a client
+   that stops reading uses little memory.
 """
 
 from __future__ import annotations
@@ -43,16 +47,16 @@ from trouped.net.grpc.call import PREFIX
 from trouped.net.grpc.connection import Call, Method
 from trouped.net.grpc.frames import MALFORMED_MESSAGE
 
-ASKED_MAX: Final = 4096
-"""Keep-alives of one stream that are asked for at once."""
+IN_FLIGHT_MAX: Final = 4096
+"""The maximum number of keep-alives that one stream has in flight to the lessor."""
 QUEUED_MAX: Final = 65_536
-"""Keep-alives of one stream that wait; a stream that has more is ended."""
+"""The maximum number of keep-alives that one stream may queue. Beyond it, the stream fails."""
 
 RENEW, REMAINING = 1, 2  # actors.messages.LeaseKind
 
 
 def min_ttl_seconds(heartbeat_interval_ms: int, election_timeout_ms: int) -> int:
-    """Return the least TTL in seconds: one and a half election timeouts, rounded up."""
+    """Return the minimum lease TTL in seconds: 1.5 election timeouts, rounded up."""
     ticks = election_timeout_ms // heartbeat_interval_ms
     return -(-(3 * ticks // 2 * heartbeat_interval_ms) // 1000)
 
@@ -61,13 +65,13 @@ class LeaseService:
     """The methods of etcdserverpb.Lease."""
 
     def __init__(self, backend: Backend, *, min_ttl: int) -> None:
-        """`min_ttl` in seconds: grants get no less."""
+        """A grant with a TTL below `min_ttl` seconds is raised to that value."""
         self._backend = backend
         self._min_ttl = min_ttl
-        self._chance = random.SystemRandom()
+        self._random = random.SystemRandom()
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handlers, keyed by gRPC method path."""
         prefix = b"/etcdserverpb.Lease/"
         return {
             prefix + b"LeaseGrant": Method.unary(self.grant),
@@ -78,10 +82,10 @@ class LeaseService:
         }
 
     def grant(self, call: Call, data: bytes) -> None:
-        """Grant a lease, under an id of ours if none is given."""
+        """Grant a lease, with a random ID if the request has none."""
         request = parsed(LeaseGrantRequest, call, data)
         if request is not None:
-            self._for_users(call, partial(self._grant, call, request))
+            self._require_user(call, partial(self._grant, call, request))
 
     def _grant(self, call: Call, request: LeaseGrantRequest) -> None:
         try:
@@ -90,29 +94,29 @@ class LeaseService:
             call.fail(error.status)
             return
         while not request.ID:
-            request.ID = self._chance.getrandbits(63)
+            request.ID = self._random.getrandbits(63)
         request.TTL = max(request.TTL, self._min_ttl)
         self._backend.propose(Op.LEASE_GRANT, request.SerializeToString(), call)
 
     def revoke(self, call: Call, data: bytes) -> None:
         """Revoke a lease, deleting its keys."""
         if parsed(LeaseRevokeRequest, call, data) is not None:
-            self._for_users(call, partial(self._backend.propose, Op.LEASE_REVOKE, data, call))
+            self._require_user(call, partial(self._backend.propose, Op.LEASE_REVOKE, data, call))
 
-    def _for_users(self, call: Call, go_on: Callable[[], None]) -> None:
-        """Go on if a user asks, as of what this member has applied.
+    def _require_user(self, call: Call, proceed: Callable[[], None]) -> None:
+        """Call `proceed` if authentication is disabled or this member knows the caller's user.
 
-        The log would take a token's word for it that there was such a user: without keys there is
-        no permission to look at.
+        The state machine would trust the user name in the token, because a lease without keys gives
+        it no permission to check.
         """
         guard = self._backend.guard
         if not guard.on:
-            go_on()
+            proceed()
             return
 
         def serve(view: Any, call: Call) -> None:
             guard.check_known(call, view)
-            self._backend.soon(guarded(call, go_on))
+            self._backend.soon(guarded(call, proceed))
 
         self._backend.read(call, serve, serializable=True)
 
@@ -121,7 +125,7 @@ class LeaseService:
         return KeepAlives(self._backend, call)
 
     def time_to_live(self, call: Call, data: bytes) -> None:
-        """Tell what is left of a lease, and its keys."""
+        """Respond with a lease's remaining TTL and, if requested, its keys."""
         request = parsed(LeaseTimeToLiveRequest, call, data)
         if request is None:
             return
@@ -143,16 +147,16 @@ class LeaseService:
         self._backend.read(call, serve, serializable=False)
 
     def leases(self, call: Call, data: bytes) -> None:
-        """List this member's leases: a leader's by what they have left, else as they were granted.
+        """List the leases: by remaining TTL on the leader, and in grant order on other members.
 
-        As in etcd no quorum is asked.
+        As in etcd, this is a local read that needs no quorum.
         """
         if parsed(LeaseLeasesRequest, call, data) is None:
             return
 
         def serve(view: Any, call: Call) -> None:
             self._backend.guard.check_keys(call, view, view.leased_keys)
-            if _waits_for_room(self._backend, call, serve):
+            if _defer_if_buffer_full(self._backend, call, serve):
                 return
             response = LeaseLeasesResponse()
             expiries = self._backend.lease_expiries()
@@ -163,10 +167,10 @@ class LeaseService:
         self._backend.read(call, serve, serializable=True)
 
 
-def _waits_for_room(backend: Backend, call: Call, serve: Callable[[Any, Call], None]) -> bool:
-    """Whether a read has to wait for its client; when that has read, it is served anew.
+def _defer_if_buffer_full(backend: Backend, call: Call, serve: Callable[[Any, Call], None]) -> bool:
+    """Return True, and run `serve` again later, if the client's send buffer is full.
 
-    Then from any view: no later one is staler than the one it waited with.
+    The repeated read is serializable, because no later view is older than the current one.
     """
     if call.take_room(0):
         return False
@@ -185,7 +189,7 @@ def _reply(call: Call, answer: bytes) -> None:
 
 
 class _TimeToLive:
-    """Answers a TimeToLive with what the lessor tells."""
+    """Completes a TimeToLive call once the lessor reports the remaining TTL. A `LeaseAnswer`."""
 
     def __init__(
         self,
@@ -207,9 +211,9 @@ class _TimeToLive:
         return self._call.closed
 
     def told(self, token: Any, seconds: int) -> None:
-        """See LeaseAnswer; a lease that has gone meanwhile never was."""
+        """Handle the lessor's response. A lease that is gone by now is reported as unknown."""
         if seconds < 0:
-            self._answer_gone(self._revision)
+            self._answer_not_found(self._revision)
             return
         self._response.TTL = seconds
         if self._keys:
@@ -220,29 +224,29 @@ class _TimeToLive:
     def _serve_keys(self, view: Any, call: Call) -> None:
         response = self._response
         if view.lease(response.ID) is None:
-            self._answer_gone(view.revision)
-        elif not _waits_for_room(self._backend, call, self._serve_keys):
+            self._answer_not_found(view.revision)
+        elif not _defer_if_buffer_full(self._backend, call, self._serve_keys):
             keys = view.lease_keys(response.ID)
             self._backend.guard.check_keys(call, view, lambda: keys)
             response.keys.extend(keys)
             self._answer(view.revision, response)
 
-    def _answer_gone(self, revision: int) -> None:
+    def _answer_not_found(self, revision: int) -> None:
         self._answer(revision, LeaseTimeToLiveResponse(ID=self._response.ID, TTL=-1))
 
     def _answer(self, revision: int, response: LeaseTimeToLiveResponse) -> None:
         _reply(self._call, self._backend.header(revision) + response.SerializeToString())
 
     def refused(self, token: Any, status: Status) -> None:
-        """See LeaseAnswer."""
+        """Fail the call, because the lessor could not be asked or did not respond."""
         self._call.fail(status)
 
     def settle(self) -> None:
-        """See LeaseAnswer."""
+        """Do nothing: the call has only one response, so there is no batch to flush."""
 
 
 class _Renewal:
-    """One keep-alive on its way: `seconds` is None until it is answered."""
+    """A keep-alive in flight. `seconds` is the lease's new TTL, or None until it is known."""
 
     __slots__ = ("header", "lease", "seconds")
 
@@ -252,8 +256,8 @@ class _Renewal:
         self.seconds: int | None = None
 
 
-class _Permission:
-    """Waits for a view that says whether a lease may be renewed, as a call does."""
+class _PermissionCheck:
+    """Stands in for a Call while a keep-alive waits for the read view that authorises it."""
 
     def __init__(self, stream: KeepAlives, renewal: _Renewal) -> None:
         self._stream = stream
@@ -268,77 +272,79 @@ class _Permission:
 
 
 class KeepAlives:
-    """One stream. Answers leave in the order of the requests, all that are ready as one piece."""
+    """One LeaseKeepAlive stream. Responses are sent in request order, batched into one write."""
 
     def __init__(self, backend: Backend, call: Call) -> None:
         self._backend = backend
         self._call = call
-        self._asked: deque[_Renewal] = deque()
+        self._in_flight: deque[_Renewal] = deque()
         self._queued: deque[int] = deque()
         self._half_closed = False
 
     @property
     def closed(self) -> bool:
-        """Whether nobody waits for answers any more."""
+        """Whether the stream has ended, so that responses are no longer wanted."""
         return self._call.closed
 
     def on_message(self, message: bytes) -> None:
-        """Take one keep-alive."""
+        """Handle one keep-alive request."""
         try:
             lease = LeaseKeepAliveRequest.FromString(message).ID
         except DecodeError:
             self._call.finish(Code.INTERNAL, MALFORMED_MESSAGE)
             return
-        if len(self._asked) < ASKED_MAX and not self._queued:
-            self._ask(lease)
+        if len(self._in_flight) < IN_FLIGHT_MAX and not self._queued:
+            self._renew(lease)
         elif len(self._queued) < QUEUED_MAX:
             self._queued.append(lease)
         else:
             self._call.fail(REQUEST_TOO_MANY_REQUESTS)
 
-    def _ask(self, lease: int) -> None:
+    def _renew(self, lease: int) -> None:
         backend = self._backend
         status = backend.status()
         renewal = _Renewal(backend.header(status.revision), lease)
-        self._asked.append(renewal)
+        self._in_flight.append(renewal)
         if backend.guard.on or status.asks_for_users:
-            backend.read(cast(Call, _Permission(self, renewal)), self._check, serializable=True)
+            backend.read(
+                cast(Call, _PermissionCheck(self, renewal)), self._check, serializable=True
+            )
         else:
             backend.ask_lessor(RENEW, lease, self, renewal)
 
-    def _check(self, view: Any, asked: Any) -> None:
-        """Renew a lease for who may write all of its keys."""
-        guard, lease = self._backend.guard, asked.renewal.lease
+    def _check(self, view: Any, pending: Any) -> None:
+        """Renew the lease if the caller may write all of its keys. Raises EtcdError otherwise."""
+        guard, lease = self._backend.guard, pending.renewal.lease
         guard.check_known(self._call, view)
         if guard.on:
             check_lease(guard.state, guard.caller(self._call, view), lease, view.lease_key)
-        self._backend.ask_lessor(RENEW, lease, self, asked.renewal)
+        self._backend.ask_lessor(RENEW, lease, self, pending.renewal)
 
     def told(self, token: _Renewal, seconds: int) -> None:
-        """See LeaseAnswer: an unknown lease has TTL 0."""
+        """Record the lessor's response to a keep-alive. An unknown lease gets TTL 0."""
         token.seconds = max(0, seconds)
 
     def refused(self, token: _Renewal, status: Status) -> None:
-        """See LeaseAnswer: one that fails ends the stream."""
+        """Send the responses that are ready, then fail the stream, because a keep-alive failed."""
         self._send_ready()
         self._call.fail(status)
 
     def settle(self) -> None:
-        """Send what is ready, ask what has waited."""
+        """Send the responses that are ready, and pass queued keep-alives to the lessor."""
         if self._call.closed:
             return
         self._send_ready()
         if not self._call.writable:
             return
-        while self._queued and len(self._asked) < ASKED_MAX:
-            self._ask(self._queued.popleft())
+        while self._queued and len(self._in_flight) < IN_FLIGHT_MAX:
+            self._renew(self._queued.popleft())
         self._end_if_done()
 
     def _send_ready(self) -> None:
-        asked = self._asked
+        pending = self._in_flight
         pieces: list[bytes] = []
-        while asked and asked[0].seconds is not None:
-            renewal = asked.popleft()
+        while pending and pending[0].seconds is not None:
+            renewal = pending.popleft()
             body = LeaseKeepAliveResponse(ID=renewal.lease, TTL=renewal.seconds)
             message = renewal.header + body.SerializeToString()
             pieces += (PREFIX.pack(0, len(message)), message)
@@ -346,19 +352,19 @@ class KeepAlives:
             self._call.send_framed(b"".join(pieces), len(pieces) // 2)
 
     def _end_if_done(self) -> None:
-        if self._half_closed and not self._asked and not self._queued:
+        if self._half_closed and not self._in_flight and not self._queued:
             self._call.finish()
 
     def on_half_close(self) -> None:
-        """The client sends no more: the stream ends with the last answer."""
+        """End the stream after the last response, because the client has finished sending."""
         self._half_closed = True
         self._end_if_done()
 
     def on_cancel(self) -> None:
-        """The call has ended; what is on its way is passed over."""
-        self._asked.clear()
+        """Drop all pending keep-alives, because the call has ended."""
+        self._in_flight.clear()
         self._queued.clear()
 
     def on_drain(self) -> None:
-        """The client reads again."""
+        """Resume sending, because the client has read the buffered responses."""
         self.settle()

@@ -1,7 +1,8 @@
-"""v3lockpb.Lock: a mutex whose holders queue by the revision their keys were created at.
+"""The v3lockpb.Lock service: a distributed mutex whose waiters queue by create revision.
 
-A key under the lock's name, attached to a lease, is a place in the queue; whoever's key is the
-oldest holds the lock. After waiting the own key is looked at again: its lease may have ended.
+Each contender creates a key under the lock's name and attaches it to a lease. The contender with
+the oldest key holds the lock. After waiting, a contender reads its own key again, because its lease
+may have expired in the meantime.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from trouped.api.v3.concurrency import (
     Write,
     first_created,
     if_created,
-    own_key,
+    read_key,
     session,
-    wait_for_turn,
+    wait_for_predecessors,
 )
 from trouped.api.v3.kv import parsed
 from trouped.api.v3.watch import Hub
@@ -39,10 +40,10 @@ class LockService:
     def __init__(self, backend: Backend, hub: Hub) -> None:
         self._backend = backend
         self._hub = hub
-        self._chance = random.SystemRandom()
+        self._random = random.SystemRandom()
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handlers, keyed by gRPC method path."""
         prefix = b"/v3lockpb.Lock/"
         return {
             prefix + b"Lock": Method.unary(self.lock),
@@ -50,21 +51,21 @@ class LockService:
         }
 
     def lock(self, call: Call, data: bytes) -> None:
-        """Answer when the lock is held, with the key that holds it."""
+        """Wait until the caller holds the lock, then respond with the key that represents it."""
         request = parsed(LockRequest, call, data)
         if request is not None:
-            RecipeRunner(self._backend, self._hub, call, self._locking(call, request))
+            RecipeRunner(self._backend, self._hub, call, self._lock_recipe(call, request))
 
     def unlock(self, call: Call, data: bytes) -> None:
         """Delete a key that holds, or waits for, a lock."""
         request = parsed(UnlockRequest, call, data)
         if request is not None:
-            RecipeRunner(self._backend, self._hub, call, self._unlocking(call, request))
+            RecipeRunner(self._backend, self._hub, call, self._unlock_recipe(call, request))
 
     def _new_id(self) -> int:
-        return self._chance.getrandbits(62) + 1
+        return self._random.getrandbits(62) + 1
 
-    def _locking(self, call: Call, request: LockRequest) -> Recipe:
+    def _lock_recipe(self, call: Call, request: LockRequest) -> Recipe:
         lease = yield from session(request.lease, self._new_id)
         prefix = request.name + b"/"
         key = prefix + format(lease, "x").encode()
@@ -75,26 +76,26 @@ class LockService:
             [RequestOp(request_put=PutRequest(key=key, lease=lease)), owner],
             [RequestOp(request_range=RangeRequest(key=key)), owner],
         )
-        place = revision
+        created = revision
         if not response.succeeded:
-            place = response.responses[0].response_range.kvs[0].create_revision
+            created = response.responses[0].response_range.kvs[0].create_revision
         first = response.responses[1].response_range.kvs
-        if first and first[0].create_revision != place:
+        if first and first[0].create_revision != created:
             try:
-                yield from wait_for_turn(prefix, place)
-                revision, pair = yield from own_key(key)
+                yield from wait_for_predecessors(prefix, created)
+                revision, pair = yield from read_key(key)
             except (CallEndedError, EtcdError):
                 yield Write(Op.DELETE_RANGE, DeleteRangeRequest(key=key).SerializeToString())
                 raise
             if pair is None:
                 raise RecipeError(SESSION_EXPIRED)
-        elif call.closed and response.succeeded:  # nobody would ever unlock it
+        elif call.closed and response.succeeded:  # the caller is gone and would never unlock
             yield Write(Op.DELETE_RANGE, DeleteRangeRequest(key=key).SerializeToString())
             return
         answer = LockResponse(key=key).SerializeToString()
         call.reply(self._backend.header(revision) + answer)
 
-    def _unlocking(self, call: Call, request: UnlockRequest) -> Recipe:
+    def _unlock_recipe(self, call: Call, request: UnlockRequest) -> Recipe:
         if not request.key:
             raise EtcdError(EMPTY_KEY)
         delete = DeleteRangeRequest(key=request.key)

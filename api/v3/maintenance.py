@@ -1,4 +1,4 @@
-"""etcdserverpb.Maintenance: what a member tells of itself, alarms, and who is to lead."""
+"""The etcdserverpb.Maintenance service: status, alarms, hashes, backups and leader transfer."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ from trouped.kv.version import VERSION, downgrade_target
 from trouped.net.containment import guarded
 from trouped.net.grpc.connection import Call, Method
 
-ABLE_RELEASE: Final = 2
-"""Members of this release and later can carry out a downgrade (kv.version.RELEASE)."""
-OLD_MEMBERS: Final = "trouped: a member of an older release could not carry this out; upgrade it"
+DOWNGRADE_RELEASE: Final = 2
+"""The first `kv.version.RELEASE` whose members can apply a downgrade request."""
+OLD_MEMBERS: Final = "trouped: a member of an older release cannot apply this request; upgrade it"
 
 
 def alarm_name(alarm: int) -> str:
-    """Return what Go prints of an alarm: its number if it has no name."""
+    """Return an alarm type as Go prints it: its name, or its number if it has no name."""
     return AlarmType.Name(alarm) if alarm in AlarmType.values() else str(alarm)
 
 
@@ -57,7 +57,7 @@ class MaintenanceService:
         self._backend = backend
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handlers, keyed by gRPC method path."""
         prefix = b"/etcdserverpb.Maintenance/"
         return {
             prefix + b"Status": Method.unary(self.status),
@@ -71,7 +71,7 @@ class MaintenanceService:
         }
 
     def status(self, call: Call, data: bytes) -> None:
-        """Tell version, size, leader and indexes; served without asking anyone."""
+        """Respond with this member's version, database size, leader and indexes (a local read)."""
         if parsed(StatusRequest, call, data) is None:
             return
         status = self._backend.fresh_status()
@@ -93,8 +93,8 @@ class MaintenanceService:
             if not status.leader:
                 response.errors.append(NO_LEADER.text)
             for member_id, alarm in view.alarms():
-                whose = f"memberID:{member_id} " if member_id else ""
-                response.errors.append(f"{whose}alarm:{alarm_name(alarm)}")
+                member_text = f"memberID:{member_id} " if member_id else ""
+                response.errors.append(f"{member_text}alarm:{alarm_name(alarm)}")
             target = view.downgrade()
             response.downgradeInfo.enabled = bool(target)
             response.downgradeInfo.targetVersion = target
@@ -103,7 +103,7 @@ class MaintenanceService:
         self._backend.read(call, serve, serializable=True)
 
     def alarm(self, call: Call, data: bytes) -> None:
-        """List the alarms, from a fresh view; raise or clear one, through the log."""
+        """List alarms with a linearizable read, or raise or clear one through the Raft log."""
         request = parsed(AlarmRequest, call, data)
         if request is None:
             return
@@ -116,14 +116,17 @@ class MaintenanceService:
             self._backend.guard.check_known(call, view)
             response = AlarmResponse()
             for member_id, alarm in view.alarms():
-                if request.alarm in (0, alarm):  # whose they are is not asked, as by etcd
+                if request.alarm in (0, alarm):  # as in etcd, the member ID is not a filter
                     response.alarms.add(memberID=member_id, alarm=alarm)
             call.reply(self._backend.header(view.revision) + response.SerializeToString())
 
         self._backend.read(call, serve, serializable=False)
 
     def hash(self, call: Call, data: bytes) -> None:
-        """Hash the whole state; members that have applied the same agree. Not etcd's value."""
+        """Hash all replicated state.
+
+        Members at the same applied index return the same hash. The value differs from etcd's.
+        """
         if parsed(HashRequest, call, data) is None:
             return
 
@@ -134,14 +137,14 @@ class MaintenanceService:
         self._backend.hash_state(call, finished)
 
     def defragment(self, call: Call, data: bytes) -> None:
-        """Give free space of this member's database back to the file system."""
+        """Return the free space in this member's database to the file system."""
         if parsed(DefragmentRequest, call, data) is not None:
             self._backend.defragment(call)
 
     def downgrade(self, call: Call, data: bytes) -> None:
-        """Judge, begin or cancel a downgrade of the cluster's version; files don't change by it.
+        """Validate, enable or cancel a downgrade of the cluster version. No file format changes.
 
-        etcd too says that a cancellation in vain was one.
+        As in etcd, cancelling succeeds even if no downgrade is in progress.
         """
         request = parsed(DowngradeRequest, call, data)
         if request is None:
@@ -157,21 +160,21 @@ class MaintenanceService:
             except ValueError:
                 call.fail(WRONG_DOWNGRADE_VERSION_FORMAT)
                 return
-        old_members = 0 < self._backend.status().lowest_release <= ABLE_RELEASE
+        old_members = 0 < self._backend.status().lowest_release <= DOWNGRADE_RELEASE
 
         def serve(view: Any, call: Call) -> None:
             version = view.cluster_version()
             if version is None:
                 raise EtcdError(CLUSTER_VERSION_UNAVAILABLE)
             major, minor = downgrade_target(version)
-            under_way = view.downgrade()
+            in_progress = view.downgrade()
             if target is not None:
                 if target != (major, minor - 1):
                     raise EtcdError(INVALID_DOWNGRADE_TARGET_VERSION)
-                if under_way:
+                if in_progress:
                     raise EtcdError(DOWNGRADE_IN_PROCESS)
-            if action == DowngradeRequest.ENABLE or (target is None and under_way):
-                if old_members or view.release() < ABLE_RELEASE:
+            if action == DowngradeRequest.ENABLE or (target is None and in_progress):
+                if old_members or view.release() < DOWNGRADE_RELEASE:
                     call.finish(Code.FAILED_PRECONDITION, OLD_MEMBERS)
                     return
                 wanted = f"{major}.{minor - 1}.0".encode() if target else b""
@@ -183,7 +186,10 @@ class MaintenanceService:
         self._backend.read(call, serve, serializable=action == DowngradeRequest.CANCEL)
 
     def hash_kv(self, call: Call, data: bytes) -> None:
-        """Hash the history up to a revision; equal over members and over a compaction there."""
+        """Hash the MVCC history up to a revision.
+
+        The hash is the same on all members, and before and after a compaction at that revision.
+        """
         request = parsed(HashKVRequest, call, data)
         if request is None:
             return
@@ -202,7 +208,7 @@ class MaintenanceService:
             self._backend.snapshot(call)
 
     def move_leader(self, call: Call, data: bytes) -> None:
-        """Have this member, which leads, hand leadership to a voter."""
+        """Transfer leadership to another voter. This member must be the leader."""
         request = parsed(MoveLeaderRequest, call, data)
         if request is None:
             return

@@ -1,7 +1,7 @@
-"""Refuses malformed KV requests, in the order etcd finds their faults (v3rpc/key.go).
+"""Validates KV requests, checking for errors in the same order as etcd (v3rpc/key.go).
 
-Messages come in parsed; an EtcdError is the answer, None means the request may go on. What needs
-the store (permissions, missing keys, quota) is not decided here.
+Each check takes a parsed message and raises EtcdError if it is invalid. Checks that need the store
+(permissions, missing keys, quota) are made elsewhere.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _SORT_TARGETS: Final = frozenset(RangeRequest.SortTarget.values())
 
 
 def check_range_request(request: RangeRequest) -> None:
-    """Refuse an empty key, then a sort order or target that does not exist."""
+    """Reject a Range with an empty key, or with an unknown sort order or sort target."""
     if not request.key:
         raise EtcdError(EMPTY_KEY)
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
@@ -45,7 +45,7 @@ def check_range_request(request: RangeRequest) -> None:
 
 
 def check_put_request(request: PutRequest) -> None:
-    """Refuse an empty key, a value or a lease that is to be ignored."""
+    """Reject a Put with an empty key, or with a value or lease that it also asks to ignore."""
     if not request.key:
         raise EtcdError(EMPTY_KEY)
     if request.ignore_value and request.value:
@@ -55,28 +55,29 @@ def check_put_request(request: PutRequest) -> None:
 
 
 def check_delete_request(request: DeleteRangeRequest) -> None:
-    """Refuse an empty key."""
+    """Reject a DeleteRange with an empty key."""
     if not request.key:
         raise EtcdError(EMPTY_KEY)
 
 
 def check_lease_grant_request(request: LeaseGrantRequest) -> None:
-    """Refuse a TTL that is too large; a small or negative one becomes the least one."""
+    """Reject a TTL that is too large. A small or negative TTL is raised to the minimum later."""
     if request.TTL > TTL_MAX:
         raise EtcdError(LEASE_TTL_TOO_LARGE)
 
 
 def check_compact_request(request: CompactionRequest) -> None:
-    """Refuse nothing: which revisions can be compacted is the store's to say."""
+    """Accept every Compact: only the store can decide whether its revision is valid."""
 
 
 def check_txn_request(request: TxnRequest, max_ops: int) -> None:
-    """Refuse too many operations, faults of single ones, then keys changed twice.
+    """Reject a Txn with too many operations, an invalid operation, or a key written twice.
 
-    A nested transaction may use what its parents' longest lists left of `max_ops`.
+    The checks run in that order. Each level of nesting uses up as much of `max_ops` as its longest
+    list, and a nested transaction may use the remainder.
     """
     _check_budget(request, max_ops)
-    # Only a request within its budget is looked at for overlaps: their number is bounded then.
+    # Check for overlaps only now, when the number of operations is known to be bounded.
     _check_overlaps(request.success)
     _check_overlaps(request.failure)
 
@@ -117,7 +118,7 @@ class _Intervals:
         self._ends: list[bytes] = []
 
     def add(self, begin: bytes, end: bytes) -> None:
-        """Add [begin, end); one that ends before it begins holds nothing."""
+        """Add the interval [begin, end). It is empty if `end` is not greater than `begin`."""
         if end <= begin:
             return
         begins, ends = self._begins, self._ends
@@ -142,19 +143,21 @@ class _Intervals:
 
 
 def _deleted(request: DeleteRangeRequest) -> tuple[bytes, bytes]:
-    """Return the interval of a delete as etcd's check sees it.
+    """Return the key interval of a delete, as etcd's overlap check sees it.
 
-    It takes a range end of one zero byte ("from key on") for an ordinary key, below every other:
-    such a delete overlaps with nothing. Clients can see that, so it is kept.
+    etcd treats a range end of one zero byte (meaning "all keys from `key` on") as an ordinary key
+    that sorts before all others, so such a delete overlaps nothing. Clients can observe this, so
+    trouped does the same.
     """
     key, range_end = request.key, request.range_end
     return key, range_end or key + b"\0"
 
 
 def _check_overlaps(operations: Sequence[RequestOp]) -> tuple[set[bytes], _Intervals]:
-    """Refuse a key put twice, or put and deleted, in one branch; return what it puts and deletes.
+    """Reject a branch that puts a key twice, or both puts and deletes it.
 
-    The two branches of a nested transaction exclude each other, so they may put the same key.
+    Return the keys that the branch puts and the intervals that it deletes. The two branches of a
+    nested transaction are mutually exclusive, so they may put the same key.
     """
     puts: set[bytes] = set()
     deletes = _Intervals()

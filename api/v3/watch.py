@@ -1,14 +1,15 @@
-"""etcdserverpb.Watch: the requests of streams, and the bytes of their responses.
+"""The etcdserverpb.Watch service: handles the requests of watch streams and encodes responses.
 
-Facts of etcd's service (server/etcdserver/api/v3rpc/watch.go) kept here:
-1. A create is always answered by `created`; a refused one has `canceled`, watch id -1 and a reason.
-2. Ids a client leaves to us count up from 0 and skip those in use. A compacted watcher keeps its id
-   until the client cancels it.
-3. A cancel is answered if the id is known, else ignored; a request without content is ignored.
-4. Progress of the whole stream (watch id -1) is told when all its watchers are synced. A watcher
-   that waits for a revision of the future has no progress, so then nothing is told. Requests that
-   come in one turn of the loop have one answer.
-5. The cancel of a compacted watcher has a header without revision.
+It keeps these behaviours of etcd (server/etcdserver/api/v3rpc/watch.go):
+1. A create request always gets a `created` response. If the request is rejected, the response also
+   has `canceled`, watch ID -1 and a reason.
+2. Watch IDs that the server assigns count up from 0 and skip IDs in use. A compacted watcher keeps
+   its ID until the client cancels it.
+3. A cancel request for an unknown ID is ignored, and so is an empty request.
+4. A progress request is answered (with watch ID -1) once all of the stream's watchers are synced.
+   It is not answered if a watcher waits for a future revision. Progress requests that arrive in one
+   event-loop iteration share one response.
+5. The response that cancels a compacted watcher has no revision in its header.
 """
 
 from __future__ import annotations
@@ -53,43 +54,47 @@ from trouped.raft.varint import varint
 INVALID_ID: Final = -1
 HELD_BYTES_MAX: Final = 8 << 20
 OVERHEAD_BYTES: Final = 512 * 1024  # etcd's grpcOverheadBytes
-ROOM_BYTES: Final = 64 * 1024
+BATCH_BYTES: Final = 64 * 1024
 HEADER_BYTES: Final = 64
 _FILTERS: Final = {WatchCreateRequest.NOPUT: NO_PUT, WatchCreateRequest.NODELETE: NO_DELETE}
 _IS_FRAGMENT: Final = b"\x38\x01"  # WatchResponse.fragment
 
 
 class Hub(Protocol):
-    """Where watchers live."""
+    """The gateway's registry of watchers, which reads events and delivers them to the watchers."""
 
     @property
     def revision(self) -> int:
-        """What synced watchers have everything up to."""
+        """The revision up to which synced watchers have received all events."""
 
     def revision_now(self) -> int:
-        """Return the store's revision."""
+        """Return the store's current revision."""
 
     def add(self, watcher: Watcher) -> int:
-        """Take a watcher in; return the store's revision."""
+        """Register a watcher, and return the store's revision."""
 
     def remove(self, watcher: Watcher) -> None:
-        """Forget a watcher."""
+        """Unregister a watcher."""
 
     def resume(self, sink: Sink) -> None:
-        """Go on with the watchers of a client that reads again."""
+        """Resume delivery to the watchers of a stream that was blocked by backpressure."""
 
     def is_synced(self, watcher: Watcher) -> bool:
-        """Whether the watcher has everything up to `revision`."""
+        """Return whether the watcher has received all events up to `revision`."""
 
     def is_behind(self, watcher: Watcher) -> bool:
-        """Whether there is something to tell the watcher that was not told."""
+        """Return whether the watcher may have events that have not been delivered yet."""
 
     def hurry(self) -> None:
-        """The store may have grown, and somebody waits to be told."""
+        """Check for new events without delay, because a client is waiting for a response."""
 
 
 class WatchService:
-    """The method of etcdserverpb.Watch. `tick` and `turned` are called by the gateway."""
+    """The Watch method of etcdserverpb.Watch, and the set of its open streams.
+
+    The gateway drives it: periodically for progress notifications, and after each delivery of
+    events for pending progress requests.
+    """
 
     def __init__(
         self,
@@ -103,24 +108,24 @@ class WatchService:
         self.hub = hub
         self.fragment_bytes = max_request_bytes + OVERHEAD_BYTES
         self.streams: dict[WatchStream, None] = {}
-        self.waiting: dict[WatchStream, None] = {}  # asked for progress while behind
+        self.waiting: dict[WatchStream, None] = {}  # streams with a pending progress request
         self._progress_seconds = progress_seconds
         self._due: list[tuple[float, int, weakref.ref[WatchStream]]] = []
         self._serial = 0
         self._now = 0.0
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the service's handler, keyed by gRPC method path."""
         return {b"/etcdserverpb.Watch/Watch": Method.stream(self.open)}
 
     def open(self, call: Call) -> WatchStream:
-        """Take a new stream."""
+        """Create and register the handler for a new watch stream."""
         stream = WatchStream(self, call)
         self.streams[stream] = None
         return stream
 
     def tick(self, now: float) -> None:
-        """Tell the progress that is due."""
+        """Send the periodic progress notifications that are due."""
         self._now = now
         while self._due and self._due[0][0] <= now:
             stream = heapq.heappop(self._due)[2]()
@@ -129,47 +134,50 @@ class WatchService:
                 self.notify_later(stream)
 
     def notify_later(self, stream: WatchStream) -> None:
-        """Have a stream's watchers told their progress after a while, not all streams at once."""
+        """Schedule a stream's next progress notification, with jitter to spread the load."""
         self._serial += 1
         pause = self._progress_seconds * random.uniform(1.0, 1.1)
         heapq.heappush(self._due, (self._now + pause, self._serial, weakref.ref(stream)))
 
     def look_at_users(self) -> None:
-        """End the watchers of who may no longer read what they watch."""
+        """Cancel all watchers whose user no longer has permission to read the watched range."""
         if self.backend.guard.on:
             for stream in list(self.streams):
                 stream.look_at_users()
 
     def turned(self) -> None:
-        """Answer progress requests whose streams have caught up."""
+        """Answer the pending progress requests of streams whose watchers have caught up."""
         for stream in list(self.waiting):
-            stream.tell_progress()
+            stream.answer_progress_request()
 
 
 class WatchStream:
-    """One client's stream of watchers; a kv.watch.Sink and an net.grpc.connection.StreamHandler."""
+    """One client's watch stream and its watchers.
+
+    It implements `kv.watch.Sink` for events and gRPC's `StreamHandler` for requests.
+    """
 
     def __init__(self, service: WatchService, call: Call) -> None:
         self.call = call
         self._service = service
         self._hub = service.hub
         self._header = service.backend.header
-        self._watchers: dict[int, Watcher | None] = {}  # None: compacted
-        self._live = 0  # watchers not compacted: not to be counted for each request of a flood
+        self._watchers: dict[int, Watcher | None] = {}  # None for a compacted watcher
+        self._live = 0  # number of watchers not compacted; cached so that request floods are cheap
         self._next_id = 0
         self._notified = False
         self._out: list[bytes] = []
         self._messages = 0
-        self._room = 0
+        self._batch_bytes_left = 0
         self._user = ""
-        self._held: list[bytes] | None = None  # messages that wait for it to be known who sends
+        self._held: list[bytes] | None = None  # requests that wait for the token lookup
         self._held_bytes = 0
-        self._refused: Status | None = None  # why the token is none
+        self._token_error: Status | None = None  # the error from the token lookup, if any
 
     # --- requests -----------------------------------------------------------------------------
 
     def on_message(self, message: bytes) -> None:
-        """Take a request."""
+        """Handle one WatchRequest, or hold it while the stream's token is being looked up."""
         if self._held is not None:
             self._held_bytes += getsizeof(message)
             if self._held_bytes > HELD_BYTES_MAX:
@@ -186,26 +194,26 @@ class WatchStream:
             return
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
-            if self._is_known(message):
+            if self._resolve_caller(message):
                 self._create(request.create_request)
         elif kind == "cancel_request":
             self._cancel(request.cancel_request.watch_id)
         elif kind == "progress_request":
-            self._ask_progress()
+            self._request_progress()
 
     def on_half_close(self) -> None:
-        """Go on: events may be all the client is interested in."""
+        """Keep the stream open: a client that sends no more requests may still want events."""
 
     def on_cancel(self) -> None:
-        """Forget the watchers."""
+        """Remove the stream's watchers, because the call has ended."""
         self.end()
 
     def on_drain(self) -> None:
-        """Go on with the watchers that found no room."""
+        """Resume the watchers that were blocked by backpressure."""
         self._hub.resume(self)
 
     def end(self) -> None:
-        """Forget everything; the call itself is ended by others."""
+        """Unregister the stream and its watchers. This does not end the gRPC call."""
         self._service.streams.pop(self, None)
         self._service.waiting.pop(self, None)
         for watcher in self._watchers.values():
@@ -214,73 +222,74 @@ class WatchStream:
         self._watchers = {}
         self._live = 0
 
-    def _is_known(self, message: bytes) -> bool:
-        """Tell whether it is known who sends; if not, the message is taken again when it is."""
+    def _resolve_caller(self, message: bytes) -> bool:
+        """Return True if the caller is resolved. Otherwise hold `message` and look up the token."""
         guard, call = self._service.backend.guard, self.call
-        self._hub.revision_now()  # which looks at the users
-        if not guard.on or self._refused is not None or guard.known(call) is not None:
+        self._hub.revision_now()  # also refreshes the cached users and roles
+        if not guard.on or self._token_error is not None or guard.known(call) is not None:
             return True
         self._held, self._held_bytes = [message], getsizeof(message)
-        # Whatever comes of it, the call goes on: it may have watchers.
+        # Pass `self` instead of the call, so that a failed lookup does not end the stream: it may
+        # have other watchers.
         self._service.backend.read(cast(Call, self), self._identify, serializable=True)
         return False
 
     @property
     def closed(self) -> bool:
-        """Whether nobody waits any more for it to be known who sends."""
+        """Whether the call has ended, so that the token lookup is no longer wanted."""
         return self.call.closed
 
     def _identify(self, view: Any, _: Call) -> None:
-        """Find out who sends. Raises EtcdError, which comes back to `fail`."""
+        """Look up the stream's token. If this raises EtcdError, the backend calls `fail`."""
         self._service.backend.guard.caller(self.call, view)
-        self._service.backend.soon(guarded(self.call, self._go_on))
+        self._service.backend.soon(guarded(self.call, self._replay_held))
 
     def abort(self) -> None:
-        """End the stream after an unexpected exception while finding out who sends."""
+        """End the stream after an unexpected exception during the token lookup."""
         self.call.abort()
 
     def fail(self, status: Status) -> None:
-        """Refuse what was held: it can't be told who sends."""
-        self._refused = status
-        self._service.backend.soon(guarded(self.call, self._go_on))
+        """Record that the token lookup failed, so that the held create requests are rejected."""
+        self._token_error = status
+        self._service.backend.soon(guarded(self.call, self._replay_held))
 
-    def _go_on(self) -> None:
+    def _replay_held(self) -> None:
         held, self._held = self._held or [], None
         for message in held:
             if not self.call.closed:
                 self.on_message(message)
         if self._held is None:
-            self._refused = None
+            self._token_error = None
 
-    def _check(self, request: WatchCreateRequest) -> None:
-        """Raise EtcdError unless who sends may read the range, as the request has it."""
+    def _check_permission(self, request: WatchCreateRequest) -> None:
+        """Raise EtcdError unless the caller may read the requested key range."""
         guard = self._service.backend.guard
         if not guard.on:
             return
-        if self._refused is not None:
-            raise EtcdError(self._refused)
+        if self._token_error is not None:
+            raise EtcdError(self._token_error)
         caller = guard.known(self.call) or NOBODY
         guard.state.check(caller, request.key or b"\0", request.range_end, writes=False)
         self._user = caller[0]
 
     def look_at_users(self) -> None:
-        """End what may no longer be read."""
+        """Cancel the watchers whose key range the stream's user may no longer read."""
         state = self._service.backend.guard.state
         reason = _reason(PERMISSION_DENIED if self._user else USER_EMPTY)
-        for identity, watcher in list(self._watchers.items()):
+        for watch_id, watcher in list(self._watchers.items()):
             if watcher is not None and not state.may_read(self._user, watcher.key, watcher.end):
-                del self._watchers[identity]
+                del self._watchers[watch_id]
                 self._live -= 1
                 self._hub.remove(watcher)
-                ended = WatchResponse(watch_id=identity, canceled=True, cancel_reason=reason)
-                self._control(self._hub.revision, ended)
+                ended = WatchResponse(watch_id=watch_id, canceled=True, cancel_reason=reason)
+                self._send_control(self._hub.revision, ended)
 
     def _create(self, request: WatchCreateRequest) -> None:
         if request.start_revision < 0:
             self._refuse(COMPACTED.text)
             return
         try:
-            self._check(request)
+            self._check_permission(request)
         except EtcdError as error:
             self._refuse(_reason(error.status))
             return
@@ -289,8 +298,8 @@ class WatchStream:
         except EmptyRangeError as error:
             self._refuse(str(error))
             return
-        identity = request.watch_id or self._free_id()
-        if identity in self._watchers:
+        watch_id = request.watch_id or self._free_id()
+        if watch_id in self._watchers:
             self._refuse(DUPLICATE_ID)
             return
         options = PREV_KV if request.prev_kv else 0
@@ -298,17 +307,17 @@ class WatchStream:
             options |= _FILTERS.get(chosen, 0)
         watcher = Watcher(
             self,
-            identity,
+            watch_id,
             interval,
             start=request.start_revision,
             options=options,
             fragment=request.fragment,
             wants_progress=request.progress_notify,
         )
-        self._watchers[identity] = watcher
+        self._watchers[watch_id] = watcher
         self._live += 1
         revision = self._hub.add(watcher)
-        self._control(revision, WatchResponse(watch_id=identity, created=True))
+        self._send_control(revision, WatchResponse(watch_id=watch_id, created=True))
         if request.progress_notify and not self._notified:
             self._notified = True
             self._service.notify_later(self)
@@ -320,35 +329,37 @@ class WatchStream:
         return self._next_id - 1
 
     def _refuse(self, reason: str) -> None:
-        self._control(
+        self._send_control(
             self._hub.revision_now(),
             WatchResponse(watch_id=INVALID_ID, created=True, canceled=True, cancel_reason=reason),
         )
 
-    def _cancel(self, identity: int) -> None:
-        if identity not in self._watchers:
+    def _cancel(self, watch_id: int) -> None:
+        if watch_id not in self._watchers:
             return
-        watcher = self._watchers.pop(identity)
+        watcher = self._watchers.pop(watch_id)
         if watcher is not None:
             self._live -= 1
             self._hub.remove(watcher)
-        self._control(self._hub.revision_now(), WatchResponse(watch_id=identity, canceled=True))
+        self._send_control(
+            self._hub.revision_now(), WatchResponse(watch_id=watch_id, canceled=True)
+        )
 
     # --- responses ----------------------------------------------------------------------------
 
-    def _control(self, revision: int, response: WatchResponse) -> None:
-        """Send what is no event; never refused, so that nothing of the kind is lost."""
+    def _send_control(self, revision: int, response: WatchResponse) -> None:
+        """Send a response that has no events. It ignores backpressure, so it is never dropped."""
         self.flush()
         self.call.send(self._header(revision) + response.SerializeToString())
 
     def take(self, watcher: Watcher, revision: int, events: list[bytes], size: int) -> bool:
-        """See kv.watch.Sink."""
-        if self._room <= 0:
+        """Buffer a watcher's events for sending. Return False if the client is not keeping up."""
+        if self._batch_bytes_left <= 0:
             self.flush()
             if not self.call.writable:
                 return False
-            self._room = ROOM_BYTES
-        self._room -= size + HEADER_BYTES
+            self._batch_bytes_left = BATCH_BYTES
+        self._batch_bytes_left -= size + HEADER_BYTES
         watcher.progress = False
         head = self._header(revision) + b"\x10" + varint(watcher.id)
         if watcher.fragment and size + HEADER_BYTES >= self._service.fragment_bytes:
@@ -368,8 +379,8 @@ class WatchStream:
         self._messages += 1
 
     def flush(self) -> None:
-        """Send the events taken; room is looked for anew with the next ones."""
-        self._room = 0
+        """Send the buffered events. Backpressure is checked again before more are accepted."""
+        self._batch_bytes_left = 0
         if self._out:
             data = b"".join(self._out)
             self._out.clear()
@@ -377,42 +388,42 @@ class WatchStream:
             self.call.send_framed(data, messages)
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
-        """See kv.watch.Sink."""
+        """Cancel a watcher because the revisions that it needs have been compacted."""
         self._watchers[watcher.id] = None
         self._live -= 1
-        self._control(
+        self._send_control(
             0,
             WatchResponse(watch_id=watcher.id, canceled=True, compact_revision=compact_revision),
         )
 
     # --- progress -----------------------------------------------------------------------------
 
-    def _ask_progress(self) -> None:
-        """Have progress told at the end of the hub's next turn; many requests are one till then."""
+    def _request_progress(self) -> None:
+        """Queue a progress request for the end of the hub's next pass. Repeats are coalesced."""
         if self._live:
             self._service.waiting[self] = None
             self._hub.hurry()
 
-    def tell_progress(self) -> None:
-        """Answer a progress request when the last watcher has caught up."""
+    def answer_progress_request(self) -> None:
+        """Answer the pending progress request, if all watchers have caught up."""
         watchers = [watcher for watcher in self._watchers.values() if watcher is not None]
         if any(self._hub.is_behind(watcher) for watcher in watchers):
             return
         del self._service.waiting[self]
         if watchers and all(map(self._hub.is_synced, watchers)):
-            self._control(self._hub.revision, WatchResponse(watch_id=INVALID_ID))
+            self._send_control(self._hub.revision, WatchResponse(watch_id=INVALID_ID))
 
     def notify_progress(self) -> None:
-        """Tell each watcher that asked for it where it is, unless it has had events since."""
+        """Send progress to each `progress_notify` watcher that had no events in this interval."""
         for watcher in self._watchers.values():
             if watcher is None or not watcher.wants_progress:
                 continue
             if watcher.progress and self._hub.is_synced(watcher):
-                self._control(self._hub.revision, WatchResponse(watch_id=watcher.id))
+                self._send_control(self._hub.revision, WatchResponse(watch_id=watcher.id))
             watcher.progress = True
 
 
 def _reason(status: Status) -> str:
-    """Return a status as Go prints it."""
+    """Format a gRPC status as Go prints it."""
     name = "".join(word.capitalize() for word in status.code.name.split("_"))
     return f"rpc error: code = {name} desc = {status.text}"

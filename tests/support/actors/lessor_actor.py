@@ -101,7 +101,7 @@ class Bench:
         """Let the lessor act, as if nothing had stopped it in between."""
         if at is not None:
             self.now = START + int(at * SECOND_NS)
-            self.actor._worked_at = self.now
+            self.actor._last_tick = self.now
         self.actor.flush(Flush())
 
     def ask(self, *leases: int, kind: LeaseKind = LeaseKind.RENEW) -> list[int]:

@@ -52,7 +52,7 @@ class Three:
 
     def _checks(self, number: int) -> CorruptionChecks:
         def send(to: int, payload: bytes) -> None:
-            self.checks[to].hear([number], [payload])
+            self.checks[to].receive([number], [payload])
 
         directory, log = self.drivers[number].directory, self.log if number == 1 else Log()
         return CorruptionChecks(
@@ -70,7 +70,7 @@ class Three:
         while "finished compaction hash check" not in dict(self.log.lines):
             assert time.monotonic() < patience, self.log.lines
             for number, checks in self.checks.items():
-                checks.look(time.monotonic(), leads=number == 1)
+                checks.poll(time.monotonic(), leads=number == 1)
         return self.log.lines
 
 

@@ -19,7 +19,9 @@ ANNA, BERT = 2, 3
 def test_who_works_is_waited_for_and_who_is_silent_passed_over() -> None:
     sent: list[int] = []
     question = PeerHashRequest(77, 10)
-    asking = Round([ANNA, BERT], question, lambda to, _: sent.append(to), patience=5.0, now=0.0)
+    asking = Round(
+        [ANNA, BERT], question, lambda to, _: sent.append(to), timeout_seconds=5.0, now=0.0
+    )
 
     assert not asking.look(0.0)
     asking.hear(ANNA, PeerHashResponse(77, Outcome.WORKS), 4.0)

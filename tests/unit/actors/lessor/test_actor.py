@@ -10,8 +10,8 @@ from trouped.actors.lessor.peer_messages import (
     LeaseRequest,
     LeaseResponse,
     decode_lease_peer,
-    encode_asked,
-    encode_told,
+    encode_lease_request,
+    encode_lease_response,
 )
 from trouped.actors.messages import (
     Grant,
@@ -176,7 +176,7 @@ def test_a_successor_in_the_same_term_goes_on_with_the_same_clocks(bench: Bench)
     bench.grant(2)
     bench.now += 4 * SECOND_NS
     assert bench.ask(2) == [10]
-    bench.actor._worked_at = bench.now
+    bench.actor._last_tick = bench.now
     bench.actor.tick(Tick(0.0))
 
     bench.start(incarnation=2)
@@ -222,7 +222,7 @@ def test_a_lease_that_expired_during_a_stall_can_still_be_kept_alive(
 
     bench.now += 3 * SECOND_NS
     if stalled == "grants":
-        bench.actor._worked_at = bench.now
+        bench.actor._last_tick = bench.now
         bench.actor.granted(Grant(TERM, 0, bench.now + SECOND_NS * 3600))
     else:
         bench.actor.tick(Tick(0.0))
@@ -249,7 +249,7 @@ def test_a_lease_has_left_after_a_stall_what_it_had_before(bench: Bench) -> None
     bench.lead()
     index = bench.grant(1, ttl=10)
     bench.now += 4 * SECOND_NS
-    bench.actor._worked_at = bench.now
+    bench.actor._last_tick = bench.now
 
     bench.now += 11 * SECOND_NS
     bench.actor.tick(Tick(0.0))
@@ -293,7 +293,7 @@ def test_a_follower_passes_questions_on_to_the_leader(bench: Bench) -> None:
             PeerMessages(
                 [OTHER],
                 [Lane.LEASE],
-                [encode_asked("gateway-0", [0, 1], [5, 6], bytes([LeaseKind.RENEW] * 2))],
+                [encode_lease_request("gateway-0", [0, 1], [5, 6], bytes([LeaseKind.RENEW] * 2))],
             ),
         )
     ]
@@ -308,16 +308,16 @@ def test_without_a_leader_gateways_are_told_to_ask_again(bench: Bench) -> None:
 def test_the_leader_answers_other_members(bench: Bench) -> None:
     bench.lead()
     bench.grant(1)
-    payload = encode_asked("gateway-1", [70, 71], [1, 2], bytes([LeaseKind.RENEW] * 2))
+    payload = encode_lease_request("gateway-1", [70, 71], [1, 2], bytes([LeaseKind.RENEW] * 2))
 
     bench.actor.peer_received(PeerReceived([OTHER], [Lane.LEASE], [payload]))
 
-    answer = encode_told("gateway-1", [70, 71], [10, UNKNOWN])
+    answer = encode_lease_response("gateway-1", [70, 71], [10, UNKNOWN])
     assert ("transport", PeerMessages([OTHER], [Lane.LEASE], [answer])) in bench.sent
 
 
 def test_answers_of_the_leader_go_to_the_gateway_that_asked(bench: Bench) -> None:
-    payload = encode_told("gateway-1", [70], [10])
+    payload = encode_lease_response("gateway-1", [70], [10])
 
     bench.actor.peer_received(PeerReceived([OTHER], [Lane.LEASE], [payload]))
     bench.flush()
@@ -327,7 +327,13 @@ def test_answers_of_the_leader_go_to_the_gateway_that_asked(bench: Bench) -> Non
 
 @pytest.mark.parametrize(
     "payload",
-    [b"", b"\xc1", b"\x01", encode_told("raft-node", [1], [1]), encode_told("gateway-9", [1], [1])],
+    [
+        b"",
+        b"\xc1",
+        b"\x01",
+        encode_lease_response("raft-node", [1], [1]),
+        encode_lease_response("gateway-9", [1], [1]),
+    ],
 )
 def test_what_no_lessor_says_is_counted_and_dropped(bench: Bench, payload: bytes) -> None:
     bench.actor.peer_received(PeerReceived([OTHER], [Lane.LEASE], [payload]))
@@ -338,8 +344,8 @@ def test_what_no_lessor_says_is_counted_and_dropped(bench: Bench, payload: bytes
 
 
 def test_what_lessors_say_to_each_other_can_be_read_again() -> None:
-    asked = decode_lease_peer(encode_asked("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02"))
-    told = decode_lease_peer(encode_told("gateway-0", [1], [-1]))
+    asked = decode_lease_peer(encode_lease_request("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02"))
+    told = decode_lease_peer(encode_lease_response("gateway-0", [1], [-1]))
 
     assert asked == LeaseRequest("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02")
     assert told == LeaseResponse("gateway-0", [1], [-1])

@@ -22,7 +22,7 @@ from tests.support.storage.snapshot_bench import CONF, TERM, Database
 from trouped.actors.snapshotter import sender as snapshot_sender
 from trouped.actors.snapshotter.peer_messages import (
     CHUNK_BYTES,
-    UNHEARD_SECONDS_MAX,
+    SILENCE_SECONDS_MAX,
     WINDOW_BYTES,
     Accept,
     Ack,
@@ -232,7 +232,7 @@ def test_a_member_that_never_answers_is_given_up(linked: Start) -> None:
     link = linked(puts=10, spoil=lambda to, payload: [])
 
     link.leader.sender.start(order(), link.now)
-    link.run(lambda: arrived(link), seconds=UNHEARD_SECONDS_MAX + 5)
+    link.run(lambda: arrived(link), seconds=SILENCE_SECONDS_MAX + 5)
 
     assert link.leader.ended == [(FOLLOWER, 11, False, "no answer")]
     assert 5 < len(offers(link)) < 30
@@ -241,11 +241,11 @@ def test_a_member_that_never_answers_is_given_up(linked: Start) -> None:
 def test_a_member_that_answers_and_gets_no_further_is_given_up_too(
     linked: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(snapshot_sender, "STALLED_SECONDS_MAX", 2 * UNHEARD_SECONDS_MAX)
+    monkeypatch.setattr(snapshot_sender, "STALLED_SECONDS_MAX", 2 * SILENCE_SECONDS_MAX)
     link = linked(spoil=lambda to, p: [] if isinstance(decode(p), Chunk) else [p])
 
     link.leader.sender.start(order(), link.now)
-    link.run(lambda: arrived(link), seconds=2 * UNHEARD_SECONDS_MAX + 10)
+    link.run(lambda: arrived(link), seconds=2 * SILENCE_SECONDS_MAX + 10)
 
     assert link.leader.ended == [(FOLLOWER, 2001, False, "no progress")]
     assert len(chunks(link)) < 300

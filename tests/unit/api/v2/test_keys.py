@@ -55,7 +55,7 @@ def test_a_change_goes_to_the_log() -> None:
 @pytest.mark.parametrize(
     ("status", "code", "text"),
     [
-        ({"lowest_release": 2}, 500, b"a member of an older release could not carry this out"),
+        ({"lowest_release": 2}, 500, b"a member of an older release cannot apply this request"),
         ({"no_space": True}, 500, b"mvcc: database space exceeded"),
         ({"asks_for_users": True}, 401, b"Insufficient credentials"),
     ],

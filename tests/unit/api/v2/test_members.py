@@ -44,7 +44,7 @@ def test_machines_are_told_once_one_has_said_where_it_serves() -> None:
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        (b'["http://a:1"%b]' % (b',"http://a:1"' * 1000), b"a member has 1000 URLs at most"),
+        (b'["http://a:1"%b]' % (b',"http://a:1"' * 1000), b"may have at most 1000 URLs"),
         (b'["\\ud800"]', b"\xef\xbf\xbd"),
         (b'["\xed\xa0\x80"]', b"\xef\xbf\xbd" * 3),
         (b"\x0ctrue", b"looking for beginning of value"),

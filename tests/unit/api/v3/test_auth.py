@@ -11,7 +11,7 @@ import pytest
 from tests.support.api.backend import Backend, Caller
 from trouped.api.auth.authenticator import Identity
 from trouped.api.auth.tokens import KEEP_ALL, digest
-from trouped.api.v3.auth import AN_OLD_ONE, OLD_MEMBERS, AuthService
+from trouped.api.v3.auth import FIRST_RELEASE, OLD_MEMBERS, AuthService
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import User, UserAddOptions
 from trouped.kv.auth.management import AuthOp, encode_token
@@ -110,7 +110,7 @@ def test_a_change_is_refused_if_a_member_stays_unknown(monkeypatch: pytest.Monke
 
 def test_a_change_is_refused_at_once_beside_a_member_without_users() -> None:
     asked = Asked()
-    asked.backend.member_status.lowest_release = AN_OLD_ONE
+    asked.backend.member_status.lowest_release = FIRST_RELEASE
 
     answer = asked.ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
 

@@ -12,7 +12,7 @@ from trouped.api.auth.authenticator import Authenticator, Identity
 from trouped.api.auth.tokens import SimpleTokens
 from trouped.api.header import HeaderWriter
 from trouped.api.v3.concurrency import (
-    ROOM,
+    WRITABLE,
     CallEndedError,
     Recipe,
     RecipeRunner,
@@ -276,10 +276,10 @@ def test_a_leader_without_a_key_is_refused_as_by_etcd(kitchen: Kitchen, path: st
 
 def test_room_is_waited_for(kitchen: Kitchen) -> None:
     def recipe() -> Recipe:
-        yield ROOM
+        yield WRITABLE
         kitchen.caller.send(b"one")
         kitchen.caller.writable = False
-        yield ROOM
+        yield WRITABLE
         kitchen.caller.send(b"two")
 
     kitchen.cook(recipe())

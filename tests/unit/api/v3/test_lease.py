@@ -360,7 +360,7 @@ def test_a_keep_alive_that_fails_ends_the_stream_after_what_was_answered(
 def test_a_flood_waits_and_in_the_end_ends_its_stream(
     service: LeaseService, backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lease_module, "ASKED_MAX", 2)
+    monkeypatch.setattr(lease_module, "IN_FLIGHT_MAX", 2)
     monkeypatch.setattr(lease_module, "QUEUED_MAX", 3)
     call: Any = Stream()
     stream = service.keep_alive(call)
@@ -380,7 +380,7 @@ def test_a_flood_waits_and_in_the_end_ends_its_stream(
 def test_a_client_that_does_not_read_is_asked_for_nothing_more_until_it_does(
     service: LeaseService, backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lease_module, "ASKED_MAX", 1)
+    monkeypatch.setattr(lease_module, "IN_FLIGHT_MAX", 1)
     call: Any = Stream()
     stream = service.keep_alive(call)
     for lease in (1, 2):
