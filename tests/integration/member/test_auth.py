@@ -1,4 +1,4 @@
-"""Who must not get in, and what must no longer be told; the texts are etcd's."""
+"""Authentication and authorization on a running member, with etcd's error texts."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.e2e
 
 CHEAP: Final = "--bcrypt-cost=4"
 TTL: Final = 1
-PATIENCE: Final = 30.0
+TIMEOUT_SECONDS: Final = 30.0
 INVALID: Final = "UNAUTHENTICATED: etcdserver: invalid auth token"
 DENIED: Final = "PERMISSION_DENIED: etcdserver: permission denied"
 NO_NAME: Final = "INVALID_ARGUMENT: etcdserver: user name is empty"
@@ -42,37 +42,37 @@ PUT: Final = pb.PutRequest(key=b"fruit/pear", value=b"1")
 
 
 class Users:
-    """Those of one member; `#root` and others are known by their tokens once they logged in."""
+    """Manages one member's users. After a login, `#name` stands for that user's token."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
         self.player = Player(member.endpoint)
 
-    def told(self, who: str, request: Message) -> str:
-        """Ask as somebody."""
-        return self.player.play(Step.of(who, request))
+    def send(self, token_name: str, request: Message) -> str:
+        """Send a request with the token `token_name`, and return the response as text."""
+        return self.player.play(Step.of(token_name, request))
 
-    def does(self, who: str, *requests: Message) -> None:
-        """Ask for what must succeed."""
+    def must_succeed(self, token_name: str, *requests: Message) -> None:
+        """Send requests and assert that each succeeds."""
         for request in requests:
-            told = self.told(who, request)
-            assert told.startswith("header"), f"{who} {request}: {told}"
+            response = self.send(token_name, request)
+            assert response.startswith("header"), f"{token_name} {request}: {response}"
 
     def log_in(self, name: str, password: str = "secret") -> str:
-        """Return what stands for the token."""
-        who = f"#{name}"
-        self.does(who, pb.AuthenticateRequest(name=name, password=password))
-        return who
+        """Log in and return the placeholder for the token."""
+        token_name = f"#{name}"
+        self.must_succeed(token_name, pb.AuthenticateRequest(name=name, password=password))
+        return token_name
 
     def add(self, name: str, *, role: str = "") -> str:
-        """Add a user, log in, and return what stands for the token."""
-        self.does("#root", pb.AuthUserAddRequest(name=name, password="secret"))
+        """Add a user, log in, and return the placeholder for the token."""
+        self.must_succeed("#root", pb.AuthUserAddRequest(name=name, password="secret"))
         if role:
-            self.does("#root", pb.AuthUserGrantRoleRequest(user=name, role=role))
+            self.must_succeed("#root", pb.AuthUserGrantRoleRequest(user=name, role=role))
         return self.log_in(name)
 
     def restart(self, *flags: str) -> None:
-        """Start the member again, with other flags."""
+        """Restart the member with different flags."""
         self.player.__exit__()
         self.member.flags = [CHEAP, *flags]
         self.member.restart()
@@ -82,11 +82,11 @@ class Users:
 
 @pytest.fixture(scope="module")
 def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Users]:
-    """A member with authentication on, and a role `fruit` for what begins with fruit/."""
+    """A member with authentication enabled, and a role `fruit` for the prefix fruit/."""
     with Member(tmp_path_factory.mktemp("auth"), flags=[CHEAP]) as member:
         users = Users(member)
         fruit = Permission(permType=Permission.READWRITE, key=b"fruit/", range_end=b"fruit0")
-        users.does(
+        users.must_succeed(
             NOBODY,
             PUT,
             pb.AuthUserAddRequest(name="root", password="secret"),
@@ -121,9 +121,9 @@ def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Users]:
     ],
     ids=lambda request: type(request).__name__,
 )
-def test_nobody_gets_in(users: Users, request_: Message) -> None:
-    assert users.told(NOBODY, request_) == NO_NAME
-    assert users.told("guessed.1", request_) == INVALID
+def test_requests_without_a_valid_token_are_rejected(users: Users, request_: Message) -> None:
+    assert users.send(NOBODY, request_) == NO_NAME
+    assert users.send("guessed.1", request_) == INVALID
 
 
 @pytest.mark.parametrize(
@@ -131,40 +131,40 @@ def test_nobody_gets_in(users: Users, request_: Message) -> None:
     [pb.LeaseGrantRequest(ID=7, TTL=60), pb.LeaseRevokeRequest(ID=6), PUT, GET, pb.StatusRequest()],
     ids=lambda request: type(request).__name__,
 )
-def test_a_deleted_user_is_out(users: Users, request_: Message) -> None:
+def test_a_deleted_users_token_is_rejected(users: Users, request_: Message) -> None:
     name = type(request_).__name__
     gone = users.add(name, role="fruit")
-    users.does(gone, PUT)
-    users.does("#root", pb.LeaseGrantRequest(ID=6, TTL=60))
+    users.must_succeed(gone, PUT)
+    users.must_succeed("#root", pb.LeaseGrantRequest(ID=6, TTL=60))
 
-    users.does("#root", pb.AuthUserDeleteRequest(name=name))
+    users.must_succeed("#root", pb.AuthUserDeleteRequest(name=name))
 
-    assert users.told(gone, request_) == INVALID
-    users.does("#root", pb.LeaseRevokeRequest(ID=6))
+    assert users.send(gone, request_) == INVALID
+    users.must_succeed("#root", pb.LeaseRevokeRequest(ID=6))
 
 
-def test_a_deleted_user_s_token_is_not_a_new_one_s(users: Users) -> None:
+def test_an_old_token_is_invalid_for_a_recreated_user(users: Users) -> None:
     ida = users.add("ida", role="fruit")
-    users.does("#root", pb.AuthUserDeleteRequest(name="ida"))
+    users.must_succeed("#root", pb.AuthUserDeleteRequest(name="ida"))
     token = users.player.tokens[ida]
 
     users.add("ida", role="fruit")
 
-    assert users.told(token, GET) == INVALID
+    assert users.send(token, GET) == INVALID
 
 
-def test_another_password_ends_all_that_the_old_one_gave(users: Users) -> None:
+def test_a_password_change_invalidates_existing_tokens(users: Users) -> None:
     bert = users.add("bert", role="fruit")
-    users.does(bert, GET)
+    users.must_succeed(bert, GET)
 
-    users.does("#root", pb.AuthUserChangePasswordRequest(name="bert", password="other"))
+    users.must_succeed("#root", pb.AuthUserChangePasswordRequest(name="bert", password="other"))
 
-    assert users.told(bert, GET) == INVALID
-    assert users.told("#old", pb.AuthenticateRequest(name="bert", password="secret")) == WRONG
-    users.does(users.log_in("bert", "other"), GET)
+    assert users.send(bert, GET) == INVALID
+    assert users.send("#old", pb.AuthenticateRequest(name="bert", password="secret")) == WRONG
+    users.must_succeed(users.log_in("bert", "other"), GET)
 
 
-def test_json_clients_bring_their_token_in_a_header(users: Users) -> None:
+def test_json_clients_send_their_token_in_a_header(users: Users) -> None:
     users.add("jane", role="fruit")
 
     def post(path: str, body: str, **headers: str) -> tuple[int, str]:
@@ -174,7 +174,7 @@ def test_json_clients_bring_their_token_in_a_header(users: Users) -> None:
     _, answer = post("/v3/auth/authenticate", '{"name": "jane", "password": "secret"}')
     token = json.loads(answer)["token"]
     get = "/v3/kv/range", '{"key": "ZnJ1aXQvcGVhcg=="}'
-    told = [
+    response = [
         post(*get, Authorization=token)[0],
         post(*get, Authorization=f"Bearer {token}")[0],
         post("/v3/kv/range", '{"key": "YQ=="}', Authorization=token),
@@ -183,7 +183,7 @@ def test_json_clients_bring_their_token_in_a_header(users: Users) -> None:
         post("/v3/auth/authenticate", '{"name": "jane", "password": "Secret"}'),
     ]
 
-    assert told == [
+    assert response == [
         200,
         200,
         (403, '{"code":7,"message":"etcdserver: permission denied"}'),
@@ -193,17 +193,17 @@ def test_json_clients_bring_their_token_in_a_header(users: Users) -> None:
     ]
 
 
-def test_a_watch_ends_with_the_role_that_allowed_it(users: Users) -> None:
+def test_a_watch_is_cancelled_when_its_role_is_revoked(users: Users) -> None:
     if not users.member.is_trouped:
-        pytest.skip("etcd looks at who watches only when the watch begins")
+        pytest.skip("etcd checks permissions only when a watch is created")
     carl = users.add("carl", role="fruit")
     watch = users.player.watch(carl)
     create = pb.WatchCreateRequest(key=b"fruit/", range_end=b"fruit0")
     opened = watch.ask(pb.WatchRequest(create_request=create), 0)
 
-    users.does("#root", pb.AuthUserRevokeRoleRequest(name="carl", role="fruit"), PUT)
+    users.must_succeed("#root", pb.AuthUserRevokeRoleRequest(name="carl", role="fruit"), PUT)
     progress = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
-    told = watch.ask(progress, users.player.revision)
+    response = watch.ask(progress, users.player.revision)
     again = watch.ask(pb.WatchRequest(create_request=create), 0)
     watch.close()
 
@@ -211,7 +211,7 @@ def test_a_watch_ends_with_the_role_that_allowed_it(users: Users) -> None:
     reason = (
         'cancel_reason: "rpc error: code = PermissionDenied desc = etcdserver: permission denied"'
     )
-    assert told == f"header {{ }} canceled: true {reason}"
+    assert response == f"header {{ }} canceled: true {reason}"
     assert again == f"header {{ }} watch_id: -1 created: true canceled: true {reason}"
 
 
@@ -220,48 +220,50 @@ def test_a_watch_ends_with_the_role_that_allowed_it(users: Users) -> None:
     [pb.LeaseKeepAliveRequest(ID=8), pb.LeaseGrantRequest(ID=9, TTL=60), PUT, GET],
     ids=lambda request: type(request).__name__,
 )
-def test_strangers_are_out_from_the_moment_it_is_on(users: Users, request_: Message) -> None:
-    users.does("#root", pb.AuthDisableRequest())
-    users.does(NOBODY, pb.LeaseGrantRequest(ID=8, TTL=60))
+def test_anonymous_requests_are_rejected_as_soon_as_auth_is_enabled(
+    users: Users, request_: Message
+) -> None:
+    users.must_succeed("#root", pb.AuthDisableRequest())
+    users.must_succeed(NOBODY, pb.LeaseGrantRequest(ID=8, TTL=60))
 
-    users.does(NOBODY, pb.AuthEnableRequest())
+    users.must_succeed(NOBODY, pb.AuthEnableRequest())
 
-    assert users.told(NOBODY, request_) == NO_NAME
-    users.does(users.log_in("root"), pb.LeaseRevokeRequest(ID=8))
+    assert users.send(NOBODY, request_) == NO_NAME
+    users.must_succeed(users.log_in("root"), pb.LeaseRevokeRequest(ID=8))
 
 
-def test_a_restart_changes_no_rights(users: Users) -> None:
+def test_permissions_survive_a_restart(users: Users) -> None:
     dora, emil = users.add("dora", role="fruit"), users.add("emil", role="fruit")
-    users.does(dora, PUT)
-    users.does("#root", pb.AuthUserRevokeRoleRequest(name="dora", role="fruit"))
-    users.does("#root", pb.AuthUserDeleteRequest(name="emil"))
+    users.must_succeed(dora, PUT)
+    users.must_succeed("#root", pb.AuthUserRevokeRoleRequest(name="dora", role="fruit"))
+    users.must_succeed("#root", pb.AuthUserDeleteRequest(name="emil"))
     tokens = users.player.tokens
 
     users.restart()
 
-    assert users.told(NOBODY, GET) == NO_NAME
-    assert users.told(tokens[emil], GET) == INVALID
-    assert users.told(tokens[dora], GET) in (DENIED, INVALID)  # etcd's simple tokens are gone
-    assert users.told(users.log_in("dora"), GET) == DENIED
-    users.does(users.add("fred", role="fruit"), PUT)
+    assert users.send(NOBODY, GET) == NO_NAME
+    assert users.send(tokens[emil], GET) == INVALID
+    assert users.send(tokens[dora], GET) in (DENIED, INVALID)  # etcd's simple tokens are gone
+    assert users.send(users.log_in("dora"), GET) == DENIED
+    users.must_succeed(users.add("fred", role="fruit"), PUT)
 
 
 @pytest.mark.long
-def test_a_token_not_used_for_its_time_is_over(users: Users) -> None:
+def test_an_unused_token_expires_after_its_ttl(users: Users) -> None:
     gina = users.add("gina", role="fruit")
     users.restart(f"--auth-token-ttl={TTL}")
     took = float(TTL)
-    while took >= TTL:  # again, if the machine was too busy to use the token in time
+    while took >= TTL:  # retry if the machine was too busy to use the token in time
         before = time.monotonic()
         users.log_in("gina")
-        used = users.told(gina, GET)
+        used = users.send(gina, GET)
         took = time.monotonic() - before
 
     assert used.startswith("header")
-    pause = 2 * TTL + 0.5  # etcd looks once a second
+    pause = 2 * TTL + 0.5  # etcd checks for expired tokens once a second
     time.sleep(pause)
-    while users.told(gina, GET) != INVALID:  # the use before was noted late, and this is another
-        assert pause < PATIENCE
+    while users.send(gina, GET) != INVALID:  # each attempt renews a token that is still valid
+        assert pause < TIMEOUT_SECONDS
         pause *= 2
         time.sleep(pause)
 
@@ -278,35 +280,37 @@ def _pem(key: rsa.RSAPrivateKey) -> tuple[bytes, bytes]:
 
 
 def _part(data: Any) -> str:
-    """Return a part of a token: bytes or JSON."""
+    """Return bytes or JSON as one base64 segment of a JWT."""
     data = data if isinstance(data, bytes) else json.dumps(data).encode()
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
 def _signed_by_hand(claims: dict[str, Any], secret: bytes) -> str:
-    """Sign as if the public key were a secret that both sides know."""
+    """Sign a JWT with HS256, using any bytes (such as a public key) as the secret."""
     body = f"{_part({'alg': 'HS256', 'typ': 'JWT'})}.{_part(claims)}"
     return f"{body}.{_part(hmac.digest(secret, body.encode(), hashlib.sha256))}"
 
 
-def _sign_tokens(users: Users, folder: Path) -> tuple[bytes, bytes]:
-    """Start the member again with tokens that are signed; return the keys."""
+def _sign_tokens(users: Users, directory: Path) -> tuple[bytes, bytes]:
+    """Restart the member with JWTs enabled, and return the private and public key."""
     private, public = _pem(rsa.generate_private_key(65537, 2048))
-    (folder / "private").write_bytes(private)
-    (folder / "public").write_bytes(public)
-    keys = f"priv-key={folder}/private,pub-key={folder}/public"
+    (directory / "private").write_bytes(private)
+    (directory / "public").write_bytes(public)
+    keys = f"priv-key={directory}/private,pub-key={directory}/public"
     users.restart(f"--auth-token=jwt,{keys},sign-method=RS256,ttl=10m")
     return private, public
 
 
 @pytest.mark.long
-def test_only_tokens_signed_by_the_members_are_taken(users: Users, tmp_path: Path) -> None:
+def test_only_jwts_signed_with_the_configured_key_are_accepted(
+    users: Users, tmp_path: Path
+) -> None:
     private, public = _sign_tokens(users, tmp_path)
     another = rsa.generate_private_key(65537, 2048)
 
     issued = users.player.tokens["#root"]
     claims = jwt.decode(issued, options={"verify_signature": False})
-    assert users.told(jwt.encode(claims, private, "RS256"), GET).startswith("header")
+    assert users.send(jwt.encode(claims, private, "RS256"), GET).startswith("header")
     head, body, signature = issued.split(".")
     forged = {
         "another key": jwt.encode(claims, _pem(another)[0], "RS256"),
@@ -319,17 +323,17 @@ def test_only_tokens_signed_by_the_members_are_taken(users: Users, tmp_path: Pat
         "over": jwt.encode(claims | {"exp": int(time.time()) - 1}, private, "RS256"),
         "no user": jwt.encode({"exp": claims["exp"], "revision": 1}, private, "RS256"),
     }
-    told = {kind: users.told(token, GET) for kind, token in forged.items()}
-    assert told == dict.fromkeys(forged, INVALID)
+    response = {kind: users.send(token, GET) for kind, token in forged.items()}
+    assert response == dict.fromkeys(forged, INVALID)
 
 
 def test_a_signed_token_does_not_outlive_its_user(users: Users, tmp_path: Path) -> None:
     _sign_tokens(users, tmp_path)
     hans = users.add("hans", role="fruit")
-    users.does(hans, PUT)
+    users.must_succeed(hans, PUT)
 
-    users.does("#root", pb.AuthUserDeleteRequest(name="hans"))
+    users.must_succeed("#root", pb.AuthUserDeleteRequest(name="hans"))
 
     old = "INVALID_ARGUMENT: etcdserver: revision of auth store is old"
-    assert users.told(hans, GET) == old
-    assert users.told(hans, PUT) == old
+    assert users.send(hans, GET) == old
+    assert users.send(hans, PUT) == old

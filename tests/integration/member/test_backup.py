@@ -1,4 +1,4 @@
-"""A backup of one opens in the other: from trouped to a real etcd and back, by their own tools."""
+"""Backups are interchangeable: from trouped to a real etcd and back, using each one's tools."""
 
 from __future__ import annotations
 
@@ -23,14 +23,16 @@ def saved(member: Member, path: Path) -> Path:
 
 
 def content(client: Client, old: int) -> tuple[int, list[bytes], list[bytes], list[object]]:
-    """Return the revision, all keys now and at an old one, and the leases with their keys."""
+    """Return the revision, all keys (now and at revision `old`), and the leases with their keys."""
     now, then = (
         client.range(pb.RangeRequest(key=b"\0", range_end=b"\0", revision=revision))
         for revision in (0, old)
     )
     leases = client.call(pb.LeaseLeasesRequest(), pb.LeaseLeasesResponse).leases
-    asked = [pb.LeaseTimeToLiveRequest(ID=one, keys=True) for one in sorted(x.ID for x in leases)]
-    held = [client.call(one, pb.LeaseTimeToLiveResponse) for one in asked]
+    requests = [
+        pb.LeaseTimeToLiveRequest(ID=one, keys=True) for one in sorted(x.ID for x in leases)
+    ]
+    held = [client.call(one, pb.LeaseTimeToLiveResponse) for one in requests]
     return (
         now.header.revision,
         [kv.SerializeToString() for kv in now.kvs],

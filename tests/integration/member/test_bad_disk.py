@@ -1,4 +1,4 @@
-"""Disks that are full, fail, lie or belong to somebody else: nothing acknowledged is lost."""
+"""Full, failing, corrupt and locked disks: no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def check_kept(client: Client, acknowledged: dict[bytes, int]) -> None:
 
 
 def refused(member: Member, seconds: float = REFUSED_SECONDS) -> int:
-    """Start a member that must give up without ever serving; return its exit status."""
+    """Start a member that must exit without ever serving; return its exit status."""
     process = member.spawn()
     try:
         status = process.wait(seconds)
@@ -63,27 +63,27 @@ def refused(member: Member, seconds: float = REFUSED_SECONDS) -> int:
     return status
 
 
-def test_a_data_dir_in_use_is_taken_over_when_its_owner_has_gone(tmp_path: Path) -> None:
+def test_a_locked_data_dir_is_taken_over_when_its_owner_exits(tmp_path: Path) -> None:
     """As when a container is replaced on the same volume."""
-    heir = Member(tmp_path / "b")
+    successor = Member(tmp_path / "b")
     with Member(tmp_path / "a") as owner:
-        heir.data_dir = owner.data_dir
+        successor.data_dir = owner.data_dir
         try:
             with Client(owner.endpoint) as client:
                 acknowledged = put_all(client, b"mine/", 5)
-                heir.spawn()
+                successor.spawn()
                 deadline = time.monotonic() + REFUSED_SECONDS
-                while "db file is flocked by another process" not in heir.log:
-                    assert time.monotonic() < deadline, heir.log
+                while "db file is flocked by another process" not in successor.log:
+                    assert time.monotonic() < deadline, successor.log
                     time.sleep(0.01)
                 acknowledged |= put_all(client, b"still/", 5)
             owner.kill()
-            heir.wait_ready()
+            successor.wait_ready()
 
-            with Client(heir.endpoint) as client:
+            with Client(successor.endpoint) as client:
                 check_kept(client, acknowledged)
         finally:
-            heir.stop()
+            successor.stop()
 
 
 def test_a_data_dir_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
@@ -106,7 +106,7 @@ def record_middle(segment: Path, needle: bytes) -> int:
     return offset
 
 
-def test_a_corrupt_record_in_the_middle_of_the_log_is_named_not_skipped(tmp_path: Path) -> None:
+def test_a_corrupt_record_inside_the_raft_log_is_reported_not_skipped(tmp_path: Path) -> None:
     member = Member(tmp_path)
     with member:
         with Client(member.endpoint) as client:
@@ -126,7 +126,7 @@ def test_a_corrupt_record_in_the_middle_of_the_log_is_named_not_skipped(tmp_path
         assert segment.read_bytes() == before
 
 
-def test_a_torn_tail_of_the_log_is_cut(tmp_path: Path) -> None:
+def test_a_torn_tail_of_the_raft_log_is_truncated(tmp_path: Path) -> None:
     member = Member(tmp_path)
     with member:
         with Client(member.endpoint) as client:
@@ -145,7 +145,7 @@ def test_a_torn_tail_of_the_log_is_cut(tmp_path: Path) -> None:
             assert client.put(b"after", b"1") > 0
 
 
-def test_a_log_without_what_was_applied_is_refused(tmp_path: Path) -> None:
+def test_a_raft_log_that_lacks_applied_entries_is_refused(tmp_path: Path) -> None:
     member = Member(tmp_path)
     with member:
         with Client(member.endpoint) as client:
@@ -154,9 +154,9 @@ def test_a_log_without_what_was_applied_is_refused(tmp_path: Path) -> None:
         segment = newest_segment(member)
         offset = segment.read_bytes().rfind(b"value of lost/0019")
         assert offset > 0
-        with segment.open("r+b") as file:  # acknowledged and applied, and gone from the log
+        with segment.open("r+b") as file:  # remove an acknowledged, applied entry from the Raft log
             file.seek(offset)
-            file.write(bytes(segment.stat().st_size - offset))  # with all that may have followed
+            file.write(bytes(segment.stat().st_size - offset))  # and everything after it
 
         refused(member)
 
@@ -168,18 +168,18 @@ def test_a_log_without_what_was_applied_is_refused(tmp_path: Path) -> None:
 
 
 @contextmanager
-def faulty(folder: Path) -> Iterator[tuple[Member, Path]]:
-    """Start a member whose log obeys a control file (storage/fs/faults.py)."""
-    control = folder / "faults.json"
+def faulty(directory: Path) -> Iterator[tuple[Member, Path]]:
+    """Start a member whose Raft log I/O faults are set by a control file (storage/fs/faults.py)."""
+    control = directory / "faults.json"
     control.write_text("{}")
-    with Member(folder, environ={"TROUPED_FAULT_IO": str(control)}) as member:
+    with Member(directory, environ={"TROUPED_FAULT_IO": str(control)}) as member:
         yield member, control
 
 
 def put_until_acknowledged(
     member: Member, key: bytes, seconds: float, *, restarts: bool = False
 ) -> None:
-    """Put until it succeeds; with `restarts` a member that gave up is started again."""
+    """Retry a put until it succeeds. With `restarts`, restart the member if it has exited."""
     deadline = time.monotonic() + seconds
     with Client(member.endpoint) as client:
         while time.monotonic() < deadline:
@@ -198,7 +198,7 @@ def put_until_acknowledged(
 @pytest.mark.parametrize(
     "fault", [{"sync_errno": errno.EIO}, {"write_errno": errno.ENOSPC}], ids=["fsync", "space"]
 )
-def test_a_log_that_cannot_be_written_acknowledges_nothing_and_heals(
+def test_an_unwritable_raft_log_acknowledges_nothing_and_recovers(
     tmp_path: Path, fault: dict[str, int]
 ) -> None:
     with faulty(tmp_path) as (member, control):
@@ -213,7 +213,7 @@ def test_a_log_that_cannot_be_written_acknowledges_nothing_and_heals(
             control.write_text("{}")
 
         assert not [answer for answer in answers if answer.ok]
-        broken = "sync_errno" in fault  # what a failed sync has left is not believed: exit 74
+        broken = "sync_errno" in fault  # after a failed fsync the member exits with 74
         put_until_acknowledged(member, b"healed", HEALED_SECONDS, restarts=broken)
         with Client(member.endpoint) as client:
             check_kept(client, acknowledged)
@@ -223,7 +223,7 @@ def test_a_log_that_cannot_be_written_acknowledges_nothing_and_heals(
             assert client.get(b"healed") == b"value of healed"
 
 
-def test_a_slow_disk_makes_puts_slow_and_reads_go_on(tmp_path: Path) -> None:
+def test_a_slow_disk_delays_puts_but_not_serializable_reads(tmp_path: Path) -> None:
     with faulty(tmp_path) as (member, control), Client(member.endpoint) as client:
         client.put(b"quick", b"1")
         control.write_text(json.dumps({"sync_seconds": 0.5}))
@@ -252,8 +252,8 @@ def times_out(url: str, seconds: float) -> bool:
 
 @pytest.mark.long
 @retry_if_starved
-def test_a_lone_member_whose_log_stands_still_says_so_to_who_wants_it_fresh(tmp_path: Path) -> None:
-    """As etcd: a linearizable read, and health with it, waits as the puts do."""
+def test_a_stalled_raft_log_blocks_linearizable_reads_of_a_single_member(tmp_path: Path) -> None:
+    """As in etcd, a linearizable read, and therefore /health, waits as long as the puts do."""
     read = pb.RangeRequest(key=b"a")
     with (
         faulty(tmp_path) as (member, control),
@@ -275,7 +275,7 @@ def test_a_lone_member_whose_log_stands_still_says_so_to_who_wants_it_fresh(tmp_
         check_ok(local, put, client.answer(read))
         with urllib.request.urlopen(f"{member.url}/health", timeout=5) as page:
             assert json.load(page)["health"] == "true"
-        with timing_checks():  # both were asked during the slow sync
+        with timing_checks():  # both requests were sent during the slow sync
             assert health_waits
             assert not fresh.ok
 
@@ -286,16 +286,16 @@ def needs_root() -> None:
 
 
 @contextmanager
-def tmpfs(folder: Path, size: int = TMPFS_BYTES) -> Iterator[Path]:
+def tmpfs(directory: Path, size: int = TMPFS_BYTES) -> Iterator[Path]:
     """Mount a small file system."""
-    folder.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(folder)]
+    directory.mkdir()
+    command = ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)]
     if not shutil.which("mount") or subprocess.run(command, check=False).returncode:
         pytest.skip("can't mount here")
     try:
-        yield folder
+        yield directory
     finally:
-        subprocess.run(["umount", "-l", str(folder)], check=True)
+        subprocess.run(["umount", "-l", str(directory)], check=True)
 
 
 def fill(path: Path) -> None:
@@ -319,7 +319,7 @@ def put_until_refused(client: Client, prefix: bytes) -> tuple[dict[bytes, int], 
         answer = client.answer(ballast, 5.0)
         if not answer.ok:
             return acknowledged, answer
-    pytest.fail("400 big values found room on a full disk")
+    pytest.fail("400 big values were stored on a full disk")
 
 
 @pytest.mark.slow
@@ -390,7 +390,7 @@ def test_a_member_restarted_on_a_full_disk_serves_reads_refuses_puts_and_heals(
 
 
 def wait_for_segments(member: Member, count: int) -> None:
-    """Wait until the log has so many segments, the one that is to be the next among them."""
+    """Wait until the Raft log has `count` segments, including the preallocated next one."""
     deadline = time.monotonic() + 60
     while True:
         files = (member.data_dir / "member" / "wal").iterdir()
@@ -401,7 +401,7 @@ def wait_for_segments(member: Member, count: int) -> None:
 
 
 def check_reads(member: Member) -> None:
-    """Read both ways."""
+    """Assert that both serializable and linearizable reads succeed."""
     with Client(member.endpoint) as client:
         for serializable in (True, False):
             read = pb.RangeRequest(key=b"before/0001", serializable=serializable)
@@ -413,13 +413,13 @@ def check_reads(member: Member) -> None:
 def test_a_member_restarted_on_a_disk_without_any_space_serves_linearizable_reads(
     tmp_path: Path,
 ) -> None:
-    """Somebody else has taken what the ballast was, and whatever else there was."""
+    """Another process has used up all free space, including what the ballast file released."""
     needs_root()
     with tmpfs(tmp_path / "disk", TMPFS_BYTES + (32 << 20)) as disk:
         member = Member(tmp_path / "m")
         member.data_dir = disk / "m1.etcd"
         with member:
-            wait_for_segments(member, 2)  # of half a segment a start makes space
+            wait_for_segments(member, 2)  # a restart would free a half-allocated segment
             with Client(member.endpoint) as client:
                 acknowledged = put_all(client, b"before/", 50)
                 fill(disk / "filler")

@@ -1,4 +1,4 @@
-"""Whatever is sent to the client port: an answer like etcd's, and everybody else is served on."""
+"""Bad input on the client port gets etcd's response and does not affect other clients."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ pytestmark = pytest.mark.e2e
 REQUEST_BYTES_MAX = 1_572_864
 RECEIVE_BYTES_MAX = REQUEST_BYTES_MAX + 512 * 1024
 GROWTH_BYTES_MAX = 64 << 20
-SERVED_SECONDS_MAX = 5.0  # for one put beside a flood, on a machine with other things to do
+SERVED_SECONDS_MAX = 5.0  # for one put during a flood, on a busy machine
 IDLE_CONNECTIONS = 10_000
 
 
@@ -60,7 +60,7 @@ def descriptors(pid: int) -> int:
 
 @pytest.fixture
 def unharmed(member: Member) -> Iterator[Client]:
-    """A client that was there before and is still served, by the same process, afterwards."""
+    """An existing client. After the test, the same gateway process must still serve it."""
     with Client(member.endpoint) as client:
         client.put(b"before", b"1")
         pid, before = serving_pid(member), resident_bytes(serving_pid(member))
@@ -187,7 +187,7 @@ def test_garbage_on_the_port_hurts_only_its_sender(
         assert unharmed.get(b"before") == b"1"
 
 
-def test_connections_that_stop_half_way_are_let_go(unharmed: Client, member: Member) -> None:
+def test_abandoned_connections_release_their_descriptors(unharmed: Client, member: Member) -> None:
     pid = serving_pid(member)
     before = descriptors(pid)
     start = frames.call_headers()
@@ -269,7 +269,7 @@ def test_others_are_served_while_one_connection_floods(
 
 
 @pytest.mark.slow
-def test_ten_thousand_idle_connections_leave_room_for_work(
+def test_a_member_serves_beside_ten_thousand_idle_connections(
     tmp_path: Path,
 ) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -280,7 +280,7 @@ def test_ten_thousand_idle_connections_leave_room_for_work(
     try:
         made = Member(tmp_path, flags=["--gateways=1"])
         with made as crowded, Client(crowded.endpoint) as client, ExitStack() as stack:
-            # For this end of the connections; the member has raised its own.
+            # Raise the test's own limit; the member raises its limit itself.
             resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
             pid = serving_pid(crowded)
             before = resident_bytes(pid)
@@ -301,8 +301,8 @@ def test_ten_thousand_idle_connections_leave_room_for_work(
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-class Frugal(Member):
-    """A member that may have few descriptors, and starts with fewer still."""
+class FewDescriptorsMember(Member):
+    """A member with a low hard limit on file descriptors, and an even lower soft limit."""
 
     soft, hard = 200, 400
 
@@ -319,28 +319,32 @@ def scrape(connection: HTTPConnection) -> dict[str, float]:
     return {name: float(value) for name, _, value in pairs if value[:1].isdigit()}
 
 
-def test_a_member_takes_all_the_descriptors_it_may_and_keeps_some_to_itself(tmp_path: Path) -> None:
-    with Frugal(tmp_path) as member, Client(member.endpoint) as client, ExitStack() as stack:
+def test_a_member_raises_its_descriptor_limit_and_keeps_a_reserve(tmp_path: Path) -> None:
+    with (
+        FewDescriptorsMember(tmp_path) as member,
+        Client(member.endpoint) as client,
+        ExitStack() as stack,
+    ):
         plain = HTTPConnection("127.0.0.1", member.client_port, timeout=10)
         before = scrape(plain)
         client.put(b"k", b"before")
         pid = serving_pid(member)
 
-        for _ in range(Frugal.hard):
+        for _ in range(FewDescriptorsMember.hard):
             stack.enter_context(socket.create_connection(("127.0.0.1", member.client_port)))
         eventually(lambda: scrape(plain)["os_fd_used"] > 100, "connections taken")
         client.put(b"k", b"v")
         found = client.range(pb.RangeRequest(key=b"k", range_end=b"l"))
         after = scrape(plain)
 
-        assert before["os_fd_limit"] == Frugal.hard
+        assert before["os_fd_limit"] == FewDescriptorsMember.hard
         assert before["os_fd_used"] < RESERVED_DESCRIPTORS
-        assert 100 < after["os_fd_used"] < Frugal.hard - 50
+        assert 100 < after["os_fd_used"] < FewDescriptorsMember.hard - 50
         assert found.count == 1
         assert serving_pid(member) == pid
 
 
-def test_a_gateway_without_a_descriptor_left_serves_whom_it_has(tmp_path: Path) -> None:
+def test_a_gateway_out_of_descriptors_serves_existing_connections(tmp_path: Path) -> None:
     made = Member(tmp_path, flags=["--gateways=1"])
     with made as member, Client(member.endpoint) as client:
         client.put(b"k", b"v")
@@ -362,7 +366,7 @@ def test_a_gateway_without_a_descriptor_left_serves_whom_it_has(tmp_path: Path) 
 
 
 def exchange(member: Member, data: bytes, *, half_close: bool = False) -> bytes:
-    """Send bytes, and return all that comes until the member closes."""
+    """Send bytes, and return everything received until the member closes the connection."""
     host, _, port = member.endpoint.rpartition(":")
     with socket.create_connection((host, int(port)), timeout=20.0) as connection:
         connection.sendall(data)
@@ -372,7 +376,7 @@ def exchange(member: Member, data: bytes, *, half_close: bool = False) -> bytes:
 
 
 @pytest.mark.usefixtures("unharmed")
-def test_requests_sent_ahead_are_answered_one_after_the_other(member: Member) -> None:
+def test_pipelined_http_requests_are_all_answered(member: Member) -> None:
     paths = ["/health", "/version", "/readyz", "/health", "/livez"]
     data = "".join(f"GET {path} HTTP/1.1\r\nHost: h\r\n\r\n" for path in paths[:-1])
     data += f"GET {paths[-1]} HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"
@@ -383,16 +387,16 @@ def test_requests_sent_ahead_are_answered_one_after_the_other(member: Member) ->
 @pytest.mark.long
 @pytest.mark.usefixtures("unharmed")
 @retry_if_starved
-def test_pages_asked_for_150_times_at_once_hold_up_nobody(member: Member) -> None:
-    """Whoever was answered only after all of them would come to one put, or two."""
+def test_pipelined_metrics_requests_do_not_block_other_clients(member: Member) -> None:
+    """If the pipelined requests blocked the gateway, only one or two puts would complete."""
     ask = b"GET /metrics HTTP/1.1\r\nHost: h\r\n"
     data = (ask + b"\r\n") * 149 + ask + b"Connection: close\r\n\r\n"
     with Client(member.endpoint) as client, ExitStack() as stack:
-        asking = threading.Thread(target=exchange, args=(member, data))
-        asking.start()
-        stack.callback(asking.join)
+        pipelining = threading.Thread(target=exchange, args=(member, data))
+        pipelining.start()
+        stack.callback(pipelining.join)
         puts = 0
-        while asking.is_alive():
+        while pipelining.is_alive():
             client.put(b"meanwhile", b"1")
             puts += 1
 
@@ -402,7 +406,7 @@ def test_pages_asked_for_150_times_at_once_hold_up_nobody(member: Member) -> Non
 
 @pytest.mark.parametrize("path", ["/health", "/readyz", "/metrics", "/version"])
 @pytest.mark.usefixtures("unharmed")
-def test_a_client_that_has_said_all_is_answered(member: Member, path: str) -> None:
+def test_a_half_closed_connection_still_gets_its_response(member: Member, path: str) -> None:
     answer = exchange(member, f"GET {path} HTTP/1.1\r\nHost: h\r\n\r\n".encode(), half_close=True)
 
     assert answer.startswith(b"HTTP/1.1 200 OK")

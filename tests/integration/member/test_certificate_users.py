@@ -1,4 +1,4 @@
-"""With --client-cert-auth a certificate's name is a user's; pages and health checks need none."""
+"""With --client-cert-auth, a certificate's Common Name is the user. Health checks need none."""
 
 from __future__ import annotations
 
@@ -12,7 +12,14 @@ import grpc
 import pytest
 
 from tests.support.certificates import Pair
-from tests.support.member.tls import HEALTHY, PATIENCE, TROUPECTL, SecureMember, connect, health
+from tests.support.member.tls import (
+    HEALTHY,
+    TIMEOUT_SECONDS,
+    TROUPECTL,
+    SecureMember,
+    connect,
+    health,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
 
@@ -22,7 +29,7 @@ NONE = {"no_password": True}
 
 @contextmanager
 def known_as(member: SecureMember, pair: Pair) -> Iterator[Any]:
-    """Give `ask(method, request)`, which returns why a call is refused, "" if it is not."""
+    """Yield `ask(method, request)`, which returns the call's error text, or "" on success."""
     credentials = grpc.ssl_channel_credentials(
         member.authority.path.read_bytes(), pair.key.read_bytes(), pair.cert.read_bytes()
     )
@@ -31,7 +38,7 @@ def known_as(member: SecureMember, pair: Pair) -> Iterator[Any]:
         def ask(method: str, request: Any) -> str:
             call = channel.unary_unary(f"/etcdserverpb.{method}")
             try:
-                call(request.SerializeToString(), timeout=PATIENCE)
+                call(request.SerializeToString(), timeout=TIMEOUT_SECONDS)
             except grpc.RpcError as error:
                 return str(error.details())  # type: ignore[attr-defined]
             return ""
@@ -40,14 +47,14 @@ def known_as(member: SecureMember, pair: Pair) -> Iterator[Any]:
 
 
 def as_json(member: SecureMember, pair: Pair, path: str, body: str) -> str:
-    """Post JSON; return the whole answer."""
+    """Post JSON and return the raw HTTP response."""
     head = f"POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"
     with connect(member, pair) as link:
         link.sendall(f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode())
         return b"".join(iter(lambda: link.recv(4096), b"")).decode()
 
 
-def test_who_has_a_certificate_is_whom_it_names(tmp_path: Path) -> None:
+def test_a_client_is_authenticated_by_its_certificates_common_name(tmp_path: Path) -> None:
     with SecureMember(tmp_path) as member:
         root, alice = (member.authority.issue(name) for name in ("root", "alice"))
         fruit = Permission(permType=Permission.READWRITE, key=b"fruit")
@@ -68,7 +75,7 @@ def test_who_has_a_certificate_is_whom_it_names(tmp_path: Path) -> None:
             assert ask("KV/Put", pb.PutRequest(key=b"fruit")) == ""
             assert ask("KV/Put", pb.PutRequest(key=b"stone")) == "etcdserver: permission denied"
 
-        # etcd's gateway speaks to the server by a certificate of its own: it names no user.
+        # etcd's JSON gateway uses its own certificate internally, so the client's is not a user.
         answer = as_json(member, alice, "/v3/kv/put", '{"key": "ZnJ1aXQ="}')
         assert answer.startswith("HTTP/1.1 400")
         assert "CommonName of client sending a request against gateway will be ignored" in answer

@@ -1,4 +1,4 @@
-"""Three members from flags, as clients see them: versions, leadership, errors, alarms, the end."""
+"""A three-member cluster as clients see it: versions, leadership, errors, alarms and shutdown."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ QUICK = ["--heartbeat-interval=50", "--election-timeout=500"]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three members that go on from test to test."""
+    """A three-member cluster shared by the tests of this module."""
     flags = [*QUICK, "--auto-compaction-retention=2s"]
     with Cluster(tmp_path_factory.mktemp("cluster"), flags=flags) as running:
         running.wait_for(
@@ -45,7 +45,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def get(member: Member, path: str) -> Any:
-    """Return the JSON of a page, whatever its status."""
+    """Return the JSON body of an HTTP endpoint, whatever its status."""
     try:
         with urllib.request.urlopen(member.url + path, timeout=10) as response:
             return json.load(response)
@@ -59,7 +59,7 @@ def member_id(cluster: Cluster, member: ClusterMember) -> int:
 
 
 @retry_if_starved
-def test_every_member_tells_the_same_of_the_cluster(cluster: Cluster) -> None:
+def test_all_members_report_the_same_cluster(cluster: Cluster) -> None:
     request = pb.MemberListRequest(linearizable=True)
     lists = {
         str(cluster.client(member).call(request, pb.MemberListResponse).members)
@@ -83,24 +83,24 @@ def test_all_agree_on_the_version(cluster: Cluster) -> None:
     cluster.wait_for(lambda: versions() == [CLUSTER_VERSION] * 3, "the version is decided")
 
 
-def test_the_peer_port_answers_who_asks_for_pages(cluster: Cluster) -> None:
+def test_the_peer_port_serves_http_endpoints(cluster: Cluster) -> None:
     for member in cluster.members:
         with urllib.request.urlopen(f"{member.peer_url}/members", timeout=10) as response:
             assert {one["name"] for one in json.load(response)} == {"m1", "m2", "m3"}
 
 
 @retry_if_starved
-def test_leadership_moves_where_it_is_told_to(cluster: Cluster) -> None:
+def test_move_leader_transfers_leadership_to_the_target(cluster: Cluster) -> None:
     term, leader = cluster.term(), cluster.leader()
     target = cluster.others(leader)[0]
     request = pb.MoveLeaderRequest(targetID=member_id(cluster, target))
 
     elsewhere = cluster.client(target).answer(request)
-    nobody = cluster.client(leader).answer(pb.MoveLeaderRequest(targetID=1))
-    with timing_checks():  # after an election other answers are right
+    unknown_target = cluster.client(leader).answer(pb.MoveLeaderRequest(targetID=1))
+    with timing_checks():  # an election would change the expected responses
         assert (cluster.leader(), cluster.term()) == (leader, term)
     assert elsewhere.text == NOT_LEADER.text
-    assert nobody.text == BAD_LEADER_TRANSFEREE.text
+    assert unknown_target.text == BAD_LEADER_TRANSFEREE.text
 
     moved = cluster.client(leader).answer(request)
 
@@ -113,14 +113,14 @@ def test_leadership_moves_where_it_is_told_to(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_history_is_compacted_although_leadership_never_stays_for_the_retention(
+def test_auto_compaction_works_despite_frequent_leader_changes(
     cluster: Cluster,
 ) -> None:
     client = cluster.client(cluster.members[0])
     old = client.put(b"key", b"old")
 
     def is_compacted() -> bool:
-        """Move leadership on, write, and look."""
+        """Transfer leadership, write, and check whether the old revision is compacted."""
         leader = cluster.leader()
         target = cluster.members[(cluster.members.index(leader) + 1) % 3]
         request = pb.MoveLeaderRequest(targetID=member_id(cluster, target))
@@ -132,7 +132,7 @@ def test_history_is_compacted_although_leadership_never_stays_for_the_retention(
     cluster.wait_for(is_compacted, "the old revision is compacted")
 
 
-def test_every_member_takes_writes_and_fresh_reads(cluster: Cluster) -> None:
+def test_every_member_serves_writes_and_linearizable_reads(cluster: Cluster) -> None:
     for number, member in enumerate(cluster.members):
         cluster.client(member).put(b"key", b"%d" % number)
 
@@ -168,7 +168,9 @@ def test_an_alarm_raised_at_one_member_is_seen_at_all_and_cleared_at_another(
 
 
 @retry_if_starved
-def test_a_stopped_leader_hands_over_first_and_comes_back_from_its_data(cluster: Cluster) -> None:
+def test_a_stopping_leader_transfers_leadership_and_restarts_from_its_data(
+    cluster: Cluster,
+) -> None:
     leader = cluster.leader()
     term = cluster.term()
     assert leader.process is not None
@@ -189,7 +191,7 @@ def test_a_stopped_leader_hands_over_first_and_comes_back_from_its_data(cluster:
 
 
 @pytest.mark.slow
-def test_a_member_alone_of_three_says_that_there_is_no_leader(cluster: Cluster) -> None:
+def test_a_member_without_a_quorum_reports_no_leader(cluster: Cluster) -> None:
     left, *others = cluster.members
     for member in others:
         member.stop()
@@ -222,7 +224,7 @@ def test_a_member_alone_of_three_says_that_there_is_no_leader(cluster: Cluster) 
     assert cluster.client(left).answer(put).ok
 
 
-def test_a_member_alone_of_three_hashes_defragments_and_tells_its_leases(cluster: Cluster) -> None:
+def test_a_member_without_a_quorum_hashes_defragments_and_lists_leases(cluster: Cluster) -> None:
     left, *others = cluster.members
     cluster.client(left).call(pb.LeaseGrantRequest(ID=77, TTL=600), pb.LeaseGrantResponse)
     for member in others:
@@ -239,7 +241,7 @@ def test_a_member_alone_of_three_hashes_defragments_and_tells_its_leases(cluster
     assert [lease.ID for lease in listed.leases] == [77]
 
 
-def test_a_full_member_raises_the_alarm_and_goes_on_after_it_is_disarmed(
+def test_a_full_member_raises_nospace_and_recovers_after_disarm(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     value = b"x" * 4096
@@ -274,7 +276,7 @@ def test_a_full_member_raises_the_alarm_and_goes_on_after_it_is_disarmed(
 
 @pytest.mark.long
 def test_a_member_that_has_lost_its_data_does_not_vote_again(tmp_path: Path) -> None:
-    """It could elect a member that lacks what it had acknowledged with the third one."""
+    """Its vote could elect a member that lacks an entry that it had acknowledged earlier."""
     with Cluster(tmp_path, flags=QUICK) as cluster:
         first, second, third = cluster.members
         cluster.wait_for(
@@ -292,10 +294,10 @@ def test_a_member_that_has_lost_its_data_does_not_vote_again(tmp_path: Path) -> 
         assert third.process.wait(60) in (
             1,
             STORAGE_EXIT_CODE,
-        )  # told by then, or when it has begun
+        )  # depends on whether it finds out before or after startup
         assert "has already been bootstrapped" in third.log
         assert cluster.status(second).leader == 0
-        third.kill()  # no member of the cluster any more, to whoever waits for all
+        third.kill()  # so that wait_ready does not wait for it
         cluster.spawn([first])
         cluster.wait_ready()
         found = cluster.client(second).range(pb.RangeRequest(key=b"precious"))

@@ -1,4 +1,4 @@
-"""A member whose request handlers have defects: each fails its request, and nothing restarts."""
+"""A bug in a request handler fails only that request, and no actor restarts."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ main()
 """
 
 
-def test_defects_fail_their_requests_alone(tmp_path: Path) -> None:
+def test_a_handler_bug_fails_only_its_own_request(tmp_path: Path) -> None:
     program = tmp_path / "trouped"
     program.write_text(f"#!{sys.executable}\n{DEFECTIVE}")
     program.chmod(0o755)
@@ -67,5 +67,5 @@ def test_defects_fail_their_requests_alone(tmp_path: Path) -> None:
             lines = response.read().decode().splitlines()
         name = "trouped_actor_contained_exceptions_total"
         assert sum(float(line.split()[1]) for line in lines if line.startswith(name)) == 5
-        # This is what fails any other test.
+        # In any other test, this report would cause a failure.
         assert "check_put_request" in new_reports()[0]

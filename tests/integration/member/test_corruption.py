@@ -1,4 +1,4 @@
-"""Members compare their histories: a damaged database is found, and nobody else is accused."""
+"""Corruption checks detect a damaged database and raise no alarm for healthy members."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FLAGS = (
     "--compact-hash-check-time=500ms",
     "--feature-gates=CompactHashCheck=true",
 )
-PATIENCE = 180.0
+TIMEOUT_SECONDS = 180.0
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +30,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def damage(member: ClusterMember, key: bytes) -> None:
-    """Change the value of a key behind the back of a member that is down."""
+    """Change a key's value directly in the database of a stopped member."""
     directory = member.data_dir / "member" / "db"
     connection = apsw.Connection(str(directory / generation(directory)))
     connection.execute("UPDATE history SET value = 'damaged' WHERE key = ?", (key,))
@@ -63,7 +63,7 @@ def write_and_compact(endpoint: str, stop: threading.Event) -> None:
                 client.call(request, pb.CompactionResponse)
 
 
-def test_healthy_members_are_not_accused_under_load(cluster: Cluster) -> None:
+def test_healthy_members_raise_no_alarm_under_load(cluster: Cluster) -> None:
     client = cluster.client(cluster.leader())
     client.put(b"victim", b"whole")
     stop = threading.Event()
@@ -75,7 +75,7 @@ def test_healthy_members_are_not_accused_under_load(cluster: Cluster) -> None:
             'finished peer corruption check","number-of-peers-checked":2',
             "successfully checked hash on whole cluster",
         ):
-            cluster.wait_for(lambda text=text: logged(cluster, text) >= 4, text, PATIENCE)
+            cluster.wait_for(lambda text=text: logged(cluster, text) >= 4, text, TIMEOUT_SECONDS)
     finally:
         stop.set()
         load.join()
@@ -85,7 +85,7 @@ def test_healthy_members_are_not_accused_under_load(cluster: Cluster) -> None:
     assert not logged(cluster, "hash mismatch")
 
 
-def test_a_damaged_member_is_refused_at_start_then_found(cluster: Cluster) -> None:
+def test_a_damaged_member_fails_the_initial_and_the_periodic_check(cluster: Cluster) -> None:
     leader, victim = cluster.leader(), cluster.followers()[0]
     client = cluster.client(leader)
     cluster.wait_applied()
@@ -96,13 +96,13 @@ def test_a_damaged_member_is_refused_at_start_then_found(cluster: Cluster) -> No
     victim.flags[:] = [*FLAGS, "--feature-gates=CompactHashCheck=true,InitialCorruptCheck=true"]
     victim.spawn()
     assert victim.process is not None
-    refused = victim.process.wait(PATIENCE)
+    refused = victim.process.wait(TIMEOUT_SECONDS)
     victim.process = None
     revision = client.put(b"other", b"value")
     client.call(pb.CompactionRequest(revision=revision), pb.CompactionResponse)
     victim.flags[:] = FLAGS
     victim.spawn()
-    cluster.wait_for(lambda: bool(alarms(cluster)), "an alarm", PATIENCE)
+    cluster.wait_for(lambda: bool(alarms(cluster)), "an alarm", TIMEOUT_SECONDS)
 
     assert refused == 1
     assert "found different hash values from remote peer" in victim.log
@@ -111,7 +111,7 @@ def test_a_damaged_member_is_refused_at_start_then_found(cluster: Cluster) -> No
     assert client.answer(pb.PutRequest(key=b"a")).text == "etcdserver: corrupt cluster"
     assert client.get(b"victim") == b"whole"
     for text in ("same compact revision then hashes must match", "compaction hash mismatch"):
-        cluster.wait_for(lambda text=text: logged(cluster, text) > 0, text, PATIENCE)
+        cluster.wait_for(lambda text=text: logged(cluster, text) > 0, text, TIMEOUT_SECONDS)
     assert alarms(cluster) == [(victim_id, pb.CORRUPT)]
 
 

@@ -1,4 +1,4 @@
-"""Space of a member that is down, and while it starts, goes back to the disk."""
+"""Defragmentation of a stopped member, and during startup."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ KEYS = 60
 
 
 def fill_and_empty(client: Client) -> None:
-    """Leave some 6 MB of free pages."""
+    """Leave about 6 MB of free pages in the database."""
     for number in range(KEYS):
         client.put(b"big%d" % number, VALUE)
     client.put(b"kept", b"value")
@@ -50,7 +50,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 
 
 @pytest.mark.long
-def test_a_member_that_is_down_is_defragmented(member: Member) -> None:
+def test_a_stopped_member_is_defragmented(member: Member) -> None:
     with Client(member.endpoint) as client:
         fill_and_empty(client)
     in_use = defrag("--data-dir", member.data_dir, "--timeout=100ms")
@@ -61,10 +61,10 @@ def test_a_member_that_is_down_is_defragmented(member: Member) -> None:
     after = database_bytes(member)
     member.start()
 
-    folder = f"Failed to defragment etcd data[{member.data_dir}]"
+    failure = f"Failed to defragment etcd data[{member.data_dir}]"
     assert (in_use.returncode, in_use.stderr) == (
         1,
-        f"Error: {folder} (timeout: a member uses it)\n",
+        f"Error: {failure} (timeout: a member uses it)\n",
     )
     assert (done.returncode, done.stdout) == (0, "")
     assert "finished defragmenting directory" in done.stderr
@@ -74,7 +74,7 @@ def test_a_member_that_is_down_is_defragmented(member: Member) -> None:
 
 
 @pytest.mark.long
-def test_a_start_defragments_if_it_is_worth_it(member: Member) -> None:
+def test_startup_defragments_only_above_the_threshold(member: Member) -> None:
     with Client(member.endpoint) as client:
         fill_and_empty(client)
     member.terminate()
@@ -107,7 +107,7 @@ def test_a_start_defragments_if_it_is_worth_it(member: Member) -> None:
         ),
     ],
 )
-def test_what_etcdutl_refuses_is_refused(arguments: tuple[str, ...], text: str) -> None:
+def test_invalid_arguments_get_etcdutls_errors(arguments: tuple[str, ...], text: str) -> None:
     found = defrag(*arguments)
 
     assert (found.returncode, found.stderr) == (1, f"Error: {text}\n")

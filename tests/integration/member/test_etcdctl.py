@@ -1,4 +1,4 @@
-"""etcdctl 3.5 and 3.4 can't tell trouped from etcd: commands run on both and print the same."""
+"""Runs etcdctl 3.5 and 3.4 commands against trouped and etcd, and compares their output."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ FORMATS = ("simple", "json", "fields")
 
 @pytest.fixture(scope="module", params=VERSIONS)
 def binary(request: pytest.FixtureRequest) -> str:
-    """An etcdctl of each version at hand."""
+    """Each installed version of etcdctl."""
     path = binaries()[request.param]
     if path is None:
         pytest.skip(f"no etcdctl {request.param} here")
@@ -48,7 +48,7 @@ def one(binary: str, member: Member) -> Etcdctl:
 
 @pytest.fixture
 def fruit(both: Both) -> Iterator[None]:
-    """Six keys, written in an order of their own; all keys are gone afterwards."""
+    """Keys written out of key order. All keys are deleted afterwards."""
     with ExitStack() as stack:
         clients = [
             stack.enter_context(Client(each.member.endpoint))
@@ -110,7 +110,7 @@ def test_put_reads_the_value_from_stdin(both: Both) -> None:
     assert both("get", "from-stdin", "--print-value-only").out == "line\nline\n"
 
 
-def test_put_keeps_value_or_lease_when_told(both: Both) -> None:
+def test_put_supports_ignore_value_and_ignore_lease(both: Both) -> None:
     both("put", "kept", "value")
 
     both("put", "kept", "--ignore-value", stdin="")
@@ -177,7 +177,7 @@ def test_get_sorts(both: Both, target: str) -> None:
 
 
 @pytest.mark.usefixtures("fruit")
-def test_get_reads_what_was(both: Both) -> None:
+def test_get_reads_past_revisions(both: Both) -> None:
     now = json.loads(both("get", "/fruit/apple", "-w", "json").out.replace(":X", ":0"))
     created = now["kvs"][0]["create_revision"]
 
@@ -188,7 +188,7 @@ def test_get_reads_what_was(both: Both) -> None:
 
 
 @pytest.mark.usefixtures("fruit")
-def test_get_is_serializable_when_told(both: Both) -> None:
+def test_get_accepts_both_consistency_levels(both: Both) -> None:
     assert both("get", "/fruit/pea", "--consistency=s").out == "/fruit/pea\n2\n"
     assert both("get", "/fruit/pea", "--consistency=l").out == "/fruit/pea\n2\n"
 
@@ -207,7 +207,7 @@ def test_del_counts_and_shows_what_it_deleted(both: Both) -> None:
 
 
 @pytest.mark.usefixtures("fruit")
-def test_del_takes_everything_from_a_key_on(both: Both) -> None:
+def test_del_supports_from_key(both: Both) -> None:
     assert both("del", "/fruit/pea", "--from-key").out == "3\n"
     assert keys_of(both("get", "", "--from-key")) == ["/fruit/apple", "/fruit/fig"]
 
@@ -222,7 +222,7 @@ def test_txn_decides_by_its_comparisons(both: Both) -> None:
     assert second.out == "FAILURE\n\naccount\n90\n"
 
 
-def test_txn_asks_when_interactive(both: Both) -> None:
+def test_txn_prompts_when_interactive(both: Both) -> None:
     script = 'mod("nothing") = "0"\n\nput "a key" "a \\"value\\""\n\ndel "a key"\n\n'
 
     printed = both("txn", "-i", stdin=script)
@@ -251,7 +251,7 @@ def test_txn_refuses_to_put_a_key_twice(both: Both) -> None:
 
 
 @pytest.mark.parametrize("flags", [(), ("--physical=true",)])
-def test_compaction_forgets_the_past(both: Both, flags: tuple[str, ...]) -> None:
+def test_compaction_discards_old_revisions(both: Both, flags: tuple[str, ...]) -> None:
     for number in range(5):
         both("put", "compacted", str(number))
     kv = json.loads(both("get", "compacted", "-w", "json").out.replace(":X", ":0"))["kvs"][0]
@@ -320,11 +320,12 @@ def test_endpoint_hashkv_is_the_same_until_something_changes(both: Both) -> None
 def test_defrag_gives_the_space_of_deleted_keys_back(
     binary: str, etcd_member: Member, tmp_path: Path
 ) -> None:
-    with Member(tmp_path) as member:  # the others are compared, revisions and all
-        gives_back(member, Both(binary, member, etcd_member))
+    # a separate member, because the shared ones must keep equal revisions
+    with Member(tmp_path) as member:
+        check_defrag_frees_space(member, Both(binary, member, etcd_member))
 
 
-def gives_back(member: Member, both: Both) -> None:
+def check_defrag_frees_space(member: Member, both: Both) -> None:
     file = member.data_dir / "member" / "db" / "db.0-0"
     with Client(member.endpoint) as client:
         for number in range(60):
@@ -332,16 +333,16 @@ def gives_back(member: Member, both: Both) -> None:
         client.answer(pb.DeleteRangeRequest(key=b"big/", range_end=b"big0"))
         revision = client.put(b"small", b"1")
         client.answer(pb.CompactionRequest(revision=revision, physical=True), 60.0)
-        hung_up = client.answer(pb.DefragmentRequest(), 0.02)
-        asked = [client.begin(pb.DefragmentRequest(), 60.0) for _ in range(3)]
+        timed_out = client.answer(pb.DefragmentRequest(), 0.02)
+        pending = [client.begin(pb.DefragmentRequest(), 60.0) for _ in range(3)]
         os.kill(member.actors()["applier"], signal.SIGKILL)
 
-        answers = [answer() for answer in asked]
+        answers = [answer() for answer in pending]
         both("defrag")
         status: Any = client.answer(pb.StatusRequest()).message
         left = client.get(b"small")
 
-    assert hung_up.ok or hung_up.code == "DEADLINE_EXCEEDED"
+    assert timed_out.ok or timed_out.code == "DEADLINE_EXCEEDED"
     assert all(answer.ok for answer in answers), answers
     assert file.stat().st_size <= status.dbSize < 3_000_000
     assert left == b"1"
@@ -361,29 +362,29 @@ def test_member_list_shows_the_member(one: Etcdctl) -> None:
     assert table.count("started") == 1
 
 
-def test_version_and_unknown_services_are_told_apart(one: Etcdctl) -> None:
+def test_version_prints_the_etcdctl_version(one: Etcdctl) -> None:
     assert one.run("version").out.startswith("etcdctl version: 3.")
 
 
-def test_a_user_name_is_passed_over_while_authentication_is_off(both: Both) -> None:
+def test_credentials_are_ignored_while_auth_is_disabled(both: Both) -> None:
     assert both("--user=root:pw", "put", "named", "1").out == "OK\n"
     assert both("--user=root:pw", "get", "named").out == "named\n1\n"
     both("--user=root", "--password=pw", "del", "named")
 
 
-def test_authentication_is_told_to_be_off(both: Both) -> None:
+def test_auth_status_reports_disabled(both: Both) -> None:
     if "status" not in both.member.run("auth", "--help").out:
         pytest.skip("this etcdctl can't")
     assert both("auth", "status").out == "Authentication Status: false\nAuthRevision: 1\n"
     both("auth", "status", "-w", "json")
 
 
-def test_authentication_that_is_off_can_be_disabled(both: Both) -> None:
+def test_auth_disable_succeeds_when_already_disabled(both: Both) -> None:
     assert both("auth", "disable").out == "Authentication Disabled\n"
 
 
 def check_perf(etcdctl: Etcdctl, load: str) -> list[str]:
-    """Run etcdctl's own load test for a minute; return its verdicts, the last one on all."""
+    """Run etcdctl's one-minute load test. Return its verdicts; the last is the overall one."""
     printed = etcdctl.run("check", "perf", f"--load={load}", timeout=180)
     verdicts = re.findall(r"^(?:PASS|FAIL|Slowest|Stddev).*", printed.out, re.MULTILINE)
     print(etcdctl.member.binary, *verdicts, sep="\n  ")  # noqa: T201

@@ -1,4 +1,4 @@
-"""etcdctl's commands for users and roles print for trouped what they print for etcd."""
+"""etcdctl's user and role commands print the same for trouped as for etcd."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.e2e
 ETCD_3_7: Final = os.environ.get("ETCD_3_7", "")
 ETCD: Final = ETCD_3_7 or distro_binary("etcd")
 CLIENTS: Final = binaries() | {"3.7": ETCD_3_7 and str(Path(ETCD_3_7).parent / "etcdctl")}
-# What etcdctl is told, one after the other; `<` begins what it reads. To what begins with + older
-# releases than 3.6 say something else: a range may be the wrong way round, and strangers may do it.
+# etcdctl command lines, run in order. The text after `<` is the standard input. Lines marked `+`
+# differ before etcd 3.6, which accepts reversed ranges and allows these calls without permission.
 BEFORE: Final = """
 user list
 user get nobody
@@ -142,12 +142,15 @@ auth disable
 def both(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Both]:
-    """An etcdctl for a member of each kind."""
+    """The same etcdctl for a trouped member and an etcd member."""
     etcdctl = CLIENTS[request.param]
     if not etcdctl or not ETCD:
         pytest.skip(f"no etcdctl {request.param} or no etcd here")
-    folder, flags = tmp_path_factory.mktemp("auth"), ["--bcrypt-cost=4"]
-    with Member(folder / "a", flags=flags) as ours, Member(folder / "b", ETCD, flags) as theirs:
+    directory, flags = tmp_path_factory.mktemp("auth"), ["--bcrypt-cost=4"]
+    with (
+        Member(directory / "a", flags=flags) as ours,
+        Member(directory / "b", ETCD, flags) as theirs,
+    ):
         yield Both(etcdctl, ours, theirs)
 
 

@@ -1,4 +1,4 @@
-"""JSON clients of a running member: streams, and a member without the gateway."""
+"""The JSON gateway of a running member: streaming calls, and disabling the gateway."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.e2e
 
 
 class Lines:
-    """An answer without an end, line by line."""
+    """Reads a streaming JSON response line by line."""
 
     def __init__(self, member: Member, path: str, body: str) -> None:
         self._link = http.client.HTTPConnection(member.endpoint, timeout=60)
@@ -38,12 +38,12 @@ class Lines:
 
 @pytest.fixture(scope="module")
 def fresh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
-    """A member that nobody has written to when the first test asks it."""
+    """A member that is empty when the first test uses it."""
     with Member(tmp_path_factory.mktemp("json")) as running:
         yield running
 
 
-def test_a_snapshot_comes_whole(fresh: Member) -> None:
+def test_a_streamed_snapshot_is_complete(fresh: Member) -> None:
     lines = Lines(fresh, "/v3/maintenance/snapshot", "{}")
     blobs = [b64decode(json.loads(line)["result"]["blob"]) for line in lines.answer]
     lines.close()
@@ -52,7 +52,7 @@ def test_a_snapshot_comes_whole(fresh: Member) -> None:
     assert sha256(b"".join(parts)).digest() == digest
 
 
-def test_a_watch_tells_events_until_the_member_ends(fresh: Member) -> None:
+def test_a_watch_streams_events_until_the_member_stops(fresh: Member) -> None:
     lines = Lines(fresh, "/v3/watch", '{"create_request":{"key":"dw==","prev_kv":true}}')
     created = lines.next()["result"]
     with Client(fresh.endpoint) as client:

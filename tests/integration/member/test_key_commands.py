@@ -221,7 +221,7 @@ def test_a_closed_pipe_ends_the_command_quietly(member: Member, client: Client) 
     assert (done.returncode, done.stderr) == (141, b"")
 
 
-def test_dead_and_hung_endpoints_are_passed_over(member: Member, troupectl: Troupectl) -> None:
+def test_dead_and_hung_endpoints_are_skipped(member: Member, troupectl: Troupectl) -> None:
     with socket.create_server(("127.0.0.1", 0)) as hung:
         broken = f"127.0.0.1:{free_port()},127.0.0.1:{hung.getsockname()[1]}"
 

@@ -1,6 +1,6 @@
-"""With a small share of a processor a member starts and serves, only later; and kills nobody.
+"""With a small CPU share, a member starts slowly but serves, and the watchdog kills no actor.
 
-What a start takes is printed beside etcd's (`pytest -s -m "slow or not slow"` for all of it).
+The startup cost is printed next to etcd's (`pytest -s -m "slow or not slow"` runs all cases).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ while time.monotonic() < end: pass
 """
 LOADING: Final = "import asyncio, decimal, email.message, http.client, ssl, unittest.mock"
 LOADINGS_MAX: Final = 6.0
-"""As much processor time as it takes to load those; it was 3 when this was written."""
+"""The CPU limit for startup, in multiples of the time to run LOADING. It measured 3 originally."""
 SCRIPT: Final = """\
 #!/bin/sh
 for group in {groups}; do echo $$ > $group/cgroup.procs; done
@@ -40,51 +40,56 @@ exec {program} "$@"
 """
 
 
-class Group:
-    """A control group with a quota of processor time; version 1 has it and its clock apart."""
+class Cgroup:
+    """A cgroup with a CPU quota. In cgroup v1, quota and accounting are separate hierarchies."""
 
     def __init__(self, share: float) -> None:
-        """Raises OSError where none can be made.
+        """Create the cgroup. Raises OSError if that is not possible here.
 
-        A group has a weight of its own: who competes with others may only be in the clock's.
+        A CPU cgroup has its own scheduling weight. To compete with other processes (`share` 0), the
+        member must therefore be only in the accounting hierarchy.
         """
         name = f"trouped-test-{os.getpid()}-{time.monotonic_ns()}"
         first = (CGROUPS / "cpu").is_dir()
         if not (share or first):
             raise OSError("version 2 has no clock without a weight")
-        folders = [CGROUPS / "cpuacct"] if first else [CGROUPS]
+        directories = [CGROUPS / "cpuacct"] if first else [CGROUPS]
         if share and first:
-            folders.insert(0, CGROUPS / "cpu")
-        self.folders = [folder / name for folder in dict.fromkeys(f.resolve() for f in folders)]
-        self._clock = self.folders[-1] / ("cpuacct.usage" if first else "cpu.stat")
-        for folder in self.folders:
-            folder.mkdir()
+            directories.insert(0, CGROUPS / "cpu")
+        self.directories = [
+            directory / name for directory in dict.fromkeys(f.resolve() for f in directories)
+        ]
+        self._clock = self.directories[-1] / ("cpuacct.usage" if first else "cpu.stat")
+        for directory in self.directories:
+            directory.mkdir()
         try:
             if share and first:
-                (self.folders[0] / "cpu.cfs_quota_us").write_text(str(round(share * PERIOD_US)))
+                (self.directories[0] / "cpu.cfs_quota_us").write_text(str(round(share * PERIOD_US)))
             elif share:
-                (self.folders[0] / "cpu.max").write_text(f"{round(share * PERIOD_US)} {PERIOD_US}")
+                (self.directories[0] / "cpu.max").write_text(
+                    f"{round(share * PERIOD_US)} {PERIOD_US}"
+                )
             self.seconds()
         except OSError:
             self.remove()
             raise
 
     def seconds(self) -> float:
-        """Return the processor time that the group has used."""
-        words = self._clock.read_text().split()
-        return int(words[0]) / 1e9 if len(words) == 1 else int(words[1]) / 1e6
+        """Return the CPU time that the cgroup has used."""
+        fields = self._clock.read_text().split()
+        return int(fields[0]) / 1e9 if len(fields) == 1 else int(fields[1]) / 1e6
 
     def remove(self) -> None:
-        """Remove it as soon as nobody is in it."""
-        for folder in self.folders:
-            while (folder / "cgroup.procs").read_text():
+        """Remove the cgroup once it is empty."""
+        for directory in self.directories:
+            while (directory / "cgroup.procs").read_text():
                 time.sleep(0.05)
-            folder.rmdir()
+            directory.rmdir()
 
 
 @contextmanager
 def busy(cpu: int, seconds: float) -> Iterator[None]:
-    """Keep one processor busy with LOOPS loops that end by themselves."""
+    """Keep one CPU busy with LOOPS busy loops, which exit by themselves."""
     command = [sys.executable, "-S", "-c", LOOP, str(seconds)]
     loops = [subprocess.Popen(command) for _ in range(LOOPS)]
     try:
@@ -97,19 +102,23 @@ def busy(cpu: int, seconds: float) -> Iterator[None]:
             loop.wait()
 
 
-def started(folder: Path, program: str, share: float, seconds: float) -> tuple[float, float, str]:
-    """Start a member with a share of a processor, use and stop it; return time, CPU and log."""
+def started(
+    directory: Path, program: str, share: float, seconds: float
+) -> tuple[float, float, str]:
+    """Run a member with a CPU share. Return its startup time, startup CPU time and log."""
     try:
-        group = Group(share)
+        group = Cgroup(share)
     except OSError:
         pytest.skip("no control group can be made here")
     try:
-        script = folder / Path(program).name
+        script = directory / Path(program).name
         script.parent.mkdir(parents=True)
-        script.write_text(SCRIPT.format(groups=" ".join(map(str, group.folders)), program=program))
+        script.write_text(
+            SCRIPT.format(groups=" ".join(map(str, group.directories)), program=program)
+        )
         script.chmod(0o700)
         began = time.monotonic()
-        member = Member(folder / "data", binary=str(script))
+        member = Member(directory / "data", binary=str(script))
         try:
             member.start(seconds)
             took, cpu = time.monotonic() - began, group.seconds()
@@ -124,7 +133,7 @@ def started(folder: Path, program: str, share: float, seconds: float) -> tuple[f
 
 
 def loading_seconds() -> float:
-    """Return what this machine takes now, of a processor, to load some of Python's modules."""
+    """Return the CPU time that this machine currently needs to import some standard modules."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     subprocess.run([sys.executable, "-c", LOADING], check=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -132,10 +141,16 @@ def loading_seconds() -> float:
 
 
 def compiled() -> bool:
-    """Compile what a member loads, as its first start would; False if that can't be kept."""
-    folders = [folder.resolve() for folder in Path(trouped.__file__).parent.iterdir()]
+    """Precompile trouped's modules, as a first start would. Return False if that fails."""
+    directories = [directory.resolve() for directory in Path(trouped.__file__).parent.iterdir()]
     environ = {name: text for name, text in os.environ.items() if not name.startswith("PYTHON")}
-    command = [sys.executable, "-m", "compileall", "-q", *map(str, filter(Path.is_dir, folders))]
+    command = [
+        sys.executable,
+        "-m",
+        "compileall",
+        "-q",
+        *map(str, filter(Path.is_dir, directories)),
+    ]
     return subprocess.run(command, env=environ, stdout=subprocess.DEVNULL).returncode == 0
 
 
@@ -149,7 +164,7 @@ def compiled() -> bool:
     ],
     ids=["a fifth", "a twentieth", "beside busy loops"],
 )
-def test_a_member_starts_and_serves_and_kills_nobody(
+def test_a_member_starts_and_serves_without_killing_actors(
     tmp_path: Path, share: float, loops: bool
 ) -> None:
     cpu, before = min(os.sched_getaffinity(0)), os.sched_getaffinity(0)
@@ -158,16 +173,16 @@ def test_a_member_starts_and_serves_and_kills_nobody(
         if loops:
             beside.enter_context(busy(cpu, 250.0))
             beside.callback(os.sched_setaffinity, 0, before)
-            os.sched_setaffinity(0, {cpu})  # for what is started; this process is one of them
+            os.sched_setaffinity(0, {cpu})  # inherited by the processes started below
         is_compiled, unit = compiled(), loading_seconds()
         took, used, log = started(tmp_path / "ours", trouped_binary(), share, 200.0)
         unit = max(unit, loading_seconds())
-        told = f"trouped: ready after {took:.1f} s, {used:.2f} s of CPU"
+        summary = f"trouped: ready after {took:.1f} s, {used:.2f} s of CPU"
         if etcd is not None:
             took, used, _ = started(tmp_path / "theirs", etcd, share, 60.0)
-            told += f"; etcd: {took:.1f} s, {used:.2f} s"
-    print(f"\nshare {share or 1}, {LOOPS * loops} loops beside it: {told}")  # noqa: T201
+            summary += f"; etcd: {took:.1f} s, {used:.2f} s"
+    print(f"\nshare {share or 1}, {LOOPS * loops} loops beside it: {summary}")  # noqa: T201
 
-    assert used < LOADINGS_MAX * unit or not is_compiled, told
-    for word in ("is stuck", "ended, restarting", "ended, starting a new one"):
-        assert word not in log
+    assert used < LOADINGS_MAX * unit or not is_compiled, summary
+    for phrase in ("is stuck", "ended, restarting", "ended, starting a new one"):
+        assert phrase not in log

@@ -1,4 +1,4 @@
-"""Lines that tools wait for, in etcd's words (ETCD-SURFACE: logs)."""
+"""Log lines that external tools wait for, with etcd's wording."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def messages(member: Member) -> list[str]:
     return [json.loads(line)["msg"] for line in member.log.splitlines()]
 
 
-def test_a_member_says_what_tools_wait_for(tmp_path: Path) -> None:
+def test_a_member_logs_the_lines_that_tools_wait_for(tmp_path: Path) -> None:
     flags = [
         "--snapshot-count=10",
         "--snapshot-catchup-entries=5",
@@ -40,15 +40,15 @@ def test_a_member_says_what_tools_wait_for(tmp_path: Path) -> None:
     ]
     with Member(tmp_path, flags=flags) as member, Client(member.endpoint) as client:
 
-        def said_all() -> bool:
+        def has_logged_all() -> bool:
             for _ in range(20):
                 client.put(b"a", b"1")
             revision = client.put(b"a", b"1")
             client.call(pb.CompactionRequest(revision=revision), pb.CompactionResponse)
-            said = messages(member)
-            return all(message in said for message in MESSAGES)
+            logged = messages(member)
+            return all(message in logged for message in MESSAGES)
 
-        eventually(said_all, "every line")
+        eventually(has_logged_all, "every line")
 
         header = client.call(pb.PutRequest(key=b"a"), pb.PutResponse).header
         identity, term = header.member_id, header.raft_term
@@ -56,7 +56,7 @@ def test_a_member_says_what_tools_wait_for(tmp_path: Path) -> None:
         eventually(lambda: elected in messages(member), elected)
 
 
-def test_a_new_member_starts_and_one_with_a_log_restarts_under_etcds_keys(tmp_path: Path) -> None:
+def test_start_and_restart_are_logged_with_etcds_fields(tmp_path: Path) -> None:
     ready = MESSAGES[0]
     with Member(tmp_path) as member, Client(member.endpoint) as client:
         eventually(lambda: ready in messages(member), ready)
@@ -70,18 +70,18 @@ def test_a_new_member_starts_and_one_with_a_log_restarts_under_etcds_keys(tmp_pa
         "local-member-id": f"{header.member_id:x}",
         "cluster-id": f"{header.cluster_id:x}",
     }
-    for lines, word in (new, "starting"), (again, "restarting"):
+    for lines, verb in (new, "starting"), (again, "restarting"):
         (began,) = (line for line in lines if line["msg"].endswith("starting local member"))
-        assert began["msg"] == f"{word} local member"
+        assert began["msg"] == f"{verb} local member"
         assert began.items() >= identity.items()
         (published,) = (line for line in lines if line["msg"].startswith("published local"))
         assert published.items() >= identity.items()
 
 
-def test_a_flag_that_changes_nothing_is_named(tmp_path: Path) -> None:
+def test_flags_without_effect_are_logged(tmp_path: Path) -> None:
     flags = ["--memory-mlock", "--feature-gates=PriorityRequest=true"]
     with Member(tmp_path, flags=flags) as member:
         lines = [json.loads(line) for line in member.log.splitlines()]
 
-    (said,) = (line for line in lines if line["msg"] == "these settings change nothing here")
-    assert said["flags-without-effect"] == ["memory-mlock", "feature-gates PriorityRequest"]
+    (logged,) = (line for line in lines if line["msg"] == "these settings change nothing here")
+    assert logged["flags-without-effect"] == ["memory-mlock", "feature-gates PriorityRequest"]

@@ -18,7 +18,7 @@ from trouped.storage.fs.long_paths import PATH_BYTES_MAX
 from trouped.supervisor.startup.data_directory import FOLDER_BYTES_MAX
 
 
-def folder_of_length(base: Path, length: int) -> Path:
+def directory_of_length(base: Path, length: int) -> Path:
     while (missing := length - len(os.fsencode(base))) > 0:
         base /= "d" * (missing - 1 if missing <= 201 else 150)
     return base
@@ -31,18 +31,18 @@ def troupectl(*argv: str | Path) -> str:
 @pytest.mark.parametrize("length", [PATH_BYTES_MAX, PATH_BYTES_MAX + 1, 3000])
 @pytest.mark.parametrize("is_linked", [False, True])
 def test_a_reader_sees_the_writers_commits(length: int, is_linked: bool, tmp_path: Path) -> None:
-    folder = folder_of_length(tmp_path / "\udcff", length - len(f"/{database.FIRST_FILE}"))
-    folder.mkdir(parents=True)
+    directory = directory_of_length(tmp_path / "\udcff", length - len(f"/{database.FIRST_FILE}"))
+    directory.mkdir(parents=True)
     if is_linked:  # SQLite measures the path after resolving links
-        (tmp_path / "link").symlink_to(folder)
-        folder = tmp_path / "link"
-    writer = database.open_or_create(folder)
-    _, reader = database.open_current(folder)
+        (tmp_path / "link").symlink_to(directory)
+        directory = tmp_path / "link"
+    writer = database.open_or_create(directory)
+    _, reader = database.open_current(directory)
 
     writer.execute("CREATE TABLE t (n); INSERT INTO t VALUES (7)")
 
     assert reader.execute("SELECT n FROM t").fetchall() == [(7,)]
-    assert (folder / f"{database.FIRST_FILE}-wal").stat().st_size
+    assert (directory / f"{database.FIRST_FILE}-wal").stat().st_size
     reader.close()
     writer.close()
 
@@ -51,9 +51,9 @@ def test_a_reader_sees_the_writers_commits(length: int, is_linked: bool, tmp_pat
 @pytest.mark.long
 @pytest.mark.parametrize("length", [600, FOLDER_BYTES_MAX - len("/again/m1.etcd")])
 def test_every_command_works_on_a_long_path(length: int, tmp_path: Path) -> None:
-    folder = folder_of_length(tmp_path, length)
-    backup = folder / "backup.db"
-    with Member(folder) as member, Client(member.endpoint) as client:
+    directory = directory_of_length(tmp_path, length)
+    backup = directory / "backup.db"
+    with Member(directory) as member, Client(member.endpoint) as client:
         client.put(b"k", b"v")
         client.call(pb.DefragmentRequest(), pb.DefragmentResponse)
         assert "applier" in troupectl("tree", f"--data-dir={member.data_dir}")
@@ -65,7 +65,10 @@ def test_every_command_works_on_a_long_path(length: int, tmp_path: Path) -> None
         assert client.get(b"k") == b"v"
 
     assert troupectl("snapshot", "status", backup).split(", ")[1] == "2"
-    with restored(backup, TROUPECTL, folder / "again") as again, Client(again.endpoint) as client:
+    with (
+        restored(backup, TROUPECTL, directory / "again") as again,
+        Client(again.endpoint) as client,
+    ):
         assert client.get(b"k") == b"v"
 
 
@@ -73,15 +76,15 @@ def test_every_command_works_on_a_long_path(length: int, tmp_path: Path) -> None
 @pytest.mark.long
 def test_a_follower_installs_a_snapshot_on_a_long_path(tmp_path: Path) -> None:
     flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"]
-    with Cluster(folder_of_length(tmp_path, 600), flags=flags) as cluster:
+    with Cluster(directory_of_length(tmp_path, 600), flags=flags) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         follower.kill()
 
-        def is_cut() -> bool:
+        def is_compacted() -> bool:
             cluster.client(leader).put(b"k", b"v")
             return "compacted Raft logs" in leader.log
 
-        cluster.wait_for(is_cut, "the leader's Raft log to be compacted")
+        cluster.wait_for(is_compacted, "the leader's Raft log to be compacted")
         follower.start()
 
         assert cluster.client(follower).get(b"k") == b"v"
@@ -93,7 +96,7 @@ def test_a_follower_installs_a_snapshot_on_a_long_path(tmp_path: Path) -> None:
 @pytest.mark.parametrize("flag", ["--data-dir", "--wal-dir"])
 @pytest.mark.parametrize("length", [FOLDER_BYTES_MAX + 1, 5000])
 def test_beyond_the_limit_the_error_names_the_cause(flag: str, length: int, tmp_path: Path) -> None:
-    setting = f"{flag}={folder_of_length(tmp_path, length)}"
+    setting = f"{flag}={directory_of_length(tmp_path, length)}"
     member = Member(tmp_path, flags=[setting])
 
     with pytest.raises(MemberError, match="exited with 1"), member:

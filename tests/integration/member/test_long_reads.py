@@ -1,4 +1,4 @@
-"""Somebody reads a long range at every moment: the database's log begins anew all the same."""
+"""The SQLite WAL is reset even though long range reads overlap at every moment."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.member.long_reads import begun_anew
+from tests.support.member.long_reads import wal_reset_count
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
@@ -21,7 +21,7 @@ READERS = 6
 EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
 
 
-def test_the_log_begins_anew_while_there_is_always_somebody_who_reads(tmp_path: Path) -> None:
+def test_the_sqlite_wal_is_reset_while_long_reads_overlap(tmp_path: Path) -> None:
     stop, answers = threading.Event(), []
     flags = ["--gateways=1"]
     with Member(tmp_path, flags=flags, environ={SCALE_VARIABLE: "64"}) as member:
@@ -50,10 +50,10 @@ def test_the_log_begins_anew_while_there_is_always_somebody_who_reads(tmp_path: 
         for thread in threads:
             thread.start()
         try:
-            (log,) = Path(member.data_dir, "member", "db").glob("*-wal")
-            eventually(lambda: len(answers) >= READERS, "everybody reads")
-            before = begun_anew(log)
-            eventually(lambda: begun_anew(log) >= before + 2, "the log has begun anew twice")
+            (wal,) = Path(member.data_dir, "member", "db").glob("*-wal")
+            eventually(lambda: len(answers) >= READERS, "all readers are running")
+            before = wal_reset_count(wal)
+            eventually(lambda: wal_reset_count(wal) >= before + 2, "the SQLite WAL was reset twice")
         finally:
             stop.set()
             for thread in threads:

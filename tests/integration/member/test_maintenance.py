@@ -1,4 +1,4 @@
-"""Maintenance of a member: its cluster's version, and alarms."""
+"""Maintenance of a running member: cluster downgrade, and recovery from a full quota."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trouped.storage.fs.files import SCALE_VARIABLE
 
 pytestmark = pytest.mark.e2e
 VALIDATE, ENABLE, CANCEL = range(3)
-PATIENCE = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
 def downgrade(client: Client, action: int, version: str = "") -> str:
@@ -22,7 +22,7 @@ def downgrade(client: Client, action: int, version: str = "") -> str:
 
 
 def wait_for_version(client: Client, version: str) -> pb.StatusResponse:
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + TIMEOUT_SECONDS
     while True:
         status = client.call(pb.StatusRequest(), pb.StatusResponse)
         if status.storageVersion == version:
@@ -49,13 +49,13 @@ def test_a_downgrade_lowers_the_version_until_it_is_cancelled(client: Client) ->
 
 
 def test_a_full_member_that_is_compacted_and_defragmented_gets_smaller(tmp_path: Path) -> None:
-    """No put is applied meanwhile, and pages that move fill the database's log again and again."""
+    """Defragmentation finishes although no put is applied and moved pages refill the SQLite WAL."""
     value = b"x" * 100_000
     member = Member(
         tmp_path, flags=["--quota-backend-bytes=12000000"], environ={SCALE_VARIABLE: "256"}
     )
     with member, Client(member.endpoint) as client:
-        for _ in range(50):  # what is compacted
+        for _ in range(50):  # history to be compacted
             revision = client.put(b"old", value)
         kept = 0
         while (answer := client.answer(pb.PutRequest(key=b"%d" % kept, value=value))).ok:
@@ -63,7 +63,7 @@ def test_a_full_member_that_is_compacted_and_defragmented_gets_smaller(tmp_path:
         database = member.data_dir / "member" / "db" / "db.0-0"
         client.call(pb.CompactionRequest(revision=revision, physical=True), pb.CompactionResponse)
 
-        client.call(pb.DefragmentRequest(), pb.DefragmentResponse, PATIENCE)
+        client.call(pb.DefragmentRequest(), pb.DefragmentResponse, TIMEOUT_SECONDS)
 
         size = database.stat().st_size
         held = client.get(b"0"), client.get(b"%d" % (kept - 1))

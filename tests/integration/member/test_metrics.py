@@ -1,4 +1,4 @@
-"""`/metrics` after the same work as was done on an etcd 3.7: the same values, or a reason."""
+"""After the same workload, `/metrics` matches etcd 3.7, apart from listed exceptions."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from trouped.pytest_trouped.member import Member
 
 pytestmark = pytest.mark.e2e
 
-_BUSY = "as busy as the machine is"
-_BATCHED = "etcd commits by the clock, here every batch is"
-OF_ITS_OWN = ("process_", "os_fd_", "go_", "etcd_network_")
-"""Beginnings of names whose values are of one process, machine or cluster."""
+_BUSY = "depends on the machine's load"
+_BATCHED = "etcd commits on a timer, trouped after every batch"
+INSTANCE_SPECIFIC = ("process_", "os_fd_", "go_", "etcd_network_")
+"""Prefixes of metrics whose values depend on the process, machine or cluster."""
 DIFFERENT = {
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds": "a step of bbolt",
     "etcd_debugging_disk_backend_commit_spill_duration_seconds": "a step of bbolt",
@@ -36,9 +36,9 @@ DIFFERENT = {
     "etcd_mvcc_db_open_read_transactions": "etcd keeps one open",
     "etcd_mvcc_db_total_size_in_bytes": "another format",
     "etcd_mvcc_db_total_size_in_use_in_bytes": "another format",
-    "etcd_mvcc_range_total": "what a txn reads is not counted: each would pay for it",
+    "etcd_mvcc_range_total": "ranges inside txns are not counted, to keep txns cheap",
     "etcd_server_heartbeat_send_failures_total": _BUSY,
-    "etcd_server_id": "an id is chance",
+    "etcd_server_id": "IDs are random",
     "etcd_server_leader_changes_seen_total": _BUSY,
     "etcd_server_proposals_applied_total": "gateways open sessions",
     "etcd_server_proposals_committed_total": "gateways open sessions",
@@ -61,7 +61,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
         yield running
 
 
-def test_the_version_of_the_cluster_is_told_as_soon_as_it_is_decided(member: Member) -> None:
+def test_the_cluster_version_is_exported_as_soon_as_it_is_decided(member: Member) -> None:
     def decided() -> bool:
         with urllib.request.urlopen(member.url + "/version", timeout=10) as response:
             return bool(json.load(response)["etcdcluster"] == CLUSTER_VERSION)
@@ -72,22 +72,22 @@ def test_the_version_of_the_cluster_is_told_as_soon_as_it_is_decided(member: Mem
     assert found == {json.dumps({"cluster_version": CLUSTER_VERSION.rpartition(".")[0]}): 1}
 
 
-def is_alike(name: str) -> bool:
-    """Whether a metric is to be the same as etcd's."""
-    return not (name in DIFFERENT or name in ABSENT or name.startswith(OF_ITS_OWN))
+def must_match(name: str) -> bool:
+    """Return whether a metric must have the same value as in etcd."""
+    return not (name in DIFFERENT or name in ABSENT or name.startswith(INSTANCE_SPECIFIC))
 
 
-def all_told(member: Member) -> dict[str, Family]:
-    """Scrape until nothing moves any more: a gateway tells what it has done after a moment.
+def scrape_when_stable(member: Member) -> dict[str, Family]:
+    """Scrape until the metrics are stable, because a gateway publishes its counters with a delay.
 
-    That may be a long one: so the last thing that it was asked has to be told.
+    The delay may be long, so also wait until a final Status call has been counted.
     """
-    compared = [name for name in recorded() if is_alike(name)]
+    compared = [name for name in recorded() if must_match(name)]
     with Client(member.endpoint) as client:
         client.call(pb.StatusRequest(), pb.StatusResponse)
     found = families(scrape(member))
 
-    def is_still() -> bool:
+    def is_stable() -> bool:
         nonlocal found
         time.sleep(1.0)
         before, found = found, families(scrape(member))
@@ -95,15 +95,15 @@ def all_told(member: Member) -> dict[str, Family]:
             before.get(name) == found.get(name) for name in compared
         )
 
-    eventually(is_still, "nothing moves any more")
+    eventually(is_stable, "the metrics are stable")
     return found
 
 
 def differences(found: dict[str, Family]) -> dict[str, tuple[float, float]]:
-    """Return (etcd's value, ours) wherever they are not the same; what is not there is 0."""
+    """Return (etcd's value, trouped's) for each sample that differs. A missing sample is 0."""
     different = {}
     for name, family in recorded().items():
-        if not is_alike(name):
+        if not must_match(name):
             continue
         ours = found.get(name, Family("")).values
         for labels in family.values.keys() | ours.keys():
@@ -113,8 +113,8 @@ def differences(found: dict[str, Family]) -> dict[str, tuple[float, float]]:
     return different
 
 
-def test_the_same_work_makes_the_same_values_as_in_etcd(member: Member) -> None:
-    before = all_told(member)
+def test_the_same_workload_gives_the_same_values_as_in_etcd(member: Member) -> None:
+    before = scrape_when_stable(member)
     work(member.endpoint)
     until = time.monotonic() + 60.0
     while (

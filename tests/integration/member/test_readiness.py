@@ -1,4 +1,4 @@
-"""Once a member says that it is ready, everything works on each of its gateways."""
+"""Once a member reports that it is ready, requests succeed on each of its gateways."""
 
 from __future__ import annotations
 

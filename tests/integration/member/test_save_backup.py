@@ -1,4 +1,4 @@
-"""`troupectl snapshot save`: a backup without etcdctl, from trouped and from etcd, or a reason."""
+"""`troupectl snapshot save`: backups of trouped and etcd without etcdctl, and its errors."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ def save(path: Path, *flags: str, **environ: str) -> subprocess.CompletedProcess
 
 
 @pytest.mark.long
-def test_it_is_the_file_that_etcdctl_saves(member: Member, client: Client, tmp_path: Path) -> None:
+def test_the_backup_has_etcdctls_format(member: Member, client: Client, tmp_path: Path) -> None:
     client.put(b"big", os.urandom(300_000))
     path = tmp_path / "backup.db"
 
-    ended = save(path, f"--endpoints={member.endpoint}")
+    result = save(path, f"--endpoints={member.endpoint}")
 
-    assert ended.stdout.startswith(f"Snapshot saved at {path}\nServer version 3."), ended.stderr
+    assert result.stdout.startswith(f"Snapshot saved at {path}\nServer version 3."), result.stderr
     assert path.stat().st_mode & 0o777 == 0o600
     assert list(tmp_path.iterdir()) == [path]
     subprocess.run([tool("etcdutl"), "snapshot", "status", path], check=True)
@@ -44,26 +44,26 @@ def test_it_is_the_file_that_etcdctl_saves(member: Member, client: Client, tmp_p
         assert there.get(b"big") == client.get(b"big")
 
 
-def test_an_etcd_answers_too(etcd_member: Member, tmp_path: Path) -> None:
+def test_a_backup_can_be_saved_from_etcd(etcd_member: Member, tmp_path: Path) -> None:
     path = tmp_path / "backup.db"
 
-    ended = save(path, ETCDCTL_ENDPOINTS=etcd_member.url)
+    result = save(path, ETCDCTL_ENDPOINTS=etcd_member.url)
 
-    assert ended.returncode == 0, ended.stderr
+    assert result.returncode == 0, result.stderr
     subprocess.run([tool("etcdutl"), "snapshot", "status", path], check=True)
 
 
-def test_what_a_script_says_everywhere_does_no_harm(member: Member, tmp_path: Path) -> None:
-    """A user where there are none, an endpoint out of a list with spaces, TLS's files for http."""
-    ended = save(tmp_path / "backup.db", f"--endpoints= {member.endpoint}", "--user=root:pw")
+def test_superfluous_settings_are_harmless(member: Member, tmp_path: Path) -> None:
+    """A user while auth is disabled, a space before the endpoint, and a CA file for plain HTTP."""
+    result = save(tmp_path / "backup.db", f"--endpoints= {member.endpoint}", "--user=root:pw")
     authority = str(Authority(tmp_path / "certificates").path)
     plain = save(tmp_path / "plain.db", f"--endpoints={member.url}", ETCDCTL_CACERT=authority)
 
-    assert ended.returncode == 0, ended.stderr
+    assert result.returncode == 0, result.stderr
     assert plain.returncode == 0, plain.stderr
 
 
-def test_etcdctls_global_flags_may_stand_anywhere(member: Member, tmp_path: Path) -> None:
+def test_etcdctls_global_flags_are_accepted_in_any_position(member: Member, tmp_path: Path) -> None:
     before = ("--endpoints", member.endpoint, "--dial-timeout=20s", "--insecure-transport")
     command = [TROUPECTL, *before, "snapshot", "--command-timeout", "1m", "save", tmp_path / "a"]
 
@@ -76,25 +76,27 @@ def test_etcdctls_global_flags_may_stand_anywhere(member: Member, tmp_path: Path
     assert [path.name for path in tmp_path.iterdir()] == ["a"]
 
 
-def test_who_speaks_no_tls_is_told_apart(member: Member, tmp_path: Path) -> None:
-    ended = save(tmp_path / "backup.db", f"--endpoints=https://{member.endpoint}")
+def test_https_to_a_plaintext_port_reports_a_handshake_failure(
+    member: Member, tmp_path: Path
+) -> None:
+    result = save(tmp_path / "backup.db", f"--endpoints=https://{member.endpoint}")
 
-    assert ended.returncode == 1
-    assert "authentication handshake failed" in ended.stderr
+    assert result.returncode == 1
+    assert "authentication handshake failed" in result.stderr
 
 
 @pytest.mark.long
-def test_the_clients_port_need_not_serve_pages(tmp_path: Path) -> None:
+def test_it_works_on_a_grpc_only_client_port(tmp_path: Path) -> None:
     member = Member(tmp_path / "member")
     member.flags.append(f"--listen-client-http-urls=http://127.0.0.1:{free_port()}")
     with member:
-        ended = save(tmp_path / "backup.db", f"--endpoints={member.endpoint}")
+        result = save(tmp_path / "backup.db", f"--endpoints={member.endpoint}")
 
-    assert ended.returncode == 0, ended.stderr
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.long
-def test_by_tls_as_a_user(tmp_path: Path) -> None:
+def test_it_works_with_tls_and_a_password(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     pair = authority.issue("member")
     member = Member(tmp_path / "member")
@@ -104,31 +106,31 @@ def test_by_tls_as_a_user(tmp_path: Path) -> None:
     member.flags += [f"--listen-client-urls={member.url},{secure}"]
     flags = (f"--endpoints={secure}", f"--cacert={authority.path}")
     with member:
-        for path, asked in (
+        for path, body in (
             ("user/add", {"name": "root", "password": "a:b"}),
             ("user/grant", {"user": "root", "role": "root"}),
             ("enable", {}),
         ):
             url = f"{member.url}/v3/auth/{path}"
-            urllib.request.urlopen(url, json.dumps(asked).encode(), timeout=10).close()
+            urllib.request.urlopen(url, json.dumps(body).encode(), timeout=10).close()
 
-        nobody = save(tmp_path / "none", *flags)
+        anonymous = save(tmp_path / "none", *flags)
         wrong = save(tmp_path / "none", *flags, "--user=root:b")
-        strange = save(tmp_path / "none", f"--endpoints={secure}")
-        ended = save(tmp_path / "backup.db", *flags, ETCDCTL_USER="root:a:b")
+        untrusted = save(tmp_path / "none", f"--endpoints={secure}")
+        result = save(tmp_path / "backup.db", *flags, ETCDCTL_USER="root:a:b")
         apart = save(tmp_path / "apart.db", *flags, "--user=root", "--password", "a:b")
 
-    assert nobody.stderr == "Error: etcdserver: user name is empty\n"
+    assert anonymous.stderr == "Error: etcdserver: user name is empty\n"
     assert wrong.stderr.startswith("Error: etcdserver: authentication failed")
-    assert "certificate verify failed" in strange.stderr
+    assert "certificate verify failed" in untrusted.stderr
     assert not list(tmp_path.glob("none*"))
     assert apart.returncode == 0, apart.stderr
-    assert ended.returncode == 0, ended.stderr
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.fixture
-def answers() -> Iterator[tuple[str, list[SnapshotResponse]]]:
-    """Where somebody answers a call with the pieces in the list."""
+def fake_server() -> Iterator[tuple[str, list[SnapshotResponse]]]:
+    """A fake Snapshot server: its endpoint, and the list of responses that it streams."""
     pieces: list[SnapshotResponse] = []
     handler = grpc.unary_stream_rpc_method_handler(
         lambda request, context: iter(pieces),
@@ -145,10 +147,10 @@ def answers() -> Iterator[tuple[str, list[SnapshotResponse]]]:
     server.stop(None).wait()
 
 
-def test_what_is_not_whole_leaves_the_backup_before(
-    answers: tuple[str, list[SnapshotResponse]], tmp_path: Path
+def test_an_incomplete_or_damaged_snapshot_keeps_the_previous_backup(
+    fake_server: tuple[str, list[SnapshotResponse]], tmp_path: Path
 ) -> None:
-    endpoint, pieces = answers
+    endpoint, pieces = fake_server
     path = tmp_path / "backup.db"
     path.write_text("yesterday's")
     pieces += [SnapshotResponse(blob=bytes(100), remaining_bytes=50)]
@@ -163,7 +165,7 @@ def test_what_is_not_whole_leaves_the_backup_before(
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_mistakes_are_named(tmp_path: Path) -> None:
+def test_endpoint_errors_are_reported(tmp_path: Path) -> None:
     port = free_port()
 
     refused = save(tmp_path / "a", f"--endpoints=127.0.0.1:{port}", "--dial-timeout=1s")

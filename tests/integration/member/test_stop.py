@@ -1,4 +1,4 @@
-"""SIGTERM ends a member soon, whatever its clients have open."""
+"""SIGTERM stops a member promptly, whatever its clients have open."""
 
 from __future__ import annotations
 
@@ -25,13 +25,17 @@ from trouped.pytest_trouped.member import Member
 pytestmark = pytest.mark.e2e
 
 STOP_SECONDS_MAX = 1.5
-SYNC_SECONDS = 3.0  # of those that a member gives to answers under way
+SYNC_SECONDS = 3.0  # within the grace period for requests in flight
 
 
 @pytest.mark.alone
 @pytest.mark.parametrize("streams", [0, 1, 50])
 def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
-    with quick_folder() as folder, Member(folder) as member, Watches(member.endpoint) as watches:
+    with (
+        quick_folder() as directory,
+        Member(directory) as member,
+        Watches(member.endpoint) as watches,
+    ):
         for _ in range(streams):
             watches.stream().watch(b"a")
 
@@ -45,11 +49,11 @@ def test_a_member_stops_within_its_time_with_streams_open(streams: int) -> None:
     print(f"{streams} streams open: stopped after {took:.2f} s")  # noqa: T201
     assert status == 0
     assert took < STOP_SECONDS_MAX
-    assert '"caller":"stderr"' not in log  # nor does any process end in disorder
+    assert '"caller":"stderr"' not in log  # no process wrote to stderr while exiting
 
 
 def refuses(member: Member) -> bool:
-    """Whether a member that still runs takes no connections."""
+    """Return whether a member that is still running refuses new connections."""
     assert member.process is not None
     assert member.process.poll() in (None, 0)
     with timing_checks():
@@ -65,7 +69,7 @@ def refuses(member: Member) -> bool:
 
 @pytest.mark.long
 @retry_if_starved
-def test_a_put_under_way_is_answered_and_nobody_new_is_taken(tmp_path: Path) -> None:
+def test_a_put_in_flight_is_answered_while_new_connections_are_refused(tmp_path: Path) -> None:
     control = tmp_path / "faults.json"
     with (
         Member(tmp_path, environ={"TROUPED_FAULT_IO": str(control)}) as member,
@@ -75,19 +79,19 @@ def test_a_put_under_way_is_answered_and_nobody_new_is_taken(tmp_path: Path) -> 
         client.put(b"a", b"1")
         control.write_text(json.dumps({"sync_seconds": SYNC_SECONDS}))
         put = client.begin(pb.PutRequest(key=b"a", value=b"2"))
-        client.get(b"a", serializable=True)  # behind it on the same connection: it has arrived
+        client.get(b"a", serializable=True)  # same connection, so the put has arrived too
         assert member.process is not None
 
         os.kill(member.pid, signal.SIGTERM)
         with checked_afterwards(lambda: check_ok(put())):
-            eventually(lambda: refuses(member), "nobody new is taken")
+            eventually(lambda: refuses(member), "new connections are refused")
         control.write_text("{}")
 
         assert member.process.wait(60) == 0
 
 
 @pytest.mark.long
-def test_a_backup_under_way_is_sent_to_its_end(tmp_path: Path) -> None:
+def test_a_backup_in_flight_is_completed(tmp_path: Path) -> None:
     with (
         Member(tmp_path) as member,
         Client(member.endpoint) as client,

@@ -1,4 +1,4 @@
-"""TLS for clients: one member that speaks it in every way, with usual clients, beside etcd."""
+"""Client TLS on every kind of listener, with common clients and compared with etcd."""
 
 from __future__ import annotations
 
@@ -18,7 +18,14 @@ from google.protobuf.message import Message
 
 from tests.support.certificates import Authority, Pair
 from tests.support.member.etcdctl import PATIENT, binaries
-from tests.support.member.tls import HEALTHY, PATIENCE, TROUPECTL, SecureMember, connect, health
+from tests.support.member.tls import (
+    HEALTHY,
+    TIMEOUT_SECONDS,
+    TROUPECTL,
+    SecureMember,
+    connect,
+    health,
+)
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
@@ -44,7 +51,7 @@ def alice(secure: SecureMember) -> Pair:
 
 
 def is_served(link: ssl.SSLSocket) -> bool:
-    """Whether who has been connected for long is told the member's health."""
+    """Return whether an already open connection gets a healthy /health response."""
     link.sendall(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
     answer = b""
     while HEALTHY.encode() not in answer and (more := link.recv(4096)):
@@ -53,7 +60,7 @@ def is_served(link: ssl.SSLSocket) -> bool:
 
 
 @pytest.mark.parametrize("scheme", ["https", "unixs", "both"])
-def test_grpcio_puts_and_is_known(secure: SecureMember, alice: Pair, scheme: str) -> None:
+def test_grpcio_puts_over_mtls(secure: SecureMember, alice: Pair, scheme: str) -> None:
     credentials = grpc.ssl_channel_credentials(
         secure.authority.path.read_bytes(), alice.key.read_bytes(), alice.cert.read_bytes()
     )
@@ -66,7 +73,7 @@ def test_grpcio_puts_and_is_known(secure: SecureMember, alice: Pair, scheme: str
 
     with grpc.secure_channel(target, credentials, options) as channel:
         request = pb.PutRequest(key=b"by", value=b"x" * 100_000).SerializeToString()
-        answer = channel.unary_unary(PUT)(request, timeout=PATIENCE)
+        answer = channel.unary_unary(PUT)(request, timeout=TIMEOUT_SECONDS)
 
     assert pb.PutResponse.FromString(answer).header.revision > 1
 
@@ -115,7 +122,9 @@ def test_etcdctl_logs_in_with_a_password(tmp_path: Path) -> None:
         assert etcdctl("--user=root:other", "get", "a") == (2, refused)
 
 
-def test_curl_gets_pages_and_json(secure: SecureMember, alice: Pair) -> None:
+def test_curl_reaches_http_endpoints_and_the_json_gateway(
+    secure: SecureMember, alice: Pair
+) -> None:
     curl = shutil.which("curl")
     if curl is None:
         pytest.skip("needs curl")
@@ -130,7 +139,7 @@ def test_curl_gets_pages_and_json(secure: SecureMember, alice: Pair) -> None:
     assert '"revision"' in ask(secure.tls_port, "/v3/kv/range", "-d", '{"key":"YQ=="}')
 
 
-def stranger(member: SecureMember) -> Pair:
+def from_unknown_ca(member: SecureMember) -> Pair:
     return Authority(member.folder / "other", "stranger").issue("alice")
 
 
@@ -144,7 +153,10 @@ def revoked(member: SecureMember) -> Pair:
     ("make", "why"),
     [
         (lambda _: None, "tls: client didn't provide a certificate"),
-        (stranger, "tls: failed to verify certificate: unable to get local issuer certificate"),
+        (
+            from_unknown_ca,
+            "tls: failed to verify certificate: unable to get local issuer certificate",
+        ),
         (
             lambda member: member.authority.issue("old", days=-1),
             "tls: failed to verify certificate: certificate has expired",
@@ -153,39 +165,39 @@ def revoked(member: SecureMember) -> Pair:
     ],
     ids=["none", "unknown authority", "expired", "revoked"],
 )
-def test_who_is_refused_is_told_in_one_line_and_others_are_served_on(
+def test_a_rejected_client_is_logged_once_and_others_are_unaffected(
     secure: SecureMember, alice: Pair, make: Callable[[SecureMember], Pair | None], why: str
 ) -> None:
     with connect(secure, alice) as connected:
-        told = len(secure.rejected())
+        count_before = len(secure.rejected())
 
         assert health(secure, make(secure)) == ""
 
-        assert secure.why_rejected(told).startswith(why)
+        assert secure.why_rejected(count_before).startswith(why)
         assert is_served(connected)
     assert health(secure, alice) == HEALTHY
 
 
-def shown(member: SecureMember, pair: Pair) -> int:
-    """Return the serial number of the certificate that the member shows."""
+def served_serial(member: SecureMember, pair: Pair) -> int:
+    """Return the serial number of the certificate that the member presents."""
     with connect(member, pair) as link:
         certificate = link.getpeercert()
     assert certificate is not None
     return int(str(certificate["serialNumber"]), 16)
 
 
-def test_replaced_certificates_are_used_and_broken_ones_harm_nobody(
+def test_renewed_certificates_are_reloaded_and_broken_ones_are_ignored(
     secure: SecureMember, alice: Pair
 ) -> None:
     before = secure.pair.serial
-    assert shown(secure, alice) == before
+    assert served_serial(secure, alice) == before
     with connect(secure, alice) as connected:
         renewed = secure.authority.issue("renewed", into="server")
-        assert shown(secure, alice) == renewed.serial
+        assert served_serial(secure, alice) == renewed.serial
 
         renewed.cert.write_text("-----BEGIN CERTIFICATE-----\nhalf")
-        for _ in range(2):  # a gateway that stands by may not have seen the renewed one
-            assert shown(secure, alice) in (renewed.serial, before)
+        for _ in range(2):  # an idle gateway may not have loaded the renewed one
+            assert served_serial(secure, alice) in (renewed.serial, before)
 
         assert is_served(connected)
 
@@ -193,27 +205,27 @@ def test_replaced_certificates_are_used_and_broken_ones_harm_nobody(
         return [line for line in secure.log.splitlines() if "can't be used, keeping" in line]
 
     eventually(lambda: bool(reasons()), "it says why")
-    assert len(reasons()) <= 2  # a gateway says it once
+    assert len(reasons()) <= 2  # each gateway logs it once
     for line in reasons():
         assert json.loads(line)["error"].startswith("tls: failed to find any PEM data")
     secure.pair = secure.authority.issue("server")
 
 
-def told(member: SecureMember, pair: Pair, method: str, request: Message) -> str:
-    """Make a call by TLS and return its status."""
+def call_status(member: SecureMember, pair: Pair, method: str, request: Message) -> str:
+    """Make a gRPC call over TLS and return its status."""
     credentials = grpc.ssl_channel_credentials(
         member.authority.path.read_bytes(), pair.key.read_bytes(), pair.cert.read_bytes()
     )
     with grpc.secure_channel(f"localhost:{member.tls_port}", credentials) as channel:
         call = channel.unary_unary(f"/etcdserverpb.{method}")
         try:
-            call(request.SerializeToString(), timeout=PATIENCE)
+            call(request.SerializeToString(), timeout=TIMEOUT_SECONDS)
         except grpc.RpcError as error:
             return f"{error.code().name}: {error.details()}"  # type: ignore[attr-defined]
     return "OK"
 
 
-def test_a_user_is_whom_the_certificate_names(secure: SecureMember, alice: Pair) -> None:
+def test_the_certificates_common_name_is_the_user(secure: SecureMember, alice: Pair) -> None:
     root = secure.authority.issue("root")
     own = Permission(permType=Permission.READWRITE, key=b"own")
     steps: list[tuple[str, Message]] = [
@@ -225,24 +237,24 @@ def test_a_user_is_whom_the_certificate_names(secure: SecureMember, alice: Pair)
         ("Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="alice", role="own")),
         ("Auth/AuthEnable", pb.AuthEnableRequest()),
     ]
-    assert [told(secure, root, *step) for step in steps] == ["OK"] * len(steps)
+    assert [call_status(secure, root, *step) for step in steps] == ["OK"] * len(steps)
     try:
         denied = "PERMISSION_DENIED: etcdserver: permission denied"
-        assert told(secure, alice, "KV/Put", pb.PutRequest(key=b"own")) == "OK"
-        assert told(secure, alice, "KV/Put", pb.PutRequest(key=b"other")) == denied
-        assert told(secure, root, "KV/Put", pb.PutRequest(key=b"other")) == "OK"
+        assert call_status(secure, alice, "KV/Put", pb.PutRequest(key=b"own")) == "OK"
+        assert call_status(secure, alice, "KV/Put", pb.PutRequest(key=b"other")) == denied
+        assert call_status(secure, root, "KV/Put", pb.PutRequest(key=b"other")) == "OK"
         with connect(secure, alice) as link:
             link.sendall(b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}")
             assert link.recv(4096).startswith(b"HTTP/1.1 400 Bad Request\r\n")
         assert health(secure, alice) == HEALTHY
     finally:
-        assert told(secure, root, "Auth/AuthDisable", pb.AuthDisableRequest()) == "OK"
+        assert call_status(secure, root, "Auth/AuthDisable", pb.AuthDisableRequest()) == "OK"
 
 
-def test_the_health_check_shows_the_members_own_certificate(secure: SecureMember) -> None:
+def test_troupectl_health_presents_the_members_own_certificate(secure: SecureMember) -> None:
     path = secure.view.run_dir / INFO_FILE
     info = path.read_text()
-    told = len(secure.rejected())
+    count_before = len(secure.rejected())
     try:
         only = {"http_urls": [f"https://127.0.0.1:{secure.tls_port}"], "metrics_urls": []}
         path.write_text(json.dumps(json.loads(info) | only))
@@ -252,13 +264,13 @@ def test_the_health_check_shows_the_members_own_certificate(secure: SecureMember
         path.write_text(info)
 
     assert done.stdout == f"https://127.0.0.1:{secure.tls_port} is healthy\n"
-    assert secure.rejected()[told:] == []
+    assert secure.rejected()[count_before:] == []
     assert "PRIVATE" not in info + secure.log
 
 
-def said(port: int, data: bytes) -> bytes:
-    """Return what is answered to bytes until the other side hangs up."""
-    with socket.create_connection(("127.0.0.1", port), PATIENCE) as link:
+def exchange(port: int, data: bytes) -> bytes:
+    """Send bytes, and return everything received until the server closes the connection."""
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS) as link:
         link.sendall(data)
         answer = b""
         try:
@@ -269,7 +281,7 @@ def said(port: int, data: bytes) -> bytes:
         return answer
 
 
-def test_the_wrong_scheme_gets_what_it_gets_of_etcd(
+def test_the_wrong_scheme_gets_the_same_response_as_from_etcd(
     secure: SecureMember, tmp_path: Path, member: Member, etcd_member: Member
 ) -> None:
     binary = distro_binary("etcd")
@@ -283,9 +295,9 @@ def test_the_wrong_scheme_gets_what_it_gets_of_etcd(
     with SecureMember(tmp_path, binary) as etcd:
         found = [
             (
-                said(each.tls_port, b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n"),
-                said(each.tls_port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
-                said(insecure, greeting),
+                exchange(each.tls_port, b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n"),
+                exchange(each.tls_port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
+                exchange(insecure, greeting),
             )
             for each, insecure in ((secure, member.client_port), (etcd, etcd_member.client_port))
         ]
@@ -293,19 +305,19 @@ def test_the_wrong_scheme_gets_what_it_gets_of_etcd(
     assert found[0] == found[1]
 
 
-class SelfMade(Member):
-    """A member that makes its own certificate."""
+class AutoTlsMember(Member):
+    """A member that generates a self-signed certificate (--auto-tls)."""
 
     def command(self) -> list[str]:
         listen = f"--listen-client-urls={self.url},https://{self.endpoint}"
         return [*super().command(), listen, "--auto-tls", "--self-signed-cert-validity=2"]
 
 
-def test_certificates_are_made_for_who_has_none(tmp_path: Path) -> None:
-    with SelfMade(tmp_path) as member:
+def test_auto_tls_generates_a_certificate(tmp_path: Path) -> None:
+    with AutoTlsMember(tmp_path) as member:
         fixtures = member.data_dir / "fixtures" / "client"
         context = ssl.create_default_context(cafile=str(fixtures / "cert.pem"))
-        plain = socket.create_connection(("127.0.0.1", member.client_port), PATIENCE)
+        plain = socket.create_connection(("127.0.0.1", member.client_port), TIMEOUT_SECONDS)
         with context.wrap_socket(plain, server_hostname="127.0.0.1") as link:
             certificate = link.getpeercert()
 
@@ -315,7 +327,7 @@ def test_certificates_are_made_for_who_has_none(tmp_path: Path) -> None:
     assert (fixtures / "key.pem").stat().st_mode & 0o777 == 0o600
 
 
-def test_wrong_files_end_the_start_as_they_end_etcd(tmp_path: Path) -> None:
+def test_a_mismatched_key_fails_startup_with_etcds_error(tmp_path: Path) -> None:
     member = SecureMember(tmp_path)
     member.pair.key.write_bytes(member.authority.issue("other").key.read_bytes())
 

@@ -28,9 +28,9 @@ time.time = lambda: real() + {skew}
 """
 
 
-def ask(member: Member, who: str, request: pb.RangeRequest | pb.PutRequest) -> str:
+def ask(member: Member, auth_token: str, request: pb.RangeRequest | pb.PutRequest) -> str:
     with Player(member.endpoint) as player:
-        return player.play(Step.of(who, request))
+        return player.play(Step.of(auth_token, request))
 
 
 def log_in(member: Member) -> str:

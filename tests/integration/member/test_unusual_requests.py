@@ -1,4 +1,4 @@
-"""Requests that etcd serves, at the edges of what parsers and buffers take."""
+"""Requests that etcd serves and that are at the limits of parsers and buffers."""
 
 from __future__ import annotations
 
@@ -72,7 +72,9 @@ def test_a_deeper_txn_is_refused_as_too_many_operations(member: Member, depth: i
 
 
 @pytest.mark.parametrize("header", [b"no-upgrade", b"upgrades", b"keep-alive"])
-def test_half_a_websocket_offer_is_an_ordinary_request(member: Member, header: bytes) -> None:
+def test_an_incomplete_websocket_upgrade_is_an_ordinary_request(
+    member: Member, header: bytes
+) -> None:
     offer = (
         b"GET /v3/watch HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: %b\r\n"
         b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: MDEyMzQ1Njc4OWFiY2RlZg==\r\n\r\n"

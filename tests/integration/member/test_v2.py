@@ -56,7 +56,7 @@ def test_keys_are_set_read_swapped_and_deleted(client: V2Client) -> None:
     assert client.get("/a/key").json["errorCode"] == 100
 
 
-def test_a_long_poll_ends_with_the_next_change_and_the_connection_goes_on(
+def test_a_long_poll_returns_the_next_change_and_keeps_the_connection(
     endpoint: str, client: V2Client
 ) -> None:
     with V2Client(endpoint) as watcher:
@@ -69,19 +69,19 @@ def test_a_long_poll_ends_with_the_next_change_and_the_connection_goes_on(
         assert again.node == made.node
 
 
-def test_a_stream_tells_what_was_and_what_comes(endpoint: str, client: V2Client) -> None:
+def test_a_stream_delivers_past_and_new_events(endpoint: str, client: V2Client) -> None:
     first = client.put("/s", value="0")
     client.put("/s", value="1")
     with V2Client(endpoint) as watcher:
         lines = watcher.begin("GET", "/v2/keys/s", wait=True, stream=True, waitIndex=first.index)
-        told = [json.loads(lines.readline())["node"]["value"] for _ in range(2)]
+        values = [json.loads(lines.readline())["node"]["value"] for _ in range(2)]
         client.put("/s", value="2", ttl=0)
 
-        assert [*told, json.loads(lines.readline())["node"]["value"]] == ["0", "1", "2"]
+        assert [*values, json.loads(lines.readline())["node"]["value"]] == ["0", "1", "2"]
         assert json.loads(lines.readline())["action"] == "expire"
 
 
-def test_events_that_are_gone_are_refused(endpoint: str, client: V2Client) -> None:
+def test_a_watch_on_cleared_events_is_refused(endpoint: str, client: V2Client) -> None:
     def put_some(_: int) -> None:
         with V2Client(endpoint) as own:
             for number in range(40):
@@ -108,15 +108,13 @@ def test_a_path_is_bytes_and_cleaned_as_by_go(client: V2Client) -> None:
     assert (moved.status, moved.headers["Location"]) == (301, "/v2/keys/odd/x?sorted=true")
 
 
-def test_machines_and_members_are_told(endpoint: str, client: V2Client) -> None:
+def test_machines_and_members_are_listed(endpoint: str, client: V2Client) -> None:
     assert client.ask("GET", "/v2/machines").text == f"http://{endpoint}"
     (member,) = client.ask("GET", "/v2/members").json["members"]
     assert client.ask("GET", "/v2/members/leader").json == member
 
 
-def test_a_gateway_outlives_being_asked_who_leads_after_a_defragmentation(
-    endpoint: str, client: V2Client
-) -> None:
+def test_the_leader_endpoint_works_after_a_defragmentation(endpoint: str, client: V2Client) -> None:
     with Client(endpoint) as caller:
         assert caller.answer(pb.DefragmentRequest(), timeout=60.0).ok
 
@@ -156,7 +154,7 @@ def test_members_are_added_changed_and_removed(tmp_path: Path) -> None:
 def test_requests_are_counted(client: V2Client) -> None:
     def counts() -> dict[str, int]:
         found: dict[str, int] = client.ask("GET", "/v2/stats/store").json
-        del found["watchers"]  # those before may just have gone
+        del found["watchers"]  # earlier tests' watchers may still be closing
         return found
 
     before = counts()
@@ -170,9 +168,9 @@ def test_requests_are_counted(client: V2Client) -> None:
         "createFail": 1,
         "getsFail": 1,
     }
-    page = client.ask("GET", "/metrics").text
-    assert 'etcd_debugging_store_writes_total{action="create"} ' in page
-    assert page.count("\netcd_debugging_store_watchers ") == 1
+    metrics = client.ask("GET", "/metrics").text
+    assert 'etcd_debugging_store_writes_total{action="create"} ' in metrics
+    assert metrics.count("\netcd_debugging_store_watchers ") == 1
     own = client.ask("GET", "/v2/stats/self").json
     assert own["leaderInfo"]["leader"] == own["id"]
     assert client.ask("GET", "/v2/stats/leader").json == {"leader": own["id"], "followers": {}}
@@ -195,7 +193,7 @@ def test_a_long_directory_is_listed_whole_while_others_are_served(
     assert found[0]["nodes"][0]["value"] == "<" * 100
 
 
-def test_without_the_flag_there_is_nothing(tmp_path: Path) -> None:
+def test_v2_is_not_served_without_the_flag(tmp_path: Path) -> None:
     with Member(tmp_path) as member, V2Client(member.endpoint) as client:
         answer = client.get("/a")
 
@@ -203,7 +201,7 @@ def test_without_the_flag_there_is_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_it_is_shut_while_v3_asks_for_users(tmp_path: Path) -> None:
+def test_v2_is_refused_while_v3_auth_is_enabled(tmp_path: Path) -> None:
     with Member(tmp_path, flags=["--enable-v2"]) as member, V2Client(member.endpoint) as client:
         client.put("/a", value="1")
         with V2Client(member.endpoint) as watcher:

@@ -1,4 +1,4 @@
-"""The v2 API of a cluster whose actors die: nothing is lost, done twice, or different elsewhere."""
+"""The v2 API while actors are killed: no write is lost or duplicated, and members agree."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.member.v2_client import V2Client
-from tests.support.member.v2_load import CLIENTS, Queuers, Stream
+from tests.support.member.v2_load import CLIENTS, QueueWriters, Stream
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
 
@@ -31,13 +31,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.mark.long
-def test_killed_actors_lose_and_double_nothing(cluster: Cluster) -> None:
+def test_killing_actors_loses_and_duplicates_no_write(cluster: Cluster) -> None:
     member, other = cluster.members[:2]
     with V2Client(other.endpoint) as client:
         client.put("/queue", dir=True)
         index = client.get("/").index + 1
         own, stream = (Stream(each.endpoint, "/queue", index) for each in (member, other))
-        load = Queuers([member.endpoint])
+        load = QueueWriters([member.endpoint])
         try:
             load.wait_for(2 * CLIENTS)
             for actor in ACTORS:
@@ -60,7 +60,7 @@ def test_killed_actors_lose_and_double_nothing(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_nodes_expire_once_and_everywhere_alike(cluster: Cluster) -> None:
+def test_keys_expire_once_and_identically_on_all_members(cluster: Cluster) -> None:
     leader = cluster.leader()
     with V2Client(cluster.members[0].endpoint) as client:
         index = client.get("/", quorum=True).index + 1
@@ -79,7 +79,7 @@ def test_nodes_expire_once_and_everywhere_alike(cluster: Cluster) -> None:
     assert "nodes" not in left
 
 
-def test_who_did_not_serve_it_has_the_tree_too(cluster: Cluster) -> None:
+def test_a_member_without_enable_v2_still_replicates_the_tree(cluster: Cluster) -> None:
     cluster.wait_applied()
     with V2Client(cluster.members[0].endpoint) as client:
         expected = client.put("/last", value="1").index, client.get("/", recursive=True)
@@ -99,10 +99,13 @@ def test_who_did_not_serve_it_has_the_tree_too(cluster: Cluster) -> None:
             for member in cluster.members
         }
 
-    assert (found.index, _lasting(found.text)) == (expected[0], _lasting(expected[1].text))
+    assert (found.index, _without_ttls(found.text)) == (
+        expected[0],
+        _without_ttls(expected[1].text),
+    )
     cluster.wait_for(lambda: len(hashes()) == 1, "all hold the same")
 
 
-def _lasting(text: str) -> Any:
-    """Return an answer without what changes by the second."""
+def _without_ttls(text: str) -> Any:
+    """Parse a response without its `ttl` fields, which change every second."""
     return json.loads(text, object_hook=lambda node: {k: node[k] for k in node if k != "ttl"})

@@ -1,4 +1,4 @@
-"""Members of etcd 3.5 find each other by the v2 API of a trouped, as by discovery.etcd.io."""
+"""etcd 3.5 members bootstrap with trouped's v2 API as their discovery service."""
 
 from __future__ import annotations
 
@@ -17,27 +17,34 @@ pytestmark = [
 ]
 
 
-class Founder(Member):
-    """An etcd that asks a URL who the others are."""
+class DiscoveringMember(Member):
+    """An etcd member that finds its peers through a discovery URL."""
 
     def command(self) -> list[str]:
-        return [word for word in super().command() if not word.startswith("--initial-cluster=")]
+        return [
+            argument
+            for argument in super().command()
+            if not argument.startswith("--initial-cluster=")
+        ]
 
 
 @pytest.mark.long
-def test_two_etcds_found_a_cluster(tmp_path: Path) -> None:
+def test_two_etcd_members_bootstrap_through_trouped(tmp_path: Path) -> None:
     with Member(tmp_path, flags=["--enable-v2"]) as trouped, V2Client(trouped.endpoint) as client:
         client.put("/token/_config/size", value=2)
         flags = [f"--discovery={trouped.url}/v2/keys/token"]
-        etcds = [Founder(tmp_path / n, distro_binary("etcd"), flags, name=n) for n in ("a", "b")]
+        etcds = [
+            DiscoveringMember(tmp_path / n, distro_binary("etcd"), flags, name=n)
+            for n in ("a", "b")
+        ]
         try:
             for etcd in etcds:
                 etcd.spawn()
             for etcd in etcds:
                 etcd.wait_ready(60)
-            asked = pb.MemberListRequest(linearizable=True)  # each has told its name
+            request = pb.MemberListRequest(linearizable=True)  # both have published their names
             with Client(etcds[0].endpoint) as reader:
-                found = reader.call(asked, pb.MemberListResponse).members
+                found = reader.call(request, pb.MemberListResponse).members
         finally:
             for etcd in etcds:
                 etcd.stop()

@@ -1,4 +1,4 @@
-"""Whole members are killed under load of the v2 API: nothing is lost, done twice or told twice."""
+"""Members are killed under v2 load: no write is lost, applied twice or delivered twice."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.cluster_faults.timing import FAST
 from tests.support.member.v2_client import V2Client
-from tests.support.member.v2_load import CLIENTS, Queuers, Witness
+from tests.support.member.v2_load import CLIENTS, QueueWriters, ResumingWatcher
 from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import timing_checks
 from trouped.etcdpb import rpc_pb2 as pb
@@ -22,33 +22,33 @@ from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 pytestmark = pytest.mark.e2e
 
 ROUNDS_SLOW = int(os.environ.get("TROUPED_V2_ROUNDS", "60"))
-BEHIND_MAX = 500  # events: who was away longer than for a thousand can't go on where he was
+BEHIND_MAX = 500  # events; a watcher more than 1000 events behind cannot resume
 TTL_SECONDS = 1
-LATE_SECONDS = 3.0  # an election, and what the new leader's lessor needs
+LATE_SECONDS = 3.0  # an election, plus the new lessor's startup
 
 
-class Scene:
-    """Three members; one queue whose numbers stay, one whose numbers expire, and who watches."""
+class Workload:
+    """Load on three members: a persistent queue, an expiring queue, and a watcher per member."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         endpoints = cluster.endpoints
         with V2Client(endpoints[0]) as client:
             index = client.put("/kills", dir=True).index + 1
-        self.witnesses = [Witness(endpoint, "/kills", index) for endpoint in endpoints]
-        self.lasting = Queuers(endpoints, "/kills/lasting", rests=self._is_behind)
-        self.mortal = Queuers(endpoints, "/kills/mortal", TTL_SECONDS, self._is_behind)
+        self.watchers = [ResumingWatcher(endpoint, "/kills", index) for endpoint in endpoints]
+        self.persistent = QueueWriters(endpoints, "/kills/lasting", paused=self._is_behind)
+        self.expiring = QueueWriters(endpoints, "/kills/mortal", TTL_SECONDS, self._is_behind)
 
     def _is_behind(self) -> bool:
-        told = min(witness.index for witness in self.witnesses)
-        return max(witness.index for witness in self.witnesses) - told > BEHIND_MAX
+        slowest = min(watcher.index for watcher in self.watchers)
+        return max(watcher.index for watcher in self.watchers) - slowest > BEHIND_MAX
 
     def wait_for(self, more: int) -> None:
-        for load in (self.lasting, self.mortal):
+        for load in (self.persistent, self.expiring):
             load.wait_for(more)
 
     def kill(self, victims: Sequence[ClusterMember]) -> None:
-        """Kill members while clients write, and have them back."""
+        """Kill members while clients write, then restart them."""
         self.wait_for(CLIENTS)
         for victim in victims:
             victim.kill()
@@ -57,29 +57,29 @@ class Scene:
         self.cluster.spawn(victims)
         self.cluster.wait_ready()
         self.wait_for(CLIENTS)
-        for witness in self.witnesses:
-            witness.wait_for(self.lasting.index)
+        for watcher in self.watchers:
+            watcher.wait_for(self.persistent.index)
 
     def end(self) -> list[Any]:
-        """Stop, wait until what is mortal has gone, and return the events: all were told alike."""
-        self.lasting.stop()
-        self.mortal.stop()
+        """Stop, wait for all expiries, and return the events, which all watchers must agree on."""
+        self.persistent.stop()
+        self.expiring.stop()
         with V2Client(self.cluster.endpoints[0]) as client:
             self.cluster.wait_for(
                 lambda: "nodes" not in client.get("/kills/mortal", quorum=True).node, "all expire"
             )
             client.put("/kills/end", value="")
-        first, *others = (witness.all() for witness in self.witnesses)
+        first, *others = (watcher.all() for watcher in self.watchers)
         assert all(events == first for events in others)
         return first
 
 
-def check(scene: Scene, events: Sequence[Any]) -> int:
-    """Compare what clients were answered with what is there and with what was told.
+def check(workload: Workload, events: Sequence[Any]) -> int:
+    """Compare the acknowledged writes with the stored keys and the watch events.
 
-    Returns by how many seconds the latest expiry was late.
+    Returns the largest delay of an expiry, in seconds.
     """
-    cluster, lasting, mortal = scene.cluster, scene.lasting, scene.mortal
+    cluster, persistent, expiring = workload.cluster, workload.persistent, workload.expiring
     cluster.wait_applied()
     listings = []
     for endpoint in cluster.endpoints:
@@ -94,11 +94,11 @@ def check(scene: Scene, events: Sequence[Any]) -> int:
             counts[event["node"]["key"]] += 1
     late = [-event["prevNode"].get("ttl", 0) for event in events if event["action"] == "expire"]
 
-    assert all(_lasting(nodes) == _lasting(listings[0]) for nodes in listings)
+    assert all(_without_ttls(nodes) == _without_ttls(listings[0]) for nodes in listings)
     assert len(found) == len(listings[0]), "a number is there twice"
-    assert lasting.done.items() <= found.items()
-    assert set(found) <= set(lasting.done) | set(lasting.doubtful)
-    assert set(mortal.done.values()) <= set(made)
+    assert persistent.done.items() <= found.items()
+    assert set(found) <= set(persistent.done) | set(persistent.doubtful)
+    assert set(expiring.done.values()) <= set(made)
     assert made == expired == dict.fromkeys(made, 1)
     assert min(late) >= 0
     indexes = [event["node"]["modifiedIndex"] for event in events]
@@ -114,38 +114,38 @@ def check(scene: Scene, events: Sequence[Any]) -> int:
     return max(late)
 
 
-def _lasting(nodes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return nodes without what changes by the second."""
+def _without_ttls(nodes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return nodes without their `ttl` fields, which change every second."""
     return [{name: node[name] for name in node if name != "ttl"} for node in nodes]
 
 
 @pytest.mark.long
 @retry_if_starved
-def test_killed_members_lose_and_double_nothing(tmp_path: Path) -> None:
+def test_killing_members_loses_and_duplicates_no_write(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster,
         detect_starvation(cluster.members),
     ):
-        scene = Scene(cluster)
+        workload = Workload(cluster)
 
-        scene.kill([cluster.leader()])
-        scene.kill([cluster.followers()[0]])
+        workload.kill([cluster.leader()])
+        workload.kill([cluster.followers()[0]])
 
-        late = check(scene, scene.end())
+        late = check(workload, workload.end())
         with timing_checks():
             assert late <= LATE_SECONDS
 
 
 @pytest.mark.slow
-def test_members_are_killed_again_and_again_one_or_all(tmp_path: Path) -> None:
-    chance = Random(1)
+def test_one_or_all_members_are_killed_repeatedly(tmp_path: Path) -> None:
+    rng = Random(1)
     with Cluster(tmp_path, flags=[*FAST, "--enable-v2"]) as cluster:
-        scene = Scene(cluster)
+        workload = Workload(cluster)
 
         for _ in range(ROUNDS_SLOW):
-            victims = chance.choice(([cluster.leader()], cluster.followers()[:1], cluster.members))
-            scene.kill(victims)
+            victims = rng.choice(([cluster.leader()], cluster.followers()[:1], cluster.members))
+            workload.kill(victims)
 
-        events = scene.end()
-        check(scene, events)
-        print(f"{len(events)} events, {len(scene.lasting.done)} numbers")  # noqa: T201
+        events = workload.end()
+        check(workload, events)
+        print(f"{len(events)} events, {len(workload.persistent.done)} numbers")  # noqa: T201

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.member.long_reads import begun_anew
+from tests.support.member.long_reads import wal_reset_count
 from tests.support.member.patched import patched_trouped
 from tests.support.member.v2_client import V2Client
 from tests.support.supervisor.toys import eventually
@@ -34,7 +34,8 @@ def slow_work(scan):
 
 v2_scan.TreeScan.work = slow_work
 """
-"""Makes each listing outlast the rest that long reads are asked for, as a huge tree would."""
+"""Makes each listing outlast the pause that a WAL reset asks of long reads, as a huge tree would.
+"""
 
 
 def test_the_wal_is_reset_while_listings_overlap(tmp_path: Path) -> None:
@@ -63,8 +64,8 @@ def test_the_wal_is_reset_while_listings_overlap(tmp_path: Path) -> None:
                 tasks = [pool.submit(write), pool.submit(list_all)]
                 stop.wait(1.5)  # so that the listings overlap instead of ending together
                 tasks += [pool.submit(list_all) for _ in range(READERS - 1)]
-                before = begun_anew(wal)
-                eventually(lambda: begun_anew(wal) >= before + 2, "it was reset twice", 40.0)
+                before = wal_reset_count(wal)
+                eventually(lambda: wal_reset_count(wal) >= before + 2, "it was reset twice", 40.0)
             finally:
                 stop.set()
         for task in tasks:

@@ -1,4 +1,4 @@
-"""A member that was away for longer than the log is kept gets the tree of v2 by a snapshot."""
+"""A member that has fallen behind the Raft log's retention gets the v2 tree in a snapshot."""
 
 from __future__ import annotations
 
@@ -31,25 +31,26 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def fill(member: ClusterMember, count: int) -> None:
-    """Put so many numbers into a queue or more, in at least a quarter as many entries."""
+    """Post at least `count` numbers to a queue, in at least a quarter as many Raft log entries."""
 
     def post(_: int) -> None:
         with V2Client(member.endpoint) as client:
             for number in range(count // CLIENTS):
                 while (answer := client.post("/queue", value=number)).status != 201:
-                    assert answer.status == 500, answer  # two members, and one stood still too long
+                    # one of the two members stalled for too long
+                    assert answer.status == 500, answer
 
     with ThreadPoolExecutor(CLIENTS) as pool:
         list(pool.map(post, range(CLIENTS)))
 
 
-def cut_to(member: ClusterMember) -> int:
-    """Return the index up to which a member has let go of its log."""
+def compacted_index(member: ClusterMember) -> int:
+    """Return the index up to which a member has compacted its Raft log."""
     return max(map(int, re.findall(r'"compact_index":(\d+)', member.log)), default=0)
 
 
-def lasting(answer: Answer) -> Any:
-    """Return what an answer says, without what changes by the second."""
+def without_ttls(answer: Answer) -> Any:
+    """Return a response without its `ttl` fields, which change every second."""
     found = json.loads(
         answer.text, object_hook=lambda node: {name: node[name] for name in node if name != "ttl"}
     )
@@ -91,13 +92,14 @@ def test_the_tree_its_events_and_its_ttls_come_with_a_snapshot(cluster: Cluster)
             ]
             for ask in asks:  # something may expire between two answers
                 cluster.wait_for(
-                    lambda ask=ask: lasting(ask(here)) == lasting(ask(there)), "they agree"
+                    lambda ask=ask: without_ttls(ask(here)) == without_ttls(ask(there)),
+                    "they agree",
                 )
             assert here.get("/", wait=True, waitIndex=first).json["errorCode"] == 401
 
             stream = Stream(follower.endpoint, "/d", born + 1)  # on a slow machine it has expired
-            heir = pb.MoveLeaderRequest(targetID=cluster.status(follower).header.member_id)
-            cluster.client(cluster.leader()).call(heir, pb.MoveLeaderResponse)
+            move_leader = pb.MoveLeaderRequest(targetID=cluster.status(follower).header.member_id)
+            cluster.client(cluster.leader()).call(move_leader, pb.MoveLeaderResponse)
             event = stream.next()
 
     assert (event["action"], event["node"]["key"]) == ("expire", "/d/mortal")
@@ -116,9 +118,9 @@ def test_a_watch_that_was_open_meanwhile_misses_nothing(cluster: Cluster) -> Non
         follower.faults.cut(seconds=600)
         reached = cluster.status(follower).raftAppliedIndex
         fill(leader, 400)
-        cluster.wait_for(lambda: cut_to(leader) > reached, "the log lacks what it needs")
+        cluster.wait_for(lambda: compacted_index(leader) > reached, "the log lacks what it needs")
         follower.faults.heal()
         cluster.wait_for(lambda: installed(follower) > before, "it has another snapshot")
 
-        told = [event["node"]["modifiedIndex"] for event in stream.read(400)]
-    assert told == list(range(index + 1, index + 401))
+        indexes = [event["node"]["modifiedIndex"] for event in stream.read(400)]
+    assert indexes == list(range(index + 1, index + 401))

@@ -1,4 +1,4 @@
-"""JSON clients by WebSocket: streams as a running etcd 3.5.1 tells them, and what they cost."""
+"""The JSON gateway over WebSocket on a running member, compared with etcd 3.5.1."""
 
 from __future__ import annotations
 
@@ -16,42 +16,42 @@ pytestmark = pytest.mark.e2e
 
 
 def watched(member: Member) -> list[Any]:
-    """Hold a dialog: three watches of which one is cancelled, a put between."""
-    told: list[Any] = []
+    """Create three watches, put a key, cancel one watch, and return all responses."""
+    received: list[Any] = []
     with WebSocketClient(member.endpoint, "/v3/watch") as client:
-        told.append(client.is_alive())
+        received.append(client.is_alive())
         client.send('{"create_request":{"key":"d3M="}}')
-        told.append(client.message())
+        received.append(client.message())
         client.send('{"create_request":{"key":"eA=="}}\n{"create_request":{"key":"eQ=="}}')
-        told += [client.message(), client.message()]
+        received += [client.message(), client.message()]
         Exchange("POST", "/v3/kv/put", {}, '{"key":"d3M=","value":"MQ=="}').asked_of(
             member.endpoint
         )
-        told.append(client.message())
+        received.append(client.message())
         client.send('{"cancel_request":{"watch_id":"1"}}')
-        told.append(client.message())
-    return [plain(message) if isinstance(message, str) else message for message in told]
+        received.append(client.message())
+    return [plain(message) if isinstance(message, str) else message for message in received]
 
 
-def test_a_watch_is_a_dialog_as_with_etcd(member: Member, etcd_member: Member) -> None:
+def test_an_interactive_watch_matches_etcds(member: Member, etcd_member: Member) -> None:
     assert watched(member) == watched(etcd_member)
 
 
 def test_a_lease_is_kept_alive_message_by_message(member: Member, etcd_member: Member) -> None:
-    told = []
+    received = []
     for server in (member, etcd_member):
         grant = Exchange("POST", "/v3/lease/grant", {}, '{"TTL":"100","ID":"9"}')
         grant.asked_of(server.endpoint)
         with WebSocketClient(server.endpoint, "/v3/lease/keepalive") as client:
             for lease in "9", "9", "5":
                 client.send(f'{{"ID":"{lease}"}}')
-                told.append(plain(str(client.message()))[0]["result"].get("TTL"))
+                received.append(plain(str(client.message()))[0]["result"].get("TTL"))
 
-    assert told == ["100", "100", None] * 2
+    assert received == ["100", "100", None] * 2
 
 
-def test_a_call_is_answered_and_closed(member: Member) -> None:
-    """etcd waits for the end of the request, which a WebSocket doesn't have."""
+def test_a_unary_call_is_answered_and_closed(member: Member) -> None:
+    """Unlike etcd, which waits for the end of the request, and so never answers over WebSocket."""
     with WebSocketClient(member.endpoint, "/v3/kv/range") as client:
         client.send("")
         client.send("{}")
@@ -62,7 +62,7 @@ def test_a_call_is_answered_and_closed(member: Member) -> None:
     assert not rest
 
 
-def test_who_closes_ends_the_call(member: Member) -> None:
+def test_a_close_frame_ends_the_call(member: Member) -> None:
     with WebSocketClient(member.endpoint, "/v3/watch") as client:
         client.send('{"create_request":{"key":"d3M="}}')
         client.message()
@@ -72,8 +72,8 @@ def test_who_closes_ends_the_call(member: Member) -> None:
         assert client.message() == 1000
 
 
-def test_a_token_comes_as_browsers_can_send_it(member: Member) -> None:
-    """Behind `Bearer` in the subprotocols, or as a cookie."""
+def test_a_token_is_accepted_as_browsers_send_it(member: Member) -> None:
+    """The token comes after `Bearer` in the subprotocol list, or in a cookie."""
     root = '{"name":"root","password":"pw"}'
     steps = [
         ("user/add", root),
@@ -86,22 +86,22 @@ def test_a_token_comes_as_browsers_can_send_it(member: Member) -> None:
         answer = Exchange("POST", f"/v3/auth/{path}", {}, body).asked_of(member.endpoint)
     token = json.loads(answer.answer)["token"]
     cookie = [("Cookie", f"a=b; token={token}")]
-    told = []
+    received = []
     try:
         for headers, bearer in (((), ("Bearer", token)), (cookie, ()), ((), ("Bearer", "x"))):
             with WebSocketClient(member.endpoint, "/v3/kv/range", headers, *bearer) as client:
                 assert client.subprotocol == (bearer[0] if bearer else None)
                 client.send('{"key":"bm9uZQ=="}')
-                told.append(json.loads(str(client.message())).get("message"))
+                received.append(json.loads(str(client.message())).get("message"))
     finally:
         Exchange("POST", "/v3/auth/disable", {"Authorization": token}, "{}").asked_of(
             member.endpoint
         )
 
-    assert told == [None, None, "etcdserver: invalid auth token"]
+    assert received == [None, None, "etcdserver: invalid auth token"]
 
 
-def test_a_member_that_ends_says_so(member: Member) -> None:
+def test_a_stopping_member_sends_an_error(member: Member) -> None:
     """The last test: it stops the member."""
     with WebSocketClient(member.endpoint, "/v3/watch") as client:
         client.send('{"create_request":{"key":"d3M="}}')
@@ -109,6 +109,6 @@ def test_a_member_that_ends_says_so(member: Member) -> None:
 
         member.terminate()
 
-        told, *rest = client.messages()
-    assert json.loads(told)["error"]["message"] == "etcdserver: server stopped"
+        received, *rest = client.messages()
+    assert json.loads(received)["error"]["message"] == "etcdserver: server stopped"
     assert not rest

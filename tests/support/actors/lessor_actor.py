@@ -1,4 +1,4 @@
-"""Shared by the tests of actor and other test modules."""
+"""A lessor actor with a real database and a fake clock, whose messages the test captures."""
 
 from __future__ import annotations
 
@@ -40,34 +40,37 @@ OPS = {LeaseGrantRequest: Op.LEASE_GRANT, LeaseRevokeRequest: Op.LEASE_REVOKE}
 class Bench:
     """A lessor, the database it reads and the state machine that writes it."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = START
         monkeypatch.setattr(lessor_module, "boottime_ns", lambda: self.now)
-        self.folder = folder
-        self.shm = make_shm(folder)
-        self._word("raft-node", RaftState.member_id, ME)
-        self._word("raft-node", RaftState.leader, ME)
-        (folder / "member").mkdir()
-        self.store = SqliteStore(open_or_create(folder / "member" / "db"))
+        self.directory = directory
+        self.shm = make_shm(directory)
+        self.set_slot("raft-node", RaftState.member_id, ME)
+        self.set_slot("raft-node", RaftState.leader, ME)
+        (directory / "member").mkdir()
+        self.store = SqliteStore(open_or_create(directory / "member" / "db"))
         self.machine = Machine(self.store)
         self.sent: list[tuple[str, Any]] = []
         self.start()
 
     def start(self, incarnation: int = 1) -> None:
-        """Start the actor, or a successor of it."""
-        self.actor = LessorActor(context(self.folder, "lessor", CONFIG, incarnation))
+        """Start or restart the actor."""
+        self.actor = LessorActor(context(self.directory, "lessor", CONFIG, incarnation))
         self.actor.send = self._catch  # type: ignore[method-assign]
         self.actor.links.is_open = lambda receiver: True  # type: ignore[method-assign]
 
-    def _word(self, actor: str, word: Slot | int, value: int) -> None:
-        self.shm.set(actor, cell_of(word), value)
+    def set_slot(self, actor: str, slot: Slot | int, value: int) -> None:
+        self.shm.set(actor, cell_of(slot), value)
 
     def _catch(self, receiver: str, message: object, items: int = 1) -> bool:
         self.sent.append((receiver, message))
         return True
 
-    def apply(self, *requests: Any, ops: bytes = b"", tell: bool = True) -> LeaseFacts:
-        """Apply requests as one entry; tell the lessor as the applier does."""
+    def apply(self, *requests: Any, ops: bytes = b"", notify: bool = True) -> LeaseFacts:
+        """Apply requests as one entry.
+
+        With `notify`, send the lessor LeaseFacts as the applier does.
+        """
         machine = self.machine
         ops = ops or bytes(OPS[type(request)] for request in requests)
         datas = [r if isinstance(r, bytes) else r.SerializeToString() for r in requests]
@@ -76,36 +79,36 @@ class Bench:
         machine.flush()
         self.store.commit()
         facts = machine.take_lease_facts()
-        self._word("applier", ApplierState.applied_index, machine.applied_index)
+        self.set_slot("applier", ApplierState.applied_index, machine.applied_index)
         if facts:
-            self._word("applier", ApplierState.lease_index, machine.applied_index)
+            self.set_slot("applier", ApplierState.lease_index, machine.applied_index)
         events, leases, seconds, granted = zip(*facts, strict=True) if facts else ((),) * 4
         message = LeaseFacts(
             machine.applied_index, bytes(events), list(leases), list(seconds), list(granted)
         )
-        if tell:
+        if notify:
             self.actor.facts(message)
         return message
 
-    def grant(self, lease: int, ttl: int = 10, *, tell: bool = True) -> int:
+    def grant(self, lease: int, ttl: int = 10, *, notify: bool = True) -> int:
         """Grant a lease; return the index of its entry."""
-        self.apply(LeaseGrantRequest(ID=lease, TTL=ttl), tell=tell)
+        self.apply(LeaseGrantRequest(ID=lease, TTL=ttl), notify=notify)
         return self.machine.applied_index
 
     def lead(self, term: int = TERM, seconds: float = 3600.0, first_index: int = 0) -> None:
-        """Grant leadership and let the lessor act."""
+        """Give the lessor a leader lease, and flush."""
         self.actor.granted(Grant(term, first_index, self.now + int(seconds * SECOND_NS)))
         self.flush()
 
     def flush(self, at: float | None = None) -> None:
-        """Let the lessor act, as if nothing had stopped it in between."""
+        """Send Flush, optionally at `at` seconds after the start and without simulating a stall."""
         if at is not None:
             self.now = START + int(at * SECOND_NS)
             self.actor._last_tick = self.now
         self.actor.flush(Flush())
 
     def ask(self, *leases: int, kind: LeaseKind = LeaseKind.RENEW) -> list[int]:
-        """Ask as a gateway does; return the answers."""
+        """Send lease requests as a gateway does, and return the TTLs in the responses."""
         self.sent = []
         count = len(leases)
         self.actor.asked(
@@ -115,7 +118,7 @@ class Bench:
         return [s for _, m in self.sent if isinstance(m, LeaseTold) for s in m.seconds]
 
     def proposed(self) -> list[tuple[int, bytes]]:
-        """Return (op, request) of what was proposed, and forget it."""
+        """Return and clear the (op, request) pairs that the lessor has proposed."""
         found = []
         for receiver, message in self.sent:
             if isinstance(message, Propose):

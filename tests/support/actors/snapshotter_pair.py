@@ -1,4 +1,4 @@
-"""Two snapshotters and a link that loses, doubles, delays and spoils what they say."""
+"""Two snapshotters joined by a simulated link that can drop, duplicate, delay and corrupt."""
 
 from __future__ import annotations
 
@@ -29,33 +29,33 @@ STEP_SECONDS = 0.002
 Spoil = Callable[[int, bytes], list[bytes]]
 
 
-def order(to: int = FOLLOWER, index: int = 1, term: int = TERM) -> MsgSnap:
-    """Return what raft of the leader asks for: a snapshot of `index` or later."""
+def snap_request(to: int = FOLLOWER, index: int = 1, term: int = TERM) -> MsgSnap:
+    """Return the MsgSnap with which the leader's Raft requests a snapshot at `index` or later."""
     return MsgSnap(to, LEADER, term, Snapshot(b"", SnapshotMetadata(index, TERM)))
 
 
-def faithful(_: int, payload: bytes) -> list[bytes]:
+def reliable(_: int, payload: bytes) -> list[bytes]:
     return [payload]
 
 
 class Lossy:
-    """Drops, doubles, spoils and reorders; the same again for the same seed."""
+    """Drops, duplicates, corrupts and reorders messages, deterministically for a given seed."""
 
     def __init__(self, seed: int) -> None:
-        self._chance = random.Random(seed)
+        self._random = random.Random(seed)
         self._held: list[bytes] = []
 
     def __call__(self, _: int, payload: bytes) -> list[bytes]:
-        dice = self._chance.random()
+        dice = self._random.random()
         if dice < 0.05:
             return []
         if dice < 0.10:
             return [payload, payload]
         if dice < 0.15:
-            at = self._chance.randrange(len(payload))
+            at = self._random.randrange(len(payload))
             return [payload[:at] + bytes([payload[at] ^ 16]) + payload[at + 1 :]]
         if dice < 0.20:
-            return [payload[: self._chance.randrange(len(payload))]]
+            return [payload[: self._random.randrange(len(payload))]]
         if dice < 0.30:
             self._held.append(payload)
             return []
@@ -64,14 +64,14 @@ class Lossy:
 
 
 class Member:
-    """One member's snapshotter, in pieces; `restart` makes a new process of it."""
+    """One member's snapshot sender and receiver. `restart` simulates a process restart."""
 
     def __init__(self, member_id: int, directory: Path, link: Link, files: Files) -> None:
         self.id = member_id
         self.directory = directory
         self.link = link
         self.files = files
-        self.told: list[MsgSnap] = []
+        self.delivered: list[MsgSnap] = []
         self.ended: list[tuple[int, int, bool, str]] = []
         self.raft_node_lives = True
         self.applied = 0
@@ -100,7 +100,7 @@ class Member:
         )
 
     def restart(self) -> None:
-        """Die and be born again: nothing but the files is left."""
+        """Replace the sender and receiver, keeping only the files."""
         self.sender.close()
         self.receiver.close()
         self.start()
@@ -112,7 +112,7 @@ class Member:
         if self.raft_node_lives:
             message = decode_peer(payload)
             assert isinstance(message, MsgSnap)
-            self.told.append(message)
+            self.delivered.append(message)
         return self.raft_node_lives
 
     def take(self, sender: int, payload: bytes, now: float) -> None:
@@ -132,20 +132,20 @@ class Member:
 
 
 class Link:
-    """All members and what is on its way between them; time passes in `run`."""
+    """The members and the messages in flight between them, with a simulated clock."""
 
-    def __init__(self, folder: Path, spoil: Spoil = faithful, files: Files | None = None) -> None:
+    def __init__(self, base_dir: Path, spoil: Spoil = reliable, files: Files | None = None) -> None:
         self.now = 100.0
         self.spoil = spoil
         self.bytes_sent = 0
         self.seen: list[tuple[int, int, bytes]] = []
         self._queue: list[tuple[int, int, bytes]] = []
-        self.database = Database(folder / "leader" / "db")
+        self.database = Database(base_dir / "leader" / "db")
         for name in ("follower", "third"):
-            Database(folder / name / "db").close()
+            Database(base_dir / name / "db").close()
         own = files or OsFiles()
-        self.leader = Member(LEADER, folder / "leader" / "db", self, OsFiles())
-        self.follower = Member(FOLLOWER, folder / "follower" / "db", self, own)
+        self.leader = Member(LEADER, base_dir / "leader" / "db", self, OsFiles())
+        self.follower = Member(FOLLOWER, base_dir / "follower" / "db", self, own)
         self.members = {LEADER: self.leader, FOLLOWER: self.follower}
 
     def send(self, sender: int, to: int, payload: bytes) -> bool:
@@ -155,7 +155,7 @@ class Link:
         return True
 
     def step(self) -> None:
-        """One moment: everything arrives, everybody ticks."""
+        """Advance the clock one step, deliver all messages, and tick every member."""
         self.now += STEP_SECONDS
         queue, self._queue = self._queue, []
         for sender, to, payload in queue:
@@ -165,7 +165,7 @@ class Link:
             member.tick(self.now)
 
     def run(self, until: Callable[[], bool], seconds: float = 60.0) -> None:
-        """Let time pass until something is so."""
+        """Step until `until()` is true."""
         end = self.now + seconds
         while not until():
             assert self.now < end, "it never happened"

@@ -1,4 +1,4 @@
-"""A gateway that is lists: what services asked of it, and calls that keep their outcome."""
+"""A fake gateway backend that records what services request, and a fake gRPC call."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CLUSTER_ID, MEMBER_ID, TERM = 0xCAFE, 0xBEEF, 3
 
 
 class Caller:
-    """A call; `outcomes` holds messages and (code, text) in the order they came."""
+    """A fake call. `outcomes` holds its messages and its final (code, text), in order."""
 
     def __init__(self) -> None:
         self.closed = False
@@ -49,7 +49,7 @@ class Caller:
 
 
 class Backend:
-    """Implements api.backend.Backend; reads are served by `view` when `serve` is called."""
+    """A fake `api.backend.Backend`. Queued reads run against `view` when `serve` is called."""
 
     def __init__(self, view: Any = None, status: Any = None) -> None:
         self.header = HeaderWriter(CLUSTER_ID, MEMBER_ID)
@@ -92,7 +92,7 @@ class Backend:
         self.found = found
 
     def serve(self) -> None:
-        """Serve every read asked for whose call is open."""
+        """Serve every queued read whose call is still open."""
         for call, serve, _ in self.reads:
             if not call.closed:
                 try:

@@ -1,6 +1,6 @@
-"""What etcd 3.7.1 answered to JSON clients: requests in their order, each with its answer.
+"""Recorded JSON gateway requests, in order, with the responses of etcd 3.7.1.
 
-`pytest tests/compat/differential/test_json.py --rewrite` asks them again of the etcd in ETCD_3_7.
+`pytest tests/compat/differential/test_json.py --rewrite` re-records them from the etcd in ETCD_3_7.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import Any, Final
 
 RECORDED: Final = Path(__file__).parents[2] / "testdata" / "json" / "etcd-3.7.1.json"
-# What is of one member or one moment, not of the request.
+# Fields that depend on the member or the time, not on the request.
 _OWN: Final = re.compile(
     r'"(cluster_id|member_id|raft_term|leader|dbSize|dbSizeInUse|raftIndex|raftAppliedIndex|raftTerm|'
     r'hash|name|ID|token|storageVersion)":("[^"]*"|\d+)|"(peerURLs|clientURLs)":\[[^]]*\]'
 )
-_LEFT: Final = re.compile(r'"TTL":"\d+"(?=,"grantedTTL")')  # by the second
-# Where in a body etcd found what it refuses: trouped says only what that is.
+_LEFT: Final = re.compile(r'"TTL":"\d+"(?=,"grantedTTL")')  # changes every second
+# The position in etcd's parse errors, which trouped omits.
 _PLACE: Final = re.compile(r"(?<!proto:) \(line \d+:\d+\)|\(line \d+:\d+\): ")
 _HEADERS: Final = (
     "Access-Control-Allow-Headers",
@@ -33,13 +33,13 @@ _HEADERS: Final = (
     "Www-Authenticate",
     "X-Content-Type-Options",
 )
-"""Of an answer: the ones that clients go by."""
+"""The response headers that clients depend on."""
 _TOKEN: Final = re.compile(r'"token":"([^"]*)"')
 
 
 @dataclass(frozen=True)
 class Exchange:
-    """A request and its answer. `{token}` in a header is what the last one to authenticate got."""
+    """A request and its response. `{token}` in a header stands for the latest auth token."""
 
     verb: str
     path: str
@@ -50,7 +50,7 @@ class Exchange:
     answer_headers: dict[str, str] = field(default_factory=dict)
 
     def asked_of(self, endpoint: str, token: str = "") -> Exchange:
-        """Ask again, of another server."""
+        """Send the request to `endpoint`, and return a copy with that server's response."""
         link = http.client.HTTPConnection(endpoint, timeout=60)
         try:
             headers = {name: text.format(token=token) for name, text in self.headers.items()}
@@ -64,13 +64,13 @@ class Exchange:
 
     @property
     def told(self) -> tuple[int, dict[str, str], list[Any]]:
-        """Status, headers and answer without what is of one member; JSON as values."""
+        """The status, headers and parsed body, without member-specific values."""
         return self.status, self.answer_headers, plain(self.answer)
 
 
 def plain(answer: str) -> list[Any]:
-    """Return the lines of an answer without what is of one member."""
-    text = answer.replace("\xa0", " ")  # Go's protobuf has either, build by build
+    """Parse the lines of a response, masking member-specific values."""
+    text = answer.replace("\xa0", " ")  # Go's protobuf emits either, depending on the build
     text = _LEFT.sub('"left":0', _OWN.sub('"own":0', _PLACE.sub("", text)))
     lines = text.splitlines()
     values = [json.loads(line) if line[:1] == "{" else line for line in lines]
@@ -81,21 +81,21 @@ def plain(answer: str) -> list[Any]:
 
 
 def ask_all(endpoint: str, exchanges: list[Exchange]) -> list[Exchange]:
-    """Ask a server all of it, in this order."""
+    """Send all requests to a server in order, and return the new exchanges."""
     found, token = [], ""
     for exchange in exchanges:
         found.append(exchange.asked_of(endpoint, token))
-        if told := _TOKEN.search(found[-1].answer):
-            token = told[1]
+        if match := _TOKEN.search(found[-1].answer):
+            token = match[1]
     return found
 
 
 def recorded() -> list[Exchange]:
-    """Return all that was asked."""
+    """Return the recorded exchanges."""
     return [Exchange(**fields) for fields in json.loads(RECORDED.read_text())]
 
 
 def record(exchanges: list[Exchange]) -> None:
-    """Keep other answers."""
+    """Replace the recorded exchanges."""
     lines = (json.dumps(asdict(exchange), ensure_ascii=False) for exchange in exchanges)
     RECORDED.write_text("[\n" + ",\n".join(lines) + "\n]\n")

@@ -1,4 +1,4 @@
-"""Shared by the tests of json gateway and other test modules."""
+"""A JSON gateway on an in-memory HTTP connection, with fake Range and Watch handlers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RANGE, WATCH = b"/etcdserverpb.KV/Range", b"/etcdserverpb.Watch/Watch"
 
 
 class Timer:
-    """A callback that is due one day."""
+    """A fake timer. The test fires it by calling `due`."""
 
     def __init__(self, due: Callable[[], None]) -> None:
         self.due = due
@@ -27,27 +27,27 @@ class Timer:
 
 
 class Stream:
-    """A StreamHandler that keeps what it is told."""
+    """A StreamHandler that records its messages and events."""
 
     def __init__(self, call: Call) -> None:
         self.call = call
-        self.told: list[Any] = []
+        self.received: list[Any] = []
 
     def on_message(self, message: bytes) -> None:
-        self.told.append(pb.WatchRequest.FromString(message))
+        self.received.append(pb.WatchRequest.FromString(message))
 
     def on_half_close(self) -> None:
-        self.told.append("half-closed")
+        self.received.append("half-closed")
 
     def on_cancel(self) -> None:
-        self.told.append("cancelled")
+        self.received.append("cancelled")
 
     def on_drain(self) -> None:
-        self.told.append("room")
+        self.received.append("drained")
 
 
-class Site:
-    """One JSON client of two methods; Range is answered by the test, Watch keeps its stream."""
+class FakeJsonServer:
+    """One client's connection to a JSON gateway. The test answers Range and drives Watch."""
 
     def __init__(self, refused: Status | None = None) -> None:
         self.calls: list[tuple[Call, bytes]] = []
@@ -88,8 +88,8 @@ class Site:
         self.connection.receive("\r\n".join([*lines, "", ""]).encode() + data)
         return self.connection.data_to_send()
 
-    def turn(self) -> None:
-        """Do what was left for later."""
+    def run_deferred(self) -> None:
+        """Run the callbacks that were deferred to the next event-loop iteration."""
         later = self.later[:]
         self.later.clear()
         for callback in later:

@@ -1,4 +1,4 @@
-"""Runs etcdctl, and the same command on two members at once to compare what it prints."""
+"""Runs etcdctl against one member, or against two to compare the output."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from trouped.pytest_trouped.member import Member, distro_binary
 
 DEBIAN: Final = "/usr/bin/etcdctl"  # Debian's etcd-client: 3.4
 PATIENT: Final = ("--dial-timeout=30s", "--command-timeout=30s")
-"""It waits 2 and 5 s by itself, which a busy machine may need."""
-# What identifies a cluster rather than its contents, in json and in fields; and what time it is.
+"""etcdctl's default timeouts of 2 and 5 s are too short for a busy machine."""
+# Output that depends on the cluster's identity or the time, in the json and fields formats.
 _IDENTITY: Final = (
     (re.compile(r"(remaining\()\d+s"), r"\1X"),
     (re.compile(r'("(?:cluster_id|member_id|raft_term)":)\d+'), r"\1X"),
@@ -24,7 +24,7 @@ _IDENTITY: Final = (
 
 
 def binaries() -> dict[str, str | None]:
-    """Return version -> program of the etcdctls to test with, None for an absent one."""
+    """Return the path of each etcdctl to test with, by version; None if it is not installed."""
     other = DEBIAN if Path(DEBIAN).exists() else shutil.which("etcdctl")
     if other is not None and version_of(other) != "3.4":
         other = None
@@ -32,7 +32,7 @@ def binaries() -> dict[str, str | None]:
 
 
 def version_of(binary: str) -> str:
-    """Return the minor version an etcdctl calls its own."""
+    """Return the major and minor version that an etcdctl reports."""
     output = subprocess.run([binary, "version"], capture_output=True, text=True, check=False).stdout
     found = re.search(r"etcdctl version: (\d+\.\d+)", output)
     return found[1] if found else ""
@@ -40,7 +40,7 @@ def version_of(binary: str) -> str:
 
 @dataclass(frozen=True)
 class Printed:
-    """What a command left: its exit status, what it printed and its `Error:` lines."""
+    """The result of a command: its exit status, its output and its `Error:` lines."""
 
     status: int
     out: str
@@ -49,7 +49,7 @@ class Printed:
 
 
 class Etcdctl:
-    """One etcdctl for one member, by its endpoint or by another name for it."""
+    """Runs etcdctl against one member, at its usual endpoint or at `endpoint`."""
 
     def __init__(self, binary: str, member: Member, endpoint: str = "") -> None:
         self.binary = binary
@@ -71,7 +71,7 @@ class Etcdctl:
         )
 
     def end(self, process: subprocess.Popen[str], stdin: str = "", timeout: float = 60) -> Printed:
-        """Wait for a command; endpoints and the cluster's identity are blotted out."""
+        """Wait for a command, and mask the endpoint and the cluster's identity in its output."""
         try:
             out, err = process.communicate(stdin, timeout)
         finally:
@@ -88,16 +88,16 @@ class Etcdctl:
 
 
 class Both:
-    """The same etcdctl for trouped and for etcd: what they print must be the same."""
+    """Runs the same etcdctl against trouped and etcd, and asserts that the output is equal."""
 
     def __init__(self, binary: str, member: Member, reference: Member) -> None:
         self.member = Etcdctl(binary, member)
         self.reference = Etcdctl(binary, reference)
 
     def __call__(self, *arguments: str, stdin: str = "", status: int | None = 0) -> Printed:
-        """Run a command on both, compare and return what it printed.
+        """Run a command against both, compare the results, and return trouped's.
 
-        It must end with the status; None: with any that both have.
+        The exit status must be `status`. With None, it only has to be the same for both.
         """
         processes = self.member.begin(*arguments), self.reference.begin(*arguments)
         printed = self.member.end(processes[0], stdin)

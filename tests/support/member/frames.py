@@ -1,4 +1,4 @@
-"""HTTP/2 frames written by hand: for what no decent client would send (RFC 9113, RFC 7541)."""
+"""Hand-built HTTP/2 frames, for input that no real client sends (RFC 9113, RFC 7541)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def greeted(member: Member) -> socket.socket:
 
 
 def send_all(connection: socket.socket, data: bytes, seconds: float = 5.0) -> bool:
-    """Send as much as the peer takes within the time; False if it hung up or stopped reading."""
+    """Send `data` within the time limit. Return False if the peer closed or stopped reading."""
     connection.settimeout(0.2)
     view, deadline = memoryview(data), time.monotonic() + seconds
     while view and time.monotonic() < deadline:

@@ -1,11 +1,11 @@
-"""Shared by the tests of long reads and other test modules."""
+"""Observes resets of the SQLite WAL, for tests of long-running reads."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 
-def begun_anew(log: Path) -> int:
-    """Return how often a log has: SQLite counts it in the fourth word of its head."""
-    with log.open("rb") as file:
+def wal_reset_count(wal: Path) -> int:
+    """Return how often a SQLite WAL has been reset: the checkpoint sequence in its header."""
+    with wal.open("rb") as file:
         return int.from_bytes(file.read(16)[12:], "big")

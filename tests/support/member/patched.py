@@ -7,17 +7,17 @@ import sys
 from pathlib import Path
 
 
-def patched_trouped(folder: Path, source: str) -> str:
-    """Write a program to `folder` that runs `source` in each process; return its path.
+def patched_trouped(directory: Path, source: str) -> str:
+    """Write a program to `directory` that runs `source` in each process; return its path.
 
     It replaces the installed launcher, which removes PYTHONPATH from the environment.
     """
-    folder.mkdir(parents=True)
-    (folder / "sitecustomize.py").write_text(source)
+    directory.mkdir(parents=True)
+    (directory / "sitecustomize.py").write_text(source)
     python = shlex.quote(str(Path(sys.executable).with_name("trouped-python")))
-    program = folder / "trouped"
+    program = directory / "trouped"
     program.write_text(
-        f'#!/bin/sh\nPYTHONPATH={shlex.quote(str(folder))} exec {python} trouped "$@"\n'
+        f'#!/bin/sh\nPYTHONPATH={shlex.quote(str(directory))} exec {python} trouped "$@"\n'
     )
     program.chmod(0o755)
     return str(program)

@@ -1,7 +1,7 @@
-"""The same work on trouped and on etcd, and what their `/metrics` say then, in a form to compare.
+"""A fixed workload and a `/metrics` parser, for comparing trouped's metrics with etcd's.
 
-`TROUPED_TEST_BINARY=ETCD python -m tests.support.member.scrapes` records what an etcd 3.7 says: it is in
-tests/testdata/metrics, so that comparing needs no etcd. Names, types, labels and values are kept.
+`TROUPED_TEST_BINARY=ETCD python -m tests.support.member.scrapes` records the names, types, labels
+and values of etcd 3.7 in tests/testdata/metrics, so that the comparison needs no etcd.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member
 
 RECORDED: Final = Path(__file__).parents[2] / "testdata/metrics/etcd-3.7.jsonl"
-CLIENT_VERSION: Final = (("client-api-version", "3.7"),)  # as etcd's own client says it
+CLIENT_VERSION: Final = (("client-api-version", "3.7"),)  # as etcd's own client sends it
 KV: Final = "/etcdserverpb.KV"
 LEASE: Final = "/etcdserverpb.Lease"
 
@@ -69,7 +69,7 @@ def families(text: str) -> dict[str, Family]:
 
 
 def since(before: dict[str, Family], after: dict[str, Family]) -> dict[str, Family]:
-    """Return what has been counted between two scrapes; gauges are those of the later one."""
+    """Return the counters' increase between two scrapes. Gauges keep their later value."""
     for name, family in after.items():
         if family.type != "gauge" and name in before:
             then = before[name].values
@@ -86,7 +86,7 @@ def recorded() -> dict[str, Family]:
 
 
 def work(endpoint: str) -> None:
-    """Do a little of everything that is counted."""
+    """Run a small workload that touches every counter."""
     with grpc.insecure_channel(endpoint, options=[("grpc.enable_http_proxy", 0)]) as channel:
         _write(channel)
         _lease(channel)
@@ -94,7 +94,7 @@ def work(endpoint: str) -> None:
 
 
 def call(channel: grpc.Channel, path: str, request: Any, response: Any) -> Any:
-    """Make one call; what the server refuses is no error here."""
+    """Make one call, and return None if it fails."""
     method: Any = channel.unary_unary(
         path,
         request_serializer=type(request).SerializeToString,
@@ -161,7 +161,7 @@ def _watch(channel: grpc.Channel) -> None:
 
 
 def _record() -> None:
-    """Scrape a lone member after `work`, and two of three that have sent each other a snapshot."""
+    """Record the metrics of a single member after `work`, and of a snapshot transfer's two ends."""
     with Member(Path(tempfile.mkdtemp())) as member:
         before = families(scrape(member))
         work(member.endpoint)

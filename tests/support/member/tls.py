@@ -1,4 +1,4 @@
-"""Shared by the tests of tls and other test modules."""
+"""A member that requires client certificates (mTLS), and helpers to connect to it."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from tests.support.certificates import Authority, Pair
 from trouped.net.tls.tls_socket import TlsSocket
 from trouped.pytest_trouped.member import Member, free_port
 
-PATIENCE: Final = 60.0
+TIMEOUT_SECONDS: Final = 60.0
 TROUPECTL: Final = str(Path(sys.executable).parent / "troupectl")
 
 
 class SecureMember(Member):
-    """Plaintext and TLS on the usual port, TLS alone on `tls_port`, `socket` and for metrics."""
+    """A member with plaintext and TLS on the client port, and only TLS on its other listeners."""
 
-    def __init__(self, folder: Path, binary: str | None = None) -> None:
-        super().__init__(folder, binary)
-        self.authority = Authority(folder / "certificates")
+    def __init__(self, directory: Path, binary: str | None = None) -> None:
+        super().__init__(directory, binary)
+        self.authority = Authority(directory / "certificates")
         self.pair = self.authority.issue("server")
-        self.crl = self.authority.revoke(folder / "revoked.crl")
+        self.crl = self.authority.revoke(directory / "revoked.crl")
         self.tls_port, self.metrics_port = free_port(), free_port()
-        self.socket = folder / "s"
+        self.socket = directory / "s"
 
     def command(self) -> list[str]:
         listen = f"{self.url},https://127.0.0.1:{self.tls_port}"
-        if self.is_trouped:  # etcd 3.5 mixes the schemes up now and then, and knows no such path
+        if self.is_trouped:  # etcd 3.5 sometimes confuses the schemes, and rejects this socket path
             listen += f",https://{self.endpoint},unixs://{self.socket}"
         return [
             *super().command(),
@@ -45,32 +45,32 @@ class SecureMember(Member):
         ]
 
     def rejected(self) -> list[str]:
-        """Return why clients were not let in, in order."""
+        """Return the logged reasons for rejected connections, in order."""
         lines = [json.loads(line) for line in self.log.splitlines() if "rejected conn" in line]
         return [line["error"] for line in lines]
 
-    def why_rejected(self, told_before: int) -> str:
-        """Return the one line about a client that was not let in just now."""
-        until = time.monotonic() + PATIENCE
-        while len(self.rejected()) <= told_before and time.monotonic() < until:
+    def why_rejected(self, count_before: int) -> str:
+        """Wait for exactly one rejection after the first `count_before`, and return its reason."""
+        until = time.monotonic() + TIMEOUT_SECONDS
+        while len(self.rejected()) <= count_before and time.monotonic() < until:
             time.sleep(0.01)
-        (why,) = self.rejected()[told_before:]
+        (why,) = self.rejected()[count_before:]
         return why
 
 
 def connect(member: SecureMember, pair: Pair | None, port: int = 0) -> ssl.SSLSocket:
-    """Open a connection that speaks TLS."""
+    """Open a TLS connection, with `pair` as the client certificate."""
     context = ssl.create_default_context(cafile=str(member.authority.path))
     context.sslsocket_class = TlsSocket  # a refused connection must not fail the others
     context.set_ecdh_curve("prime256v1")
     if pair is not None:
         context.load_cert_chain(pair.cert, pair.key)
-    plain = socket.create_connection(("127.0.0.1", port or member.tls_port), PATIENCE)
+    plain = socket.create_connection(("127.0.0.1", port or member.tls_port), TIMEOUT_SECONDS)
     return context.wrap_socket(plain, server_hostname="localhost")
 
 
 def health(member: SecureMember, pair: Pair | None, port: int = 0) -> str:
-    """Return what the member says of its health, "" where it hangs up."""
+    """Return the body of /health, or "" if the member closes the connection."""
     try:
         with connect(member, pair, port) as link:
             link.sendall(b"GET /health HTTP/1.1\r\nHost: no.such.host\r\nConnection: close\r\n\r\n")

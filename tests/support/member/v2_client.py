@@ -1,4 +1,4 @@
-"""A client of the v2 API that shows the answers as they come."""
+"""A minimal v2 API client that exposes the raw responses."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trouped.base.records import frozen
 
 @frozen
 class Answer:
-    """An answer; `index` is X-Etcd-Index."""
+    """An HTTP response. `index` is its X-Etcd-Index header."""
 
     status: int
     text: str
@@ -32,7 +32,7 @@ class Answer:
 
 
 class V2Client:
-    """One connection, opened again when it has ended. Parameters of changes go as a form."""
+    """A v2 client on one connection, which it reopens if needed. Writes are sent as forms."""
 
     def __init__(self, endpoint: str, timeout: float = 20.0) -> None:
         self._link = http.client.HTTPConnection(endpoint, timeout=timeout)
@@ -44,7 +44,7 @@ class V2Client:
         self._link.close()
 
     def begin(self, method: str, path: str, **parameters: object) -> http.client.HTTPResponse:
-        """Return an answer whose head has come."""
+        """Send a request, and return the response as soon as its headers have arrived."""
         texts = {name: _text(value) for name, value in parameters.items()}
         target, body, headers = quote(path, safe="/%"), None, {}
         if method in ("PUT", "POST"):
@@ -56,7 +56,7 @@ class V2Client:
         return self._link.getresponse()
 
     def ask(self, method: str, path: str, **parameters: object) -> Answer:
-        """Return a whole answer."""
+        """Send a request, and return the complete response."""
         answer = self.begin(method, path, **parameters)
         return Answer(answer.status, answer.read().decode(), dict(answer.getheaders()))
 

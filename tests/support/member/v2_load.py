@@ -1,4 +1,4 @@
-"""Clients of the v2 API at work while members and actors die, and what they were told."""
+"""v2 API writers and watchers that keep running while members and actors are killed."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from typing import Any, Final
 from tests.support.member.v2_client import V2Client
 
 CLIENTS: Final = 4
-PATIENT_SECONDS: Final = 60.0
+TIMEOUT_SECONDS: Final = 60.0
 
 
-class Queuers:
-    """Clients that put numbers into a queue, each once, whatever comes of it.
+class QueueWriters:
+    """Client threads that post unique values to a queue, and never retry a value.
 
-    Who is not answered asks the next endpoint from then on. While `rests()` nobody begins another
-    request.
+    After a failed request, a thread moves to the next endpoint. No request starts while `paused()`
+    is true.
     """
 
     def __init__(
@@ -27,12 +27,12 @@ class Queuers:
         endpoints: Sequence[str],
         path: str = "/queue",
         ttl: int = 1000,
-        rests: Callable[[], bool] = lambda: False,
+        paused: Callable[[], bool] = lambda: False,
     ) -> None:
-        self.done: dict[str, str] = {}  # value -> the key that it was said to have
+        self.done: dict[str, str] = {}  # acknowledged value -> its key
         self.doubtful: list[str] = []
-        self.index = 0  # of the store, as answers told
-        self._endpoints, self._path, self._ttl, self._rests = endpoints, path, ttl, rests
+        self.index = 0  # the highest store index in any response
+        self._endpoints, self._path, self._ttl, self._paused = endpoints, path, ttl, paused
         self._stop = threading.Event()
         self._fault: BaseException | None = None
         self._threads = [
@@ -49,10 +49,10 @@ class Queuers:
             raise
 
     def _work(self, own: int) -> None:
-        number, turn = 0, own
-        client = V2Client(self._endpoints[turn % len(self._endpoints)], PATIENT_SECONDS)
+        number, position = 0, own
+        client = V2Client(self._endpoints[position % len(self._endpoints)], TIMEOUT_SECONDS)
         while not self._stop.is_set():
-            if self._rests():
+            if self._paused():
                 time.sleep(0.01)
                 continue
             number += 1
@@ -61,17 +61,17 @@ class Queuers:
                 answer = client.post(self._path, value=value, ttl=self._ttl)
             except (OSError, HTTPException):
                 answer = None
-            if answer is None or answer.status == 500:  # whether it was done nobody can tell
+            if answer is None or answer.status == 500:  # the outcome is unknown
                 self.doubtful.append(value)
-                turn += 1
-                client = V2Client(self._endpoints[turn % len(self._endpoints)], PATIENT_SECONDS)
+                position += 1
+                client = V2Client(self._endpoints[position % len(self._endpoints)], TIMEOUT_SECONDS)
                 continue
             assert answer.status == 201, answer
             self.done[value] = answer.node["key"]
             self.index = max(self.index, answer.index)
 
     def wait_for(self, more: int) -> None:
-        goal, deadline = len(self.done) + more, time.monotonic() + PATIENT_SECONDS
+        goal, deadline = len(self.done) + more, time.monotonic() + TIMEOUT_SECONDS
         while len(self.done) < goal:
             assert self._fault is None, self._fault
             assert time.monotonic() < deadline, "clients are not answered"
@@ -80,22 +80,22 @@ class Queuers:
     def stop(self) -> None:
         self._stop.set()
         for thread in self._threads:
-            thread.join(PATIENT_SECONDS)
+            thread.join(TIMEOUT_SECONDS)
         assert self._fault is None, self._fault
 
 
 class Stream:
-    """All events below a path from an index on, as one member tells them."""
+    """A streaming watch at one member, for all events under a path from an index on."""
 
     def __init__(self, endpoint: str, path: str, index: int) -> None:
-        self._client = V2Client(endpoint, PATIENT_SECONDS)
+        self._client = V2Client(endpoint, TIMEOUT_SECONDS)
         self._answer = self._client.begin(
             "GET", f"/v2/keys{path}", wait=True, stream=True, recursive=True, waitIndex=index
         )
         assert self._answer.status == 200, self._answer.read()
 
     def next(self) -> Any:
-        """Return the next event, None at the end. Raises OSError, HTTPException when cut."""
+        """Return the next event, or None at the end. Raises OSError or HTTPException if cut off."""
         line = self._answer.readline()
         return json.loads(line) if line.endswith(b"\n") else None
 
@@ -103,10 +103,10 @@ class Stream:
         return [self.next() for _ in range(count)]
 
 
-class Witness:
-    """A client that watches a path at one member, and asks again when that has died.
+class ResumingWatcher:
+    """A client that watches a path at one member, and resumes after the member has died.
 
-    `events` are all it was told, until that of the file `end` in the path.
+    `events` collects every event, up to the one for the key `end` under the path.
     """
 
     def __init__(self, endpoint: str, path: str, index: int) -> None:
@@ -137,16 +137,16 @@ class Witness:
                 return
 
     def wait_for(self, index: int) -> None:
-        """Wait until it was told everything up to an index."""
-        deadline = time.monotonic() + PATIENT_SECONDS
+        """Wait until all events up to `index` have been received."""
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while self.index <= index:
             assert self._fault is None, self._fault
             assert time.monotonic() < deadline, f"{self._endpoint} is silent since {self.index}"
             time.sleep(0.01)
 
     def all(self) -> list[Any]:
-        """Return everything it was told, once the end has come."""
-        self._thread.join(PATIENT_SECONDS)
+        """Wait for the final event, and return all events."""
+        self._thread.join(TIMEOUT_SECONDS)
         assert self._fault is None, self._fault
         assert not self._thread.is_alive(), f"{self._endpoint} is silent since {self.index}"
         return self.events

@@ -1,4 +1,4 @@
-"""ResponseHeader written by hand beside protobuf's own."""
+"""HeaderWriter's hand-serialised ResponseHeader, compared with protobuf's."""
 
 import pytest
 
@@ -11,7 +11,7 @@ REVISIONS = [0, 1, 127, 128, 129, 255, 256, 16_383, 16_384, 300, 2**32, 2**63 - 
 
 
 def field_1(revision: int, term: int) -> bytes:
-    """Return the header as the first field of a response, by protobuf."""
+    """Return the header as field 1 of a response, serialised by protobuf."""
     header = ResponseHeader(
         cluster_id=CLUSTER_ID, member_id=MEMBER_ID, revision=revision, raft_term=term
     ).SerializeToString()
@@ -38,7 +38,7 @@ def test_a_new_term_shows_in_the_next_header_of_the_same_revision() -> None:
     assert write(1000) == field_1(1000, 3)
 
 
-def test_revisions_one_after_the_other() -> None:
+def test_consecutive_revisions() -> None:
     write = HeaderWriter(CLUSTER_ID, MEMBER_ID)
     write.term = 7
 

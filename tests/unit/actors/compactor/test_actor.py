@@ -1,4 +1,4 @@
-"""The compactor alone: one slice of pruning in flight, and none lost for ever."""
+"""The compactor in isolation: one pruning slice is in flight, and a lost one is requested again."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ CONFIG = {
 FAR = 1e12  # a time by which every pause is over
 
 
-class Desk:
-    def __init__(self, folder: Path) -> None:
-        make_shm(folder)
-        self.actor = Compactor(context(folder, "compactor", CONFIG))
+class Harness:
+    def __init__(self, directory: Path) -> None:
+        make_shm(directory)
+        self.actor = Compactor(context(directory, "compactor", CONFIG))
         self.sent: list[Any] = []
         self.actor.send = self._catch  # type: ignore[method-assign]
 
@@ -49,70 +49,70 @@ class Desk:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Desk:
-    return Desk(tmp_path)
+def harness(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
-def test_one_slice_is_in_flight_at_a_time(desk: Desk) -> None:
-    desk.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
+def test_one_slice_is_in_flight_at_a_time(harness: Harness) -> None:
+    harness.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
 
-    desk.tick()
-    desk.tick()
-    first = list(desk.sent)
-    desk.actor.pruned(Pruned(9, 1000, 10, finished=False))
-    desk.tick()
+    harness.tick()
+    harness.tick()
+    first = list(harness.sent)
+    harness.actor.pruned(Pruned(9, 1000, 10, finished=False))
+    harness.tick()
 
     assert first == [Prune(1000, 9)]
-    assert desk.sent == [Prune(1000, 9), Prune(1000, 9)]
+    assert harness.sent == [Prune(1000, 9), Prune(1000, 9)]
 
 
-def test_nothing_is_asked_for_when_the_job_is_done(desk: Desk) -> None:
-    desk.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
-    desk.tick()
+def test_no_slice_is_requested_after_the_job_finishes(harness: Harness) -> None:
+    harness.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
+    harness.tick()
 
-    desk.actor.pruned(Pruned(9, 10, 1, finished=True))
-    desk.tick()
+    harness.actor.pruned(Pruned(9, 10, 1, finished=True))
+    harness.tick()
 
-    assert desk.sent == [Prune(1000, 9)]
-
-
-def test_a_slice_asked_of_a_dead_applier_is_asked_for_again(desk: Desk) -> None:
-    desk.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
-    desk.tick()
-
-    desk.actor.welcomed(Welcome("applier", 2, []))
-    desk.tick()
-
-    assert desk.sent == [Prune(1000, 9), Prune(1000, 9)]
+    assert harness.sent == [Prune(1000, 9)]
 
 
-def test_a_slice_lost_on_the_way_to_a_living_applier_is_asked_for_again(desk: Desk) -> None:
-    desk.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
-    desk.tick()
+def test_a_slice_is_requested_again_after_the_applier_restarts(harness: Harness) -> None:
+    harness.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
+    harness.tick()
 
-    desk.actor.welcome("applier", 0)  # it opens its stream anew: it has seen a gap
-    desk.tick()
+    harness.actor.welcomed(Welcome("applier", 2, []))
+    harness.tick()
 
-    assert desk.sent == [Prune(1000, 9), Prune(1000, 9)]
+    assert harness.sent == [Prune(1000, 9), Prune(1000, 9)]
 
 
-def test_what_a_gateway_has_yet_to_read_for_its_watchers_is_not_pruned(
-    desk: Desk,
+def test_a_slice_is_requested_again_after_the_stream_reopens(harness: Harness) -> None:
+    harness.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
+    harness.tick()
+
+    harness.actor.welcome("applier", 0)  # the stream is reopened after a gap
+    harness.tick()
+
+    assert harness.sent == [Prune(1000, 9), Prune(1000, 9)]
+
+
+def test_events_that_a_gateway_has_not_read_are_not_pruned(
+    harness: Harness,
 ) -> None:
-    gateway = GatewayStateWriter(desk.actor.shm, "gateway-1")
-    desk.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
+    gateway = GatewayStateWriter(harness.actor.shm, "gateway-1")
+    harness.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
 
     gateway.unread_revision = 8
-    desk.tick()
-    before = list(desk.sent)
+    harness.tick()
+    before = list(harness.sent)
     gateway.unread_revision = 9
-    desk.actor.tick(Tick(2 * FAR))
+    harness.actor.tick(Tick(2 * FAR))
 
     assert before == []
-    assert desk.sent == [Prune(1000, 9)]  # and no further
+    assert harness.sent == [Prune(1000, 9)]  # and no further
 
 
-def test_its_summary_tells_mode_and_next_run_of_a_leader(tmp_path: Path) -> None:
+def test_stats_report_the_mode_and_the_leaders_next_run(tmp_path: Path) -> None:
     make_shm(tmp_path)
     config = CONFIG | {"auto_compaction_revisions": 1000}
     actor = Compactor(context(tmp_path, "compactor", config))
@@ -127,7 +127,7 @@ def test_its_summary_tells_mode_and_next_run_of_a_leader(tmp_path: Path) -> None
     assert 290 < after["next_run_seconds"] <= 300
 
 
-def test_revisions_are_noted_without_leadership_and_by_whoever_comes_after(tmp_path: Path) -> None:
+def test_revisions_are_sampled_on_followers_and_survive_a_restart(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     config = CONFIG | {"auto_compaction_seconds": 100.0}
     sent: list[tuple[str, Any]] = []
@@ -156,20 +156,20 @@ def test_revisions_are_noted_without_leadership_and_by_whoever_comes_after(tmp_p
     ((receiver, proposal),) = sent
     assert receiver == "raft-node"
     (request,) = decode_batch(proposal.batch).requests
-    assert CompactionRequest.FromString(request).revision == 51  # of second 50
+    assert CompactionRequest.FromString(request).revision == 51  # the revision at second 50
 
 
-def test_its_summary_tells_that_nothing_is_compacted_by_itself(desk: Desk) -> None:
-    assert desk.actor.stats()["mode"] == "off"
+def test_stats_report_that_auto_compaction_is_off(harness: Harness) -> None:
+    assert harness.actor.stats()["mode"] == "off"
 
 
-def test_slices_and_whole_jobs_are_timed(desk: Desk) -> None:
-    desk.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
+def test_slices_and_whole_jobs_are_timed(harness: Harness) -> None:
+    harness.actor.scheduled(CompactionScheduled(revision=9, pruned_to=0))
     for finished in (False, True):
-        desk.tick()
-        desk.actor.pruned(Pruned(9, 10, 1, finished=finished))
+        harness.tick()
+        harness.actor.pruned(Pruned(9, 10, 1, finished=finished))
 
-    shm = desk.actor.shm
+    shm = harness.actor.shm
     assert compaction_pause(shm).read()[0][-1][1] == 2
     assert compaction_total(shm).read()[0][-1][1] == 1
     last = shm.get("compactor", Cell.METRICS + CompactorMetric.LAST_SECONDS)

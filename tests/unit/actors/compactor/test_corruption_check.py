@@ -1,4 +1,4 @@
-"""Compactors of three members that compare histories; their messages arrive at once."""
+"""Corruption checks between three members, with messages delivered immediately."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ CONFIG = {
 
 
 class Log:
-    """What a leader has logged: message and fields."""
+    """A fake logger that records each message and its fields."""
 
     def __init__(self) -> None:
         self.lines: list[tuple[str, dict[str, Any]]] = []
@@ -36,11 +36,11 @@ class Log:
         self.lines.append((msg, fields))
 
 
-class Three:
-    """Members 1 to 3; 1 leads."""
+class ThreeMembers:
+    """The corruption checks of members 1 to 3. Member 1 is the leader."""
 
-    def __init__(self, folder: Path) -> None:
-        self.drivers = {number: SqliteDriver(folder / f"{number}") for number in (1, 2, 3)}
+    def __init__(self, base_dir: Path) -> None:
+        self.drivers = {number: SqliteDriver(base_dir / f"{number}") for number in (1, 2, 3)}
         self.log = Log()
         self.accused: list[int] = []
         for driver in self.drivers.values():
@@ -64,49 +64,49 @@ class Three:
             self.drivers[number].propose(*requests)
 
     def check(self) -> list[tuple[str, dict[str, Any]]]:
-        """Have the leader look once; return its lines."""
+        """Run one compact hash check, and return the leader's log lines."""
         self.log.lines.clear()
-        patience = time.monotonic() + 60
+        deadline = time.monotonic() + 60
         while "finished compaction hash check" not in dict(self.log.lines):
-            assert time.monotonic() < patience, self.log.lines
+            assert time.monotonic() < deadline, self.log.lines
             for number, checks in self.checks.items():
                 checks.poll(time.monotonic(), leads=number == 1)
         return self.log.lines
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Three:
-    return Three(tmp_path)
+def members(tmp_path: Path) -> ThreeMembers:
+    return ThreeMembers(tmp_path)
 
 
 def compact(revision: int) -> pb.CompactionRequest:
     return pb.CompactionRequest(revision=revision)
 
 
-def test_the_newest_revision_that_all_have_got_to_is_compared(
-    three: Three, monkeypatch: pytest.MonkeyPatch
+def test_the_newest_revision_that_all_members_compacted_is_compared(
+    members: ThreeMembers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hasher, "BEHIND_SECONDS", 0.05)
     puts = [pb.PutRequest(key=b"k", value=b"%d" % number) for number in range(5)]
-    three.apply(*puts)
-    three.apply(compact(3), to=(1, 2))
-    assert not any(msg.startswith("successfully") for msg, _ in three.check())
+    members.apply(*puts)
+    members.apply(compact(3), to=(1, 2))
+    assert not any(msg.startswith("successfully") for msg, _ in members.check())
 
-    three.apply(compact(3), to=(3,))
-    three.apply(compact(5), to=(1, 2))
-    told = dict(three.check())
+    members.apply(compact(3), to=(3,))
+    members.apply(compact(5), to=(1, 2))
+    logged = dict(members.check())
 
-    whole = told["successfully checked hash on whole cluster"]
+    whole = logged["successfully checked hash on whole cluster"]
     assert (whole["revision"], whole["number-of-peers-checked"]) == (3, 2)
-    assert told["finished compaction hash check"]["number-of-hashes-checked"] == 2
-    assert three.accused == []
+    assert logged["finished compaction hash check"]["number-of-hashes-checked"] == 2
+    assert members.accused == []
 
 
-def test_who_differs_is_accused(three: Three) -> None:
-    three.apply(pb.PutRequest(key=b"k", value=b"right"), to=(1, 2))
-    three.apply(pb.PutRequest(key=b"k", value=b"wrong"), to=(3,))
-    three.apply(compact(2))
+def test_a_member_with_a_different_hash_is_reported(members: ThreeMembers) -> None:
+    members.apply(pb.PutRequest(key=b"k", value=b"right"), to=(1, 2))
+    members.apply(pb.PutRequest(key=b"k", value=b"wrong"), to=(3,))
+    members.apply(compact(2))
 
-    three.check()
+    members.check()
 
-    assert three.accused == [3]
+    assert members.accused == [3]

@@ -1,4 +1,4 @@
-"""The lessor alone, over a real database: what it sends is caught, time is handed to it."""
+"""The lessor in isolation, with a real database, a fake clock and captured messages."""
 
 from __future__ import annotations
 
@@ -44,35 +44,35 @@ def test_an_expired_lease_is_proposed_with_the_term_and_the_granting_entry(bench
     assert bench.proposed() == [(Op.LEASE_EXPIRE, encode_expiry(TERM, 1, index))]
 
 
-def test_leases_of_before_are_taken_from_the_database_and_extended(bench: Bench) -> None:
-    bench.grant(1, tell=False)
+def test_existing_leases_are_loaded_and_extended_on_promotion(bench: Bench) -> None:
+    bench.grant(1, notify=False)
 
     bench.lead()
 
     assert bench.ask(1, kind=LeaseKind.REMAINING) == [11]  # one election timeout more
 
 
-def test_it_is_not_primary_before_the_database_has_what_earlier_terms_left(bench: Bench) -> None:
-    bench.grant(1, tell=False)
+def test_it_is_not_primary_until_earlier_terms_are_applied(bench: Bench) -> None:
+    bench.grant(1, notify=False)
 
     bench.lead(first_index=2)
     assert bench.ask(1) == [AGAIN]
-    bench.grant(2, tell=False)
+    bench.grant(2, notify=False)
     bench.flush()
 
     assert bench.ask(1, 2) == [10, 10]
 
 
-def test_the_database_and_not_the_board_says_what_has_been_applied(bench: Bench) -> None:
-    bench.grant(1, tell=False)
-    bench._word("applier", ApplierState.applied_index, 99)
+def test_the_applied_index_comes_from_the_database_not_shared_memory(bench: Bench) -> None:
+    bench.grant(1, notify=False)
+    bench.set_slot("applier", ApplierState.applied_index, 99)
 
     bench.lead(first_index=2)
 
     assert bench.ask(1) == [AGAIN]
 
 
-def test_without_a_valid_grant_it_answers_and_proposes_nothing(bench: Bench) -> None:
+def test_without_a_valid_leader_lease_it_renews_and_proposes_nothing(bench: Bench) -> None:
     bench.lead(seconds=5)
     bench.grant(1, ttl=2)
 
@@ -82,9 +82,9 @@ def test_without_a_valid_grant_it_answers_and_proposes_nothing(bench: Bench) -> 
     assert bench.proposed() == []
 
 
-def test_a_grant_that_lay_in_a_frozen_mailbox_gives_no_right(bench: Bench) -> None:
+def test_a_leader_lease_that_expired_in_the_mailbox_is_not_used(bench: Bench) -> None:
     stale = Grant(TERM, 0, bench.now + SECOND_NS)
-    bench.grant(1, ttl=2, tell=False)
+    bench.grant(1, ttl=2, notify=False)
     bench.now += 10 * SECOND_NS
 
     bench.actor.granted(stale)
@@ -104,7 +104,7 @@ def test_a_member_that_no_longer_leads_forgets_its_clocks(bench: Bench) -> None:
     assert bench.actor.stats()["leases"] == 0
 
 
-def test_an_old_grant_does_not_undo_a_newer_one(bench: Bench) -> None:
+def test_an_old_leader_lease_does_not_override_a_newer_one(bench: Bench) -> None:
     bench.lead(term=TERM + 1)
 
     bench.actor.granted(Grant(TERM, 0, bench.now + 9999 * SECOND_NS))
@@ -114,16 +114,16 @@ def test_an_old_grant_does_not_undo_a_newer_one(bench: Bench) -> None:
     assert bench.ask(1) == [10]
 
 
-def test_a_lease_whose_grant_was_not_told_yet_is_found_in_the_database(bench: Bench) -> None:
+def test_a_lease_whose_facts_are_in_flight_is_found_in_the_database(bench: Bench) -> None:
     bench.lead()
-    bench.grant(1, ttl=7, tell=False)
+    bench.grant(1, ttl=7, notify=False)
 
     assert bench.ask(1, 2) == [7, UNKNOWN]
 
 
-def test_facts_that_the_database_has_told_already_are_skipped(bench: Bench) -> None:
-    facts = bench.apply(LeaseGrantRequest(ID=1, TTL=5), tell=False)
-    bench.apply(LeaseRevokeRequest(ID=1), tell=False)
+def test_facts_already_read_from_the_database_are_skipped(bench: Bench) -> None:
+    facts = bench.apply(LeaseGrantRequest(ID=1, TTL=5), notify=False)
+    bench.apply(LeaseRevokeRequest(ID=1), notify=False)
     bench.lead()
 
     bench.actor.facts(facts)
@@ -131,11 +131,11 @@ def test_facts_that_the_database_has_told_already_are_skipped(bench: Bench) -> N
     assert bench.ask(1) == [UNKNOWN]
 
 
-def test_facts_that_never_come_are_read_from_the_database(bench: Bench) -> None:
+def test_lost_facts_are_read_from_the_database(bench: Bench) -> None:
     bench.lead()
     bench.grant(1)
-    bench.apply(LeaseRevokeRequest(ID=1), tell=False)
-    bench.grant(2, ttl=5, tell=False)
+    bench.apply(LeaseRevokeRequest(ID=1), notify=False)
+    bench.grant(2, ttl=5, notify=False)
 
     bench.flush(at=1)
     assert bench.actor.stats()["leases"] == 1
@@ -145,10 +145,10 @@ def test_facts_that_never_come_are_read_from_the_database(bench: Bench) -> None:
     assert bench.actor.stats()["leases"] == 1
 
 
-def test_after_a_new_applier_the_database_is_read(bench: Bench) -> None:
+def test_the_database_is_reread_after_the_applier_restarts(bench: Bench) -> None:
     bench.lead()
     bench.grant(1)
-    bench.apply(LeaseRevokeRequest(ID=1), tell=False)
+    bench.apply(LeaseRevokeRequest(ID=1), notify=False)
 
     bench.actor.welcomed(Welcome("applier", 2, []))
     bench.flush()
@@ -156,7 +156,7 @@ def test_after_a_new_applier_the_database_is_read(bench: Bench) -> None:
     assert bench.actor.stats()["leases"] == 0
 
 
-def test_what_a_dead_raft_node_was_told_is_proposed_again(bench: Bench) -> None:
+def test_expiries_are_proposed_again_after_the_raft_node_restarts(bench: Bench) -> None:
     bench.lead()
     bench.grant(1)
     bench.flush(at=10)
@@ -170,7 +170,7 @@ def test_what_a_dead_raft_node_was_told_is_proposed_again(bench: Bench) -> None:
     assert bench.proposed() == first
 
 
-def test_a_successor_in_the_same_term_goes_on_with_the_same_clocks(bench: Bench) -> None:
+def test_a_restart_in_the_same_term_keeps_the_clocks(bench: Bench) -> None:
     bench.lead()
     index = bench.grant(1)
     bench.grant(2)
@@ -187,7 +187,7 @@ def test_a_successor_in_the_same_term_goes_on_with_the_same_clocks(bench: Bench)
     assert bench.proposed() == [(Op.LEASE_EXPIRE, encode_expiry(TERM, 1, index))]
 
 
-def test_clocks_of_another_term_are_not_believed(bench: Bench) -> None:
+def test_clocks_of_another_term_are_ignored(bench: Bench) -> None:
     bench.lead()
     bench.grant(1)
     bench.now += 4 * SECOND_NS
@@ -198,7 +198,7 @@ def test_clocks_of_another_term_are_not_believed(bench: Bench) -> None:
     assert bench.ask(1, kind=LeaseKind.REMAINING) == [11]
 
 
-def test_a_lessor_that_was_frozen_hears_keep_alives_before_anything_expires(bench: Bench) -> None:
+def test_after_a_stall_keep_alives_are_handled_before_expiries(bench: Bench) -> None:
     bench.lead()
     bench.grant(1, ttl=10)
     bench.actor.tick(Tick(0.0))
@@ -233,7 +233,7 @@ def test_a_lease_that_expired_during_a_stall_can_still_be_kept_alive(
     assert bench.proposed() == []
 
 
-def test_a_lease_whose_revocation_is_under_way_is_not_saved_by_a_stall(bench: Bench) -> None:
+def test_a_stall_does_not_save_a_lease_whose_revocation_is_in_flight(bench: Bench) -> None:
     bench.lead()
     bench.grant(1, ttl=2)
     bench.flush(at=2)
@@ -245,7 +245,7 @@ def test_a_lease_whose_revocation_is_under_way_is_not_saved_by_a_stall(bench: Be
     assert bench.ask(1) == [UNKNOWN]
 
 
-def test_a_lease_has_left_after_a_stall_what_it_had_before(bench: Bench) -> None:
+def test_a_stall_does_not_reduce_the_remaining_ttl(bench: Bench) -> None:
     bench.lead()
     index = bench.grant(1, ttl=10)
     bench.now += 4 * SECOND_NS
@@ -263,7 +263,7 @@ def test_a_lease_has_left_after_a_stall_what_it_had_before(bench: Bench) -> None
     assert bench.proposed() == [(Op.LEASE_EXPIRE, encode_expiry(TERM, 1, index))]
 
 
-def test_a_checkpoint_is_proposed_and_taken_back_before_a_renewal(bench: Bench) -> None:
+def test_a_checkpoint_is_proposed_and_reset_before_a_renewal(bench: Bench) -> None:
     bench.lead()
     index = bench.grant(1, ttl=1000)
 
@@ -279,11 +279,11 @@ def test_a_checkpoint_is_proposed_and_taken_back_before_a_renewal(bench: Bench) 
     assert bench.ask(1) == [1000]
 
 
-# --- other members ------------------------------------------------------------------------------
+# --- forwarding between members -----------------------------------------------------------------
 
 
-def test_a_follower_passes_questions_on_to_the_leader(bench: Bench) -> None:
-    bench._word("raft-node", RaftState.leader, OTHER)
+def test_a_follower_forwards_requests_to_the_leader(bench: Bench) -> None:
+    bench.set_slot("raft-node", RaftState.leader, OTHER)
 
     assert bench.ask(5, 6) == []
 
@@ -299,8 +299,8 @@ def test_a_follower_passes_questions_on_to_the_leader(bench: Bench) -> None:
     ]
 
 
-def test_without_a_leader_gateways_are_told_to_ask_again(bench: Bench) -> None:
-    bench._word("raft-node", RaftState.leader, 0)
+def test_without_a_leader_gateways_are_asked_to_retry(bench: Bench) -> None:
+    bench.set_slot("raft-node", RaftState.leader, 0)
 
     assert bench.ask(5) == [AGAIN]
 
@@ -316,7 +316,7 @@ def test_the_leader_answers_other_members(bench: Bench) -> None:
     assert ("transport", PeerMessages([OTHER], [Lane.LEASE], [answer])) in bench.sent
 
 
-def test_answers_of_the_leader_go_to_the_gateway_that_asked(bench: Bench) -> None:
+def test_the_leaders_responses_go_to_the_requesting_gateway(bench: Bench) -> None:
     payload = encode_lease_response("gateway-1", [70], [10])
 
     bench.actor.peer_received(PeerReceived([OTHER], [Lane.LEASE], [payload]))
@@ -335,7 +335,7 @@ def test_answers_of_the_leader_go_to_the_gateway_that_asked(bench: Bench) -> Non
         encode_lease_response("gateway-9", [1], [1]),
     ],
 )
-def test_what_no_lessor_says_is_counted_and_dropped(bench: Bench, payload: bytes) -> None:
+def test_a_malformed_peer_payload_is_counted_and_dropped(bench: Bench, payload: bytes) -> None:
     bench.actor.peer_received(PeerReceived([OTHER], [Lane.LEASE], [payload]))
     bench.flush()
 
@@ -343,19 +343,21 @@ def test_what_no_lessor_says_is_counted_and_dropped(bench: Bench, payload: bytes
     assert bench.shm.get("lessor", Cell.METRICS + LessorMetric.REFUSED) == 1
 
 
-def test_what_lessors_say_to_each_other_can_be_read_again() -> None:
-    asked = decode_lease_peer(encode_lease_request("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02"))
-    told = decode_lease_peer(encode_lease_response("gateway-0", [1], [-1]))
+def test_peer_messages_round_trip() -> None:
+    request = decode_lease_peer(
+        encode_lease_request("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02")
+    )
+    response = decode_lease_peer(encode_lease_response("gateway-0", [1], [-1]))
 
-    assert asked == LeaseRequest("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02")
-    assert told == LeaseResponse("gateway-0", [1], [-1])
+    assert request == LeaseRequest("gateway-0", [1, 2], [-5, 1 << 62], b"\x01\x02")
+    assert response == LeaseResponse("gateway-0", [1], [-1])
 
 
-def test_its_summary_names_the_leases_that_run_out_next(bench: Bench) -> None:
+def test_stats_list_the_leases_that_expire_next(bench: Bench) -> None:
     bench.lead()
     bench.grant(0x1A, ttl=60)
 
-    (told,) = bench.actor.stats()["next_expiries"]
+    (response,) = bench.actor.stats()["next_expiries"]
 
-    assert told["lease"] == "1a"
-    assert isinstance(told["seconds"], float)
+    assert response["lease"] == "1a"
+    assert isinstance(response["seconds"], float)

@@ -1,4 +1,4 @@
-"""The file that clocks are kept in."""
+"""The file in which the lessor keeps lease clocks across restarts."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def expiries(path: Path, term: int) -> dict[tuple[int, int], int]:
     return found
 
 
-def test_a_successor_finds_what_was_kept_last(tmp_path: Path) -> None:
+def test_a_restarted_lessor_finds_the_latest_clocks(tmp_path: Path) -> None:
     path = tmp_path / "leases"
     file = ClockFile(path)
     file.begin(3)
@@ -37,7 +37,7 @@ def test_a_successor_finds_what_was_kept_last(tmp_path: Path) -> None:
     assert expiries(path, 3) == {(2, 3): 900, (-(1 << 63), -(1 << 63) + 1): 100}
 
 
-def test_the_file_is_good_for_its_term_only(tmp_path: Path) -> None:
+def test_the_file_is_valid_for_its_term_only(tmp_path: Path) -> None:
     path = tmp_path / "leases"
     file = ClockFile(path)
     file.begin(3)
@@ -49,7 +49,7 @@ def test_the_file_is_good_for_its_term_only(tmp_path: Path) -> None:
     assert expiries(path, 3) == {}
 
 
-def test_others_read_when_leases_expire(tmp_path: Path) -> None:
+def test_other_processes_can_read_the_expiry_times(tmp_path: Path) -> None:
     path = tmp_path / "leases"
     before = read_expiries(path, 3)
     file = ClockFile(path)
@@ -64,7 +64,7 @@ def test_others_read_when_leases_expire(tmp_path: Path) -> None:
     assert read_expiries(path, 4) == {}
 
 
-def test_it_tells_when_a_lessor_was_last_at_work(tmp_path: Path) -> None:
+def test_it_records_when_the_lessor_last_ran(tmp_path: Path) -> None:
     file = ClockFile(tmp_path / "leases")
     file.begin(3)
     file.at_work(77)
@@ -89,7 +89,9 @@ def test_it_grows_and_uses_freed_slots_again(tmp_path: Path) -> None:
     assert len(expiries(path, 1)) == 3 * FIRST_SLOTS
 
 
-def test_a_new_term_gives_no_room_away(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_term_does_not_release_disk_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     path = tmp_path / "leases"
     file = ClockFile(path)
     sizes = [path.stat().st_size]
@@ -109,14 +111,14 @@ def test_a_new_term_gives_no_room_away(tmp_path: Path, monkeypatch: pytest.Monke
     assert expiries(path, 2) == {}
 
 
-def test_a_file_of_something_else_is_begun_anew(tmp_path: Path) -> None:
+def test_a_file_in_another_format_is_reset(tmp_path: Path) -> None:
     path = tmp_path / "leases"
     path.write_bytes(b"\x03\0\0\0\0\0\0\0" * 50)
 
     assert expiries(path, 3) == {}
 
 
-def test_a_clock_for_which_a_full_disk_has_no_room_is_not_kept(
+def test_a_clock_is_not_saved_while_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(descriptor: int, offset: int, length: int) -> None:
@@ -139,7 +141,7 @@ def test_a_clock_for_which_a_full_disk_has_no_room_is_not_kept(
 
 
 def test_the_file_has_no_holes(tmp_path: Path) -> None:
-    """A store into a hole of a full disk would be a SIGBUS."""
+    """Writing to a hole in the mapped file would raise SIGBUS on a full disk."""
     path = tmp_path / "leases"
     file = ClockFile(path)
     file.begin(1)

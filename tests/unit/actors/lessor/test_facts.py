@@ -1,4 +1,4 @@
-"""What the applier tells of leases: after the commit, to the lessor, the board and `/metrics`."""
+"""After a commit, the applier reports lease changes to the lessor, shared memory and metrics."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def revoking(lease: int) -> bytes:
     return encode_batch(0, 0, 0, bytes([Op.LEASE_REVOKE]), [request])
 
 
-def told(bench: Bench) -> list[LeaseFacts]:
+def sent_facts(bench: Bench) -> list[LeaseFacts]:
     return [m for receiver, m in bench.sent if receiver == "lessor"]
 
 
@@ -48,10 +48,10 @@ def samples(bench: Bench) -> dict[str, float]:
     }
 
 
-def test_the_lessor_is_told_once_for_all_entries_of_a_transaction(bench: Bench) -> None:
+def test_the_lessor_gets_one_message_per_transaction(bench: Bench) -> None:
     bench.apply(granting(5, 6), revoking(5))
 
-    assert told(bench) == [
+    assert sent_facts(bench) == [
         LeaseFacts(
             2,
             bytes([LeaseEvent.GRANTED, LeaseEvent.GRANTED, LeaseEvent.REVOKED]),
@@ -63,18 +63,18 @@ def test_the_lessor_is_told_once_for_all_entries_of_a_transaction(bench: Bench) 
     assert bench.actor.shm.get("applier", ApplierState.lease_index.cell) == 2
 
 
-def test_nothing_is_told_before_the_commit(bench: Bench) -> None:
+def test_nothing_is_reported_before_the_commit(bench: Bench) -> None:
     bench.apply(granting(5), committed=0)
 
-    assert told(bench) == []
+    assert sent_facts(bench) == []
     assert samples(bench)["etcd_debugging_lease_granted_total"] == 0
 
 
-def test_nothing_is_told_of_transactions_without_leases(bench: Bench) -> None:
+def test_transactions_without_leases_send_no_facts(bench: Bench) -> None:
     request = PutRequest(key=b"a", value=b"v").SerializeToString()
     bench.apply(encode_batch(0, 0, 0, bytes([Op.PUT]), [request]))
 
-    assert told(bench) == []
+    assert sent_facts(bench) == []
 
 
 def test_metrics_have_etcds_names_and_buckets(bench: Bench) -> None:

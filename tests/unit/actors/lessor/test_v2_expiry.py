@@ -1,4 +1,4 @@
-"""The leader's lessor tells the v2 API's store what time it is, and only when a node is due."""
+"""The leader's lessor proposes a v2 SYNC with the current time, only when a key is due."""
 
 from __future__ import annotations
 
@@ -24,31 +24,31 @@ def synced(bench: Bench) -> list[int]:
     return found
 
 
-def test_a_node_that_is_due_makes_it_tell_the_time(bench: Bench) -> None:
+def test_a_due_key_triggers_a_sync(bench: Bench) -> None:
     due = time.time_ns()
-    bench._word("applier", ApplierState.v2_expiry, due)
+    bench.set_slot("applier", ApplierState.v2_expiry, due)
     bench.flush()
-    assert synced(bench) == []  # it does not lead
+    assert synced(bench) == []  # not the leader
 
     bench.lead()
-    (told,) = synced(bench)
-    assert due <= told <= time.time_ns()
+    (proposed_time,) = synced(bench)
+    assert due <= proposed_time <= time.time_ns()
     bench.flush(at=0.4)
-    assert synced(bench) == []  # that is on its way
+    assert synced(bench) == []  # the SYNC is in flight
     bench.flush(at=0.6)
-    assert len(synced(bench)) == 1  # or lost
+    assert len(synced(bench)) == 1  # retried, in case it was lost
 
-    bench._word("applier", ApplierState.v2_expiry, time.time_ns() + 3600 * 10**9)
+    bench.set_slot("applier", ApplierState.v2_expiry, time.time_ns() + 3600 * 10**9)
     bench.flush(at=2)
     assert synced(bench) == []
 
 
-def test_nothing_expires_while_a_member_could_not_carry_it_out(bench: Bench) -> None:
-    bench._word("applier", ApplierState.v2_expiry, 1)
-    bench._word("transport", TransportState.lowest_release, 2)
+def test_nothing_expires_while_a_member_is_too_old_for_v2(bench: Bench) -> None:
+    bench.set_slot("applier", ApplierState.v2_expiry, 1)
+    bench.set_slot("transport", TransportState.lowest_release, 2)
     bench.lead()
     assert synced(bench) == []
 
-    bench._word("transport", TransportState.lowest_release, 3)
+    bench.set_slot("transport", TransportState.lowest_release, 3)
     bench.flush()
     assert len(synced(bench)) == 1

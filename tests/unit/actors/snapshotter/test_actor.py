@@ -1,4 +1,4 @@
-"""Two snapshotter actors over boards and real databases; what they send is carried by hand."""
+"""Two snapshotter actors with real databases. The test delivers their messages by hand."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.actors.boards import context, make_shm
-from tests.support.actors.snapshotter_pair import FOLLOWER, LEADER, order
+from tests.support.actors.snapshotter_pair import FOLLOWER, LEADER, snap_request
 from tests.support.storage.snapshot_bench import TERM, Database
 from trouped.actors.messages import (
     Committed,
@@ -40,15 +40,15 @@ FILES = OsFiles()
 
 
 class Side:
-    """One member's snapshotter with its neighbours played by the test."""
+    """One member's snapshotter. The test plays the actors around it."""
 
-    def __init__(self, folder: Path, member_id: int) -> None:
-        folder.mkdir()
+    def __init__(self, base_dir: Path, member_id: int) -> None:
+        base_dir.mkdir()
         self.id = member_id
-        self.shm = make_shm(folder)
+        self.shm = make_shm(base_dir)
         self.shm.set("raft-node", RaftState.member_id.cell, member_id)
-        self.database = Database(folder / "member" / "db")
-        self.actor = Snapshotter(context(folder, "snapshotter", {}))
+        self.database = Database(base_dir / "member" / "db")
+        self.actor = Snapshotter(context(base_dir, "snapshotter", {}))
         self.sent: list[tuple[str, Any]] = []
         self.actor.send = self._catch  # type: ignore[method-assign]
 
@@ -57,13 +57,13 @@ class Side:
         return True
 
     def take(self, kind: type) -> list[Any]:
-        """Return what was sent of a kind, once."""
+        """Remove and return the sent messages of one type."""
         found = [message for _, message in self.sent if isinstance(message, kind)]
         self.sent = [(to, message) for to, message in self.sent if not isinstance(message, kind)]
         return found
 
-    def word(self, word: SnapshotterMetric) -> int:
-        return self.shm.get("snapshotter", Cell.METRICS + word)
+    def metric(self, metric: SnapshotterMetric) -> int:
+        return self.shm.get("snapshotter", Cell.METRICS + metric)
 
     def tick(self) -> None:
         self.actor.tick(Tick(time.monotonic()))
@@ -81,8 +81,8 @@ def sides(tmp_path: Path) -> Iterator[dict[int, Side]]:
         side.close()
 
 
-def carry(sides: dict[int, Side]) -> None:
-    """Take the part of both transports for a moment."""
+def deliver(sides: dict[int, Side]) -> None:
+    """Deliver the pending peer messages in both directions, then tick both actors."""
     for side in sides.values():
         for message in side.take(PeerMessages):
             assert set(message.lanes) == {int(Lane.SNAPSHOT)}
@@ -95,16 +95,16 @@ def carry(sides: dict[int, Side]) -> None:
 
 def transfer(sides: dict[int, Side]) -> tuple[SnapshotStatus, SnapshotReceived]:
     leader, follower = sides[LEADER], sides[FOLLOWER]
-    leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(order())))
+    leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
     until = time.monotonic() + 20
     while not (status := leader.take(SnapshotStatus)):
         assert time.monotonic() < until, "it never ended"
-        carry(sides)
+        deliver(sides)
     (received,) = follower.take(SnapshotReceived)
     return status[0], received
 
 
-def test_a_snapshot_goes_from_the_order_to_the_other_members_raft(sides: dict[int, Side]) -> None:
+def test_send_snapshot_reaches_the_other_members_raft_node(sides: dict[int, Side]) -> None:
     leader, follower = sides[LEADER], sides[FOLLOWER]
     leader.database.put(1500, size=2000)
 
@@ -116,11 +116,11 @@ def test_a_snapshot_goes_from_the_order_to_the_other_members_raft(sides: dict[in
     metadata = message.snapshot.metadata
     assert (metadata.index, metadata.term) == (1501, TERM)
     open_installed(follower.database.directory, metadata.term, metadata.index).close()
-    assert leader.word(SnapshotterMetric.SENT) == 1
-    assert leader.word(SnapshotterMetric.SENDING) == 0
-    assert follower.word(SnapshotterMetric.RECEIVED) == 1
+    assert leader.metric(SnapshotterMetric.SENT) == 1
+    assert leader.metric(SnapshotterMetric.SENDING) == 0
+    assert follower.metric(SnapshotterMetric.RECEIVED) == 1
     size = (follower.database.directory / f"db.{TERM}-1501").stat().st_size
-    assert follower.word(SnapshotterMetric.RECEIVED_BYTES) >= size
+    assert follower.metric(SnapshotterMetric.RECEIVED_BYTES) >= size
 
 
 def test_garbage_from_a_peer_is_counted_and_logged_once_a_second(
@@ -134,11 +134,11 @@ def test_garbage_from_a_peer_is_counted_and_logged_once_a_second(
         leader.actor.peer_received(PeerReceived([9], [2], [b"garbage"]))
         leader.tick()
 
-    assert leader.word(SnapshotterMetric.REJECTED) == 50
+    assert leader.metric(SnapshotterMetric.REJECTED) == 50
     assert len(lines) == 1
 
 
-def test_checkpoints_go_over_to_an_installed_file(sides: dict[int, Side]) -> None:
+def test_checkpoints_switch_to_an_installed_snapshot(sides: dict[int, Side]) -> None:
     leader, follower = sides[LEADER], sides[FOLLOWER]
     follower.actor.committed(Committed(1, 1))
     follower.actor._checkpoint()
@@ -158,7 +158,7 @@ def test_checkpoints_go_over_to_an_installed_file(sides: dict[int, Side]) -> Non
     assert follower.take(Durable) == [Durable(104, TERM)]
 
 
-def test_a_checkpoint_follows_what_has_grown_since_the_last(
+def test_a_checkpoint_is_triggered_by_growth_since_the_last_one(
     sides: dict[int, Side], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshotter_module, "SECONDS_MAX", 1e9)
@@ -170,19 +170,19 @@ def test_a_checkpoint_follows_what_has_grown_since_the_last(
         leader.shm.set("raft-node", RaftState.wal_bytes.cell, entries_bytes)
         leader.actor.committed(Committed(leader.database.index, size))
         leader.tick()
-        return leader.word(SnapshotterMetric.CHECKPOINTS)
+        return leader.metric(SnapshotterMetric.CHECKPOINTS)
 
     assert checkpoints(COPY_BYTES - 1) == 0
     assert checkpoints(COPY_BYTES) == 1
-    assert checkpoints(2 * COPY_BYTES - 1) == 1  # the log is longer than that, and has not grown
+    assert checkpoints(2 * COPY_BYTES - 1) == 1  # the SQLite WAL is large, but has not grown enough
     assert checkpoints(2 * COPY_BYTES) == 2
-    assert checkpoints(9) == 2  # it has begun anew
+    assert checkpoints(9) == 2  # the SQLite WAL was reset
     assert checkpoints(COPY_BYTES) == 3
     assert checkpoints(COPY_BYTES + 9, LOG_BYTES_MAX) == 4
     assert checkpoints(COPY_BYTES + 18, LOG_BYTES_MAX + 9) == 4
 
 
-def test_pages_that_are_written_without_an_entry_are_copied_too(
+def test_wal_growth_without_new_entries_is_checkpointed_too(
     sides: dict[int, Side], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshotter_module, "RETRY_SECONDS", 0.0)
@@ -193,12 +193,12 @@ def test_pages_that_are_written_without_an_entry_are_copied_too(
     for size in (COPY_BYTES, 2 * COPY_BYTES - 1, 2 * COPY_BYTES, 2 * COPY_BYTES):
         leader.actor.committed(Committed(leader.database.index, size))
         leader.tick()
-        found.append(leader.word(SnapshotterMetric.CHECKPOINTS))
+        found.append(leader.metric(SnapshotterMetric.CHECKPOINTS))
 
     assert found == [1, 1, 2, 2]
 
 
-def test_the_old_file_is_purged_when_everybody_has_let_go(sides: dict[int, Side]) -> None:
+def test_the_old_database_is_purged_once_it_is_closed_everywhere(sides: dict[int, Side]) -> None:
     leader, follower = sides[LEADER], sides[FOLLOWER]
     follower.tick()
     leader.database.put(100)
@@ -217,14 +217,14 @@ def test_the_old_file_is_purged_when_everybody_has_let_go(sides: dict[int, Side]
     names = set(FILES.list(directory))
     assert not any(name.startswith("db.0-0") for name in names)
     assert f"db.{TERM}-101" in names
-    assert follower.word(SnapshotterMetric.PURGED) == 1
+    assert follower.metric(SnapshotterMetric.PURGED) == 1
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
-def test_a_checkpoint_that_finds_no_room_is_tried_again(
+def test_a_checkpoint_on_a_full_disk_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    """To SQLite a quota that is used up is a failing disk."""
+    """SQLite reports an exhausted disk quota as an I/O error."""
     control = tmp_path / "io"
     control.write_text("")
     monkeypatch.setenv("TROUPED_FAULT_IO", str(control))
@@ -248,7 +248,7 @@ def test_a_checkpoint_that_finds_no_room_is_tried_again(
     database.close()
 
 
-def test_an_order_before_there_is_a_database_fails_and_nothing_else(tmp_path: Path) -> None:
+def test_send_snapshot_fails_cleanly_before_the_database_exists(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     actor = Snapshotter(context(tmp_path, "snapshotter", {}))
     sent: list[object] = []
@@ -259,7 +259,7 @@ def test_an_order_before_there_is_a_database_fails_and_nothing_else(tmp_path: Pa
 
     actor.send = send  # type: ignore[method-assign]
 
-    actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(order())))
+    actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
     actor.peer_received(PeerReceived([1], [2], [b"early"]))
     actor.tick(Tick(time.monotonic() + 100))
 
@@ -274,11 +274,11 @@ def test_checkpoints_do_not_wait_for_a_transfer(
     monkeypatch.setattr(snapshotter_module, "SECONDS_MAX", 0.0)
     leader = sides[LEADER]
     leader.database.put(1500, size=2000)
-    leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(order())))
-    leader.tick()  # the copy has begun
-    assert leader.word(SnapshotterMetric.SENDING) == 1
+    leader.actor.send_snapshot(SendSnapshot(FOLLOWER, encode_peer(snap_request())))
+    leader.tick()  # starts copying the database
+    assert leader.metric(SnapshotterMetric.SENDING) == 1
 
     leader.actor.committed(Committed(1501, 100_000))
     leader.tick()
 
-    assert leader.word(SnapshotterMetric.CHECKPOINTS) == 1
+    assert leader.metric(SnapshotterMetric.CHECKPOINTS) == 1

@@ -1,4 +1,4 @@
-"""The applier goes over to a received snapshot: once, wholly, and everybody hears of it."""
+"""The applier installs a received snapshot: once, atomically, and notifying the other actors."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
 
 
 def receive(bench: Bench, tmp_path: Path, puts: int = 60) -> InstallSnapshot:
-    """Put a snapshot of a leader beside the applier's database, complete."""
+    """Place a leader's complete snapshot file next to the applier's database."""
     leader = Database(tmp_path / "leader" / "db")
     leader.put(puts, key="k")
     facts = made(leader)
@@ -45,75 +45,75 @@ def receive(bench: Bench, tmp_path: Path, puts: int = 60) -> InstallSnapshot:
     return InstallSnapshot(facts.index, facts.term)
 
 
-def go_on(bench: Bench, *batches: bytes) -> None:
-    """Hand over the entries after the snapshot's, as its leader would."""
+def apply_after_snapshot(bench: Bench, *batches: bytes) -> None:
+    """Apply the entries that follow the snapshot."""
     terms, kinds = [TERM] * len(batches), [0] * len(batches)
     bench.actor.apply(Apply(61 + len(batches), 62, terms, kinds, list(batches)))
     bench.actor.flush(Flush())
 
 
-def word(bench: Bench, metric: Slot | int) -> int:
+def slot_value(bench: Bench, metric: Slot | int) -> int:
     return bench.actor.shm.get("applier", cell_of(metric))
 
 
-def test_everybody_hears_of_the_new_state(bench: Bench, tmp_path: Path) -> None:
-    order = receive(bench, tmp_path)
+def test_other_actors_are_notified_of_the_new_state(bench: Bench, tmp_path: Path) -> None:
+    install = receive(bench, tmp_path)
 
-    bench.actor.install_snapshot(order)
+    bench.actor.install_snapshot(install)
 
     assert Applied(61, 61, []) in [m for to, m in bench.sent if to == "gateway-0"]
     assert AppliedTo(61) in [m for to, m in bench.sent if to == "raft-node"]
-    assert word(bench, ApplierState.generation) == 61
-    assert word(bench, ApplierState.applied_index) == 61
+    assert slot_value(bench, ApplierState.generation) == 61
+    assert slot_value(bench, ApplierState.applied_index) == 61
     assert bench.actor.have("raft-node") == 61
     assert bench.reader.reopen()
     assert bench.value(b"k") == b"61." * 25
 
 
-def test_entries_go_on_after_the_snapshot(bench: Bench, tmp_path: Path) -> None:
+def test_entries_are_applied_after_the_snapshot(bench: Bench, tmp_path: Path) -> None:
     bench.actor.install_snapshot(receive(bench, tmp_path))
     bench.sent.clear()
 
-    go_on(bench, opening(), put(1, b"k", b"new"))
+    apply_after_snapshot(bench, opening(), put(1, b"k", b"new"))
     bench.reader.reopen()
 
     assert bench.answers()[-1] == [SESSION, 1, [62]]
     assert bench.value(b"k") == b"new"
 
 
-def test_what_was_carried_out_ahead_is_gone(bench: Bench, tmp_path: Path) -> None:
-    order = receive(bench, tmp_path)
-    bench.apply(put(2, b"ahead", b"v"), committed=2)  # open, in the old file
+def test_speculatively_applied_entries_are_discarded(bench: Bench, tmp_path: Path) -> None:
+    install = receive(bench, tmp_path)
+    bench.apply(put(2, b"ahead", b"v"), committed=2)  # an open transaction in the old file
 
-    bench.actor.install_snapshot(order)
-    go_on(bench, opening())
+    bench.actor.install_snapshot(install)
+    apply_after_snapshot(bench, opening())
     bench.reader.reopen()
 
     assert bench.value(b"ahead") is None
     assert bench.actor.have("raft-node") == 62
 
 
-def test_entries_that_came_before_the_snapshot_and_wait_are_forgotten(
+def test_queued_entries_from_before_the_snapshot_are_discarded(
     bench: Bench, tmp_path: Path
 ) -> None:
-    order = receive(bench, tmp_path)
+    install = receive(bench, tmp_path)
     bench.actor.apply(Apply(3, 3, [1], [0], [put(2, b"waiting", b"v")]))
 
-    bench.actor.install_snapshot(order)
-    go_on(bench, opening())
+    bench.actor.install_snapshot(install)
+    apply_after_snapshot(bench, opening())
     bench.reader.reopen()
 
     assert bench.value(b"waiting") is None
     assert bench.actor.have("raft-node") == 62
 
 
-def test_a_snapshot_of_the_past_is_ignored(bench: Bench, tmp_path: Path) -> None:
-    order = receive(bench, tmp_path)
-    bench.actor.install_snapshot(order)
-    go_on(bench, opening(), put(1, b"k", b"newer"))
+def test_an_outdated_snapshot_is_ignored(bench: Bench, tmp_path: Path) -> None:
+    install = receive(bench, tmp_path)
+    bench.actor.install_snapshot(install)
+    apply_after_snapshot(bench, opening(), put(1, b"k", b"newer"))
     bench.sent.clear()
 
-    bench.actor.install_snapshot(order)
+    bench.actor.install_snapshot(install)
     bench.actor.install_snapshot(InstallSnapshot(5, TERM))
 
     assert bench.sent == []
@@ -121,17 +121,17 @@ def test_a_snapshot_of_the_past_is_ignored(bench: Bench, tmp_path: Path) -> None
     assert bench.value(b"k") == b"newer"
 
 
-def test_a_successor_installs_what_its_predecessor_died_over(
+def test_a_restarted_applier_finishes_an_interrupted_installation(
     bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    order = receive(bench, tmp_path)
+    install = receive(bench, tmp_path)
 
     def die(*_: object) -> None:
         raise KeyboardInterrupt
 
     monkeypatch.setattr(applier_module, "set_current", die)
     with pytest.raises(KeyboardInterrupt):
-        bench.actor.install_snapshot(order)
+        bench.actor.install_snapshot(install)
     monkeypatch.undo()
     bench.actor._store.close()
     directory = bench.actor.context.data_dir / "member" / "db"
@@ -139,16 +139,16 @@ def test_a_successor_installs_what_its_predecessor_died_over(
 
     bench.actor.on_start()
     assert bench.actor.have("raft-node") == 2
-    bench.actor.install_snapshot(order)
+    bench.actor.install_snapshot(install)
 
     assert generation(directory) == "db.3-61"
     assert bench.actor.have("raft-node") == 61
 
 
-def test_a_full_disk_costs_the_ballast_and_not_the_snapshot(
+def test_a_full_disk_releases_the_ballast_and_still_installs(
     bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    order = receive(bench, tmp_path)
+    install = receive(bench, tmp_path)
     failures = [OSError(28, "No space left on device")]
 
     def full_at_first(directory: Path, name: str) -> None:
@@ -158,7 +158,7 @@ def test_a_full_disk_costs_the_ballast_and_not_the_snapshot(
 
     monkeypatch.setattr(applier_module, "set_current", full_at_first)
     before = bench.actor._ballast.present
-    bench.actor.install_snapshot(order)
+    bench.actor.install_snapshot(install)
 
     assert (before, bench.actor._ballast.present) == (True, False)
     assert bench.actor.have("raft-node") == 61
@@ -169,11 +169,11 @@ def test_a_missing_file_is_an_error_that_names_it(bench: Bench) -> None:
         bench.actor.install_snapshot(InstallSnapshot(99, TERM))
 
 
-def test_a_reader_that_has_not_moved_only_waits(bench: Bench, tmp_path: Path) -> None:
+def test_a_reader_sees_the_old_database_until_it_reopens(bench: Bench, tmp_path: Path) -> None:
     late = Reader(bench.actor.context.data_dir / "member" / "db")
 
     bench.actor.install_snapshot(receive(bench, tmp_path))
-    go_on(bench, opening())
+    apply_after_snapshot(bench, opening())
 
     with late.view() as view:
         assert view.applied_index == 2
@@ -183,10 +183,12 @@ def test_a_reader_that_has_not_moved_only_waits(bench: Bench, tmp_path: Path) ->
     late.close()
 
 
-def test_a_slice_of_pruning_ordered_before_is_answered(bench: Bench, tmp_path: Path) -> None:
-    order = receive(bench, tmp_path)
+def test_a_prune_requested_before_the_installation_is_answered(
+    bench: Bench, tmp_path: Path
+) -> None:
+    install = receive(bench, tmp_path)
     bench.actor.prune(Prune(100, 10))
-    bench.actor.install_snapshot(order)
+    bench.actor.install_snapshot(install)
     bench.actor.flush(Flush())
 
     assert [type(message) for to, message in bench.sent if to == "compactor"][-1] is Pruned

@@ -1,4 +1,4 @@
-"""What /metrics says of snapshots."""
+"""The snapshot metrics in /metrics."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trouped.actors.shared.layout import ApplierMetric, SnapshotterMetric
 from trouped.transport.shm.table import Cell
 
 
-def test_times_stand_in_etcds_buckets(tmp_path: Path) -> None:
+def test_durations_use_etcds_buckets(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     times = snapshot_times(shm, SnapshotterMetric.RECEIVE)
 
@@ -26,12 +26,12 @@ def test_times_stand_in_etcds_buckets(tmp_path: Path) -> None:
     assert abs(total - 1040.35) < 0.001
 
 
-def test_every_word_has_its_family(tmp_path: Path) -> None:
+def test_every_snapshot_counter_is_exported(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     shm.set("applier", Cell.METRICS + ApplierMetric.INSTALLS, 3)
-    for word in SnapshotterMetric:
-        if word < SnapshotterMetric.CHECKPOINT:
-            shm.set("snapshotter", Cell.METRICS + word, 1000 + word)
+    for metric in SnapshotterMetric:
+        if metric < SnapshotterMetric.CHECKPOINT:
+            shm.set("snapshotter", Cell.METRICS + metric, 1000 + metric)
 
     values = {
         sample.value

@@ -1,4 +1,4 @@
-"""A snapshot on its way from one member to another, whatever the link does."""
+"""Snapshot transfers between members over reliable and faulty links."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from tests.support.actors.snapshotter_pair import (
     Link,
     Lossy,
     Member,
-    faithful,
     offers,
-    order,
+    reliable,
+    snap_request,
 )
 from tests.support.seeds import some
 from tests.support.storage.snapshot_bench import CONF, TERM, Database
@@ -49,7 +49,7 @@ Start = Callable[..., Link]
 
 
 @pytest.fixture
-def linked(tmp_path: Path) -> Iterator[Start]:
+def start_link(tmp_path: Path) -> Iterator[Start]:
     links = []
 
     def start(puts: int = 2000, **how: object) -> Link:
@@ -73,32 +73,32 @@ def arrived(link: Link) -> bool:
 
 
 def holds_snapshot(member: Member) -> bool:
-    """Whether the file that raft was told of is there, and is what the leader had."""
-    metadata = member.told[-1].snapshot.metadata
+    """Check that the snapshot delivered to Raft exists and can be opened."""
+    metadata = member.delivered[-1].snapshot.metadata
     open_installed(member.directory, metadata.term, metadata.index).close()
     return True
 
 
-def test_a_follower_gets_the_file_and_raft_hears_what_it_holds(linked: Start) -> None:
-    link = linked()
+def test_a_follower_receives_the_file_and_raft_gets_its_metadata(start_link: Start) -> None:
+    link = start_link()
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link))
 
     assert link.leader.ended == [(FOLLOWER, 2001, True, "")]
-    metadata = link.follower.told[0].snapshot.metadata
+    metadata = link.follower.delivered[0].snapshot.metadata
     assert (metadata.index, metadata.term, metadata.conf_state) == (2001, TERM, CONF)
     assert holds_snapshot(link.follower)
     assert [n for n in FILES.list(link.follower.directory) if n.startswith("snapshot")] == []
 
 
 @pytest.mark.parametrize("seed", some(range(12), 2))
-def test_a_link_that_loses_doubles_spoils_and_reorders_does_no_harm(
-    linked: Start, seed: int
+def test_a_transfer_survives_loss_duplication_corruption_and_reordering(
+    start_link: Start, seed: int
 ) -> None:
-    link = linked(spoil=Lossy(seed))
+    link = start_link(spoil=Lossy(seed))
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link), seconds=300)
 
     assert link.leader.ended == [(FOLLOWER, 2001, True, "")]
@@ -106,9 +106,9 @@ def test_a_link_that_loses_doubles_spoils_and_reorders_does_no_harm(
     assert link.follower.receiver.counts.rejected + link.follower.rejected > 0
 
 
-def test_the_follower_goes_on_where_it_was_after_its_restart(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_the_follower_resumes_after_its_restart(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: link.follower.receiver.counts.received_bytes > 1 << 20)
 
     link.follower.restart()
@@ -121,14 +121,14 @@ def test_the_follower_goes_on_where_it_was_after_its_restart(linked: Start) -> N
     assert holds_snapshot(link.follower)
 
 
-def test_the_leader_goes_on_with_the_same_file_after_its_restart(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_the_leader_reuses_its_file_after_a_restart(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: link.follower.receiver.counts.received_bytes > 1 << 20)
     link.database.put(100)
 
     link.leader.restart()
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link))
 
     assert link.leader.ended == [(FOLLOWER, 2001, True, "")]
@@ -137,9 +137,9 @@ def test_the_leader_goes_on_with_the_same_file_after_its_restart(linked: Start) 
     assert sum(len(chunk.data) for chunk in chunks(link)) <= last.size + 2 * WINDOW_BYTES
 
 
-def test_a_file_of_an_earlier_process_that_is_not_whole_is_made_anew(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_a_damaged_leftover_file_is_recreated(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: link.follower.receiver.counts.received_bytes > 1 << 20)
     link.leader.sender.close()
     (left,) = [n for n in FILES.list(link.leader.directory) if n.startswith("snapshot.out")]
@@ -147,33 +147,33 @@ def test_a_file_of_an_earlier_process_that_is_not_whole_is_made_anew(linked: Sta
     link.database.put(100)
 
     link.leader.start()
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link))
 
     assert link.leader.ended == [(FOLLOWER, 2101, True, "")]
     assert holds_snapshot(link.follower)
 
 
-def test_a_new_file_is_made_when_the_old_one_is_too_old(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_a_new_file_is_made_when_the_old_one_is_too_old(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link))
     link.database.put(10)
 
-    link.leader.sender.start(order(index=2005), link.now)
+    link.leader.sender.start(snap_request(index=2005), link.now)
     link.run(lambda: len(link.leader.ended) == 2)
 
     assert link.leader.ended[1] == (FOLLOWER, 2011, True, "")
     assert link.leader.sender.counts.made == 2
 
 
-def test_one_file_serves_all_that_need_it_at_the_moment(linked: Start, tmp_path: Path) -> None:
-    link = linked()
+def test_one_file_serves_concurrent_transfers(start_link: Start, tmp_path: Path) -> None:
+    link = start_link()
     third = Member(3, tmp_path / "third" / "db", link, FILES)
     link.members[3] = third
 
-    link.leader.sender.start(order(to=2), link.now)
-    link.leader.sender.start(order(to=3), link.now)
+    link.leader.sender.start(snap_request(to=2), link.now)
+    link.leader.sender.start(snap_request(to=3), link.now)
     link.run(lambda: len(link.leader.ended) == 2)
 
     assert sorted(link.leader.ended) == [(2, 2001, True, ""), (3, 2001, True, "")]
@@ -181,10 +181,10 @@ def test_one_file_serves_all_that_need_it_at_the_moment(linked: Start, tmp_path:
     assert holds_snapshot(third)
 
 
-def test_a_member_outside_of_the_files_configuration_gets_nothing(linked: Start) -> None:
-    link = linked(puts=10)
+def test_a_member_outside_of_the_files_configuration_gets_nothing(start_link: Start) -> None:
+    link = start_link(puts=10)
 
-    link.leader.sender.start(order(to=9), link.now)
+    link.leader.sender.start(snap_request(to=9), link.now)
     link.run(lambda: arrived(link))
 
     to, _, ok, reason = link.leader.ended[0]
@@ -193,22 +193,22 @@ def test_a_member_outside_of_the_files_configuration_gets_nothing(linked: Start)
     assert offers(link) == []
 
 
-def test_a_database_behind_the_log_sends_nothing(linked: Start) -> None:
-    link = linked(puts=10)
+def test_a_database_behind_the_log_sends_nothing(start_link: Start) -> None:
+    link = start_link(puts=10)
 
-    link.leader.sender.start(order(index=500), link.now)
+    link.leader.sender.start(snap_request(index=500), link.now)
     link.run(lambda: arrived(link))
 
     assert link.leader.ended == [(FOLLOWER, 11, False, "the database is behind the log")]
 
 
-def test_so_many_transfers_and_no_more(tmp_path: Path) -> None:
-    everybody = ConfState(voters=tuple(range(1, 30)))
-    database = Database(tmp_path / "leader" / "db", everybody)
-    sender = Member(LEADER, tmp_path / "leader" / "db", _Nobody(), FILES)
+def test_concurrent_transfers_are_limited(tmp_path: Path) -> None:
+    all_voters = ConfState(voters=tuple(range(1, 30)))
+    database = Database(tmp_path / "leader" / "db", all_voters)
+    sender = Member(LEADER, tmp_path / "leader" / "db", _BlackHole(), FILES)
 
     for to in range(2, 2 + TRANSFERS_MAX + 3):
-        sender.sender.start(order(to=to), 100.0)
+        sender.sender.start(snap_request(to=to), 100.0)
 
     refused = [to for to, _, ok, _ in sender.ended if not ok]
     assert refused == [2 + TRANSFERS_MAX + n for n in range(3)]
@@ -217,8 +217,8 @@ def test_so_many_transfers_and_no_more(tmp_path: Path) -> None:
     database.close()
 
 
-class _Nobody(Link):
-    """A link into the void."""
+class _BlackHole(Link):
+    """A link that delivers nothing."""
 
     def __init__(self) -> None:
         self.seen = []
@@ -228,33 +228,33 @@ class _Nobody(Link):
         return True
 
 
-def test_a_member_that_never_answers_is_given_up(linked: Start) -> None:
-    link = linked(puts=10, spoil=lambda to, payload: [])
+def test_a_transfer_to_a_silent_member_times_out(start_link: Start) -> None:
+    link = start_link(puts=10, spoil=lambda to, payload: [])
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link), seconds=SILENCE_SECONDS_MAX + 5)
 
     assert link.leader.ended == [(FOLLOWER, 11, False, "no answer")]
     assert 5 < len(offers(link)) < 30
 
 
-def test_a_member_that_answers_and_gets_no_further_is_given_up_too(
-    linked: Start, monkeypatch: pytest.MonkeyPatch
+def test_a_transfer_without_progress_times_out(
+    start_link: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_sender, "STALLED_SECONDS_MAX", 2 * SILENCE_SECONDS_MAX)
-    link = linked(spoil=lambda to, p: [] if isinstance(decode(p), Chunk) else [p])
+    link = start_link(spoil=lambda to, p: [] if isinstance(decode(p), Chunk) else [p])
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link), seconds=2 * SILENCE_SECONDS_MAX + 10)
 
     assert link.leader.ended == [(FOLLOWER, 2001, False, "no progress")]
     assert len(chunks(link)) < 300
 
 
-def test_no_more_than_a_window_is_on_its_way(linked: Start) -> None:
-    link = linked(spoil=lambda to, p: [] if isinstance(decode(p), Ack) else [p])
+def test_at_most_one_window_is_in_flight(start_link: Start) -> None:
+    link = start_link(spoil=lambda to, p: [] if isinstance(decode(p), Ack) else [p])
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(chunks(link)))
     for _ in range(20):
         link.step()
@@ -262,11 +262,11 @@ def test_no_more_than_a_window_is_on_its_way(linked: Start) -> None:
     assert sum(len(chunk.data) for chunk in chunks(link)) == WINDOW_BYTES
 
 
-def test_the_rate_is_kept(linked: Start) -> None:
-    link = linked()
+def test_the_rate_limit_is_respected(start_link: Start) -> None:
+    link = start_link()
     link.leader.rate = 1 << 20
     link.leader.restart()
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(chunks(link)))
     began = link.now
 
@@ -276,21 +276,21 @@ def test_the_rate_is_kept(linked: Start) -> None:
     assert size / (1 << 20) - 0.5 <= link.now - began <= size / (1 << 20) + 1.0
 
 
-def test_making_a_file_leaves_as_much_time_to_others(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_creating_a_file_pauses_between_steps(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
 
     first = link.leader.sender.tick(link.now)
     again = link.leader.sender.tick(link.now)
 
     assert first is not None
     assert first > link.now
-    assert again == first  # nothing was done before its time
+    assert again == first  # no work was done before it was due
 
 
-def test_a_file_nobody_needs_any_more_goes_after_a_while(linked: Start) -> None:
-    link = linked(puts=10)
-    link.leader.sender.start(order(), link.now)
+def test_an_unused_file_is_deleted_after_a_while(start_link: Start) -> None:
+    link = start_link(puts=10)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link))
     names = FILES.list(link.leader.directory)
     assert any(name.startswith("snapshot.out") for name in names)
@@ -302,14 +302,14 @@ def test_a_file_nobody_needs_any_more_goes_after_a_while(linked: Start) -> None:
     assert link.leader.sender.tick(link.now) is None
 
 
-def test_two_files_at_most_exist_however_many_are_asked_for(linked: Start, tmp_path: Path) -> None:
-    link = linked(puts=10, spoil=lambda to, p: [p] if to == LEADER else [])
+def test_at_most_two_files_exist(start_link: Start, tmp_path: Path) -> None:
+    link = start_link(puts=10, spoil=lambda to, p: [p] if to == LEADER else [])
     for to in (2, 3):
-        link.leader.sender.start(order(to=to, index=link.database.index), link.now)
+        link.leader.sender.start(snap_request(to=to, index=link.database.index), link.now)
         link.run(lambda count=to - 1: link.leader.sender.counts.made == count)  # type: ignore[misc]
         link.database.put(1)
 
-    link.leader.sender.start(order(to=1, index=link.database.index), link.now)
+    link.leader.sender.start(snap_request(to=1, index=link.database.index), link.now)
     for _ in range(50):
         link.step()
 
@@ -317,16 +317,16 @@ def test_two_files_at_most_exist_however_many_are_asked_for(linked: Start, tmp_p
     assert len([n for n in FILES.list(link.leader.directory) if "snapshot" in n]) == FILES_MAX
 
 
-def test_an_order_for_the_same_member_again_begins_again_and_ends_once(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_a_second_request_for_a_member_replaces_the_first(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: link.follower.receiver.counts.received_bytes > 1 << 20)
 
-    link.leader.sender.start(order(term=TERM + 1), link.now)
+    link.leader.sender.start(snap_request(term=TERM + 1), link.now)
     link.run(lambda: arrived(link))
 
     assert link.leader.ended == [(FOLLOWER, 2001, True, "")]
-    assert [message.term for message in link.follower.told] == [TERM + 1]
+    assert [message.term for message in link.follower.delivered] == [TERM + 1]
     assert sum(len(c.data) for c in chunks(link)) <= offers(link)[0].size + 2 * WINDOW_BYTES
 
 
@@ -339,9 +339,9 @@ def test_an_order_for_the_same_member_again_begins_again_and_ends_once(linked: S
         Offer(1, 5, b"c" * 32, b""),
     ],
 )
-def test_answers_that_make_no_sense_change_nothing(linked: Start, body: object) -> None:
-    link = linked(puts=10, spoil=lambda to, p: [])
-    link.leader.sender.start(order(), link.now)
+def test_invalid_responses_are_ignored(start_link: Start, body: object) -> None:
+    link = start_link(puts=10, spoil=lambda to, p: [])
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(offers(link)))
     number = offers(link)[0].id
     if isinstance(body, Accept | Ack):
@@ -354,17 +354,17 @@ def test_answers_that_make_no_sense_change_nothing(linked: Start, body: object) 
     assert link.leader.sender.counts.ignored == 2
 
 
-def test_late_acks_after_a_repetition_still_count(linked: Start) -> None:
-    link = linked(spoil=lambda to, p: [])
+def test_late_acks_after_a_rewind_still_count(start_link: Start) -> None:
+    link = start_link(spoil=lambda to, p: [])
     sender = link.leader.sender
-    sender.start(order(), link.now)
+    sender.start(snap_request(), link.now)
     link.run(lambda: bool(offers(link)))
     number = offers(link)[0].id
     sender.received(FOLLOWER, Accept(number, 0), link.now)
     sent = len(chunks(link))
     assert sent > 3
 
-    sender.received(FOLLOWER, Accept(number, 0), link.now)  # said again: go back
+    sender.received(FOLLOWER, Accept(number, 0), link.now)  # a repeated Accept rewinds
     sender.received(FOLLOWER, Ack(number, 3 * CHUNK_BYTES), link.now)
 
     assert sender.counts.ignored == 0
@@ -372,14 +372,14 @@ def test_late_acks_after_a_repetition_still_count(linked: Start) -> None:
     assert sender._transfers[FOLLOWER].sent >= 3 * CHUNK_BYTES
 
 
-def test_repetitions_end_when_the_link_is_good_again(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_retransmissions_stop_when_the_link_recovers(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: len(chunks(link)) > 8)
     link.spoil = lambda to, p: [p, p]
     for _ in range(2):
         link.step()
-    link.spoil = faithful
+    link.spoil = reliable
     link.seen.clear()
 
     link.run(lambda: arrived(link))
@@ -404,12 +404,12 @@ def test_repetitions_end_when_the_link_is_good_again(linked: Start) -> None:
         ),
     ],
 )
-def test_what_is_no_message_of_a_transfer_is_refused(payload: bytes) -> None:
+def test_a_malformed_payload_is_rejected(payload: bytes) -> None:
     with pytest.raises(TransferError):
         decode(payload)
 
 
-def test_fields_of_other_types_are_refused() -> None:
+def test_fields_of_the_wrong_type_are_rejected() -> None:
     for body in (
         Offer("7", 1, b"", b""),  # type: ignore[arg-type]
         Chunk(1, 0, 0, "text"),  # type: ignore[arg-type]
@@ -419,9 +419,9 @@ def test_fields_of_other_types_are_refused() -> None:
             decode(encode(body))
 
 
-def test_final_names_are_of_what_raft_was_told(linked: Start) -> None:
-    link = linked(puts=10)
-    link.leader.sender.start(order(), link.now)
+def test_the_final_file_name_has_the_snapshots_term_and_index(start_link: Start) -> None:
+    link = start_link(puts=10)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: arrived(link))
 
     assert snapshot_name(TERM, 11) in FILES.list(link.follower.directory)

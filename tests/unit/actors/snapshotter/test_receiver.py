@@ -1,4 +1,4 @@
-"""The receiving side: what it refuses, what it survives, and what it tells raft when."""
+"""The snapshot receiver: validation, recovery from faults, and when it notifies Raft."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zlib import crc32
 
 import pytest
 
-from tests.support.actors.snapshotter_pair import FOLLOWER, LEADER, Link, forged, order
+from tests.support.actors.snapshotter_pair import FOLLOWER, LEADER, Link, forged, snap_request
 from tests.support.storage.snapshot_bench import CONF, TERM
 from trouped.actors.snapshotter.peer_messages import (
     Accept,
@@ -35,7 +35,7 @@ Start = Callable[..., Link]
 
 
 @pytest.fixture
-def linked(tmp_path: Path) -> Iterator[Start]:
+def start_link(tmp_path: Path) -> Iterator[Start]:
     links = []
 
     def start(puts: int = 2000, files: Files | None = None) -> Link:
@@ -50,8 +50,8 @@ def linked(tmp_path: Path) -> Iterator[Start]:
         link.close()
 
 
-class Roomless(OsFiles):
-    """A disk with next to no room."""
+class NearlyFull(OsFiles):
+    """A disk with almost no free space."""
 
     def free_bytes(self, path: Path) -> int:
         return 1 << 20
@@ -82,10 +82,10 @@ def announce(index: int = 50, term: int = TERM, to: int = FOLLOWER, from_: int =
         forged(announce(), checksum=b"short"),
     ],
 )
-def test_an_offer_that_can_t_be_right_is_counted_and_begins_nothing(
-    linked: Start, offer: Offer
+def test_an_invalid_offer_is_counted_and_starts_no_transfer(
+    start_link: Start, offer: Offer
 ) -> None:
-    link = linked(puts=0)
+    link = start_link(puts=0)
 
     link.follower.receiver.received(LEADER, offer, link.now)
 
@@ -94,10 +94,10 @@ def test_an_offer_that_can_t_be_right_is_counted_and_begins_nothing(
     assert (len(link.follower.receiver), link.seen, partials(link)) == (0, [], [])
 
 
-def test_an_offer_of_anything_but_a_snapshot_is_refused(linked: Start) -> None:
+def test_an_offer_of_anything_but_a_snapshot_is_refused(start_link: Start) -> None:
     from trouped.actors.peering.codec import encode_peer
 
-    link = linked(puts=0)
+    link = start_link(puts=0)
     vote = encode_peer(MsgVote(FOLLOWER, LEADER, TERM, 1, 1))
 
     link.follower.receiver.received(LEADER, Offer(7, 10, b"c" * 32, vote), link.now)
@@ -114,7 +114,7 @@ def chunk(offset: int, data: bytes, number: int = 7) -> Chunk:
     ("body", "answer"),
     [
         (chunk(0, b"aaaa"), Ack(7, 4)),  # replayed
-        (chunk(6, b"aaaa"), Accept(7, 4)),  # behind a gap
+        (chunk(6, b"aaaa"), Accept(7, 4)),  # after a gap
         (Chunk(7, 4, 1, b"aaaa"), Accept(7, 4)),  # damaged
         (chunk(4, b"a" * 97), Accept(7, 4)),  # longer than the file
         (chunk(4, b""), Accept(7, 4)),
@@ -122,10 +122,10 @@ def chunk(offset: int, data: bytes, number: int = 7) -> Chunk:
         (chunk(4, b"aaaa", number=8), None),
     ],
 )
-def test_a_chunk_that_does_not_follow_changes_nothing(
-    linked: Start, body: Chunk, answer: Message | None
+def test_an_out_of_order_or_damaged_chunk_is_not_written(
+    start_link: Start, body: Chunk, answer: Message | None
 ) -> None:
-    link = linked(puts=0)
+    link = start_link(puts=0)
     receiver = link.follower.receiver
     receiver.received(LEADER, forged(announce(), size=100), link.now)
     receiver.received(LEADER, chunk(0, b"good"), link.now)
@@ -140,11 +140,11 @@ def test_a_chunk_that_does_not_follow_changes_nothing(
     assert (link.follower.directory / partial).read_bytes() == b"good"
 
 
-def test_a_file_that_is_not_what_was_announced_is_thrown_away_and_fetched_anew(
-    linked: Start,
+def test_a_file_with_the_wrong_checksum_is_discarded_and_fetched_again(
+    start_link: Start,
 ) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: link.follower.receiver.counts.received_bytes > 1 << 20)
     (partial,) = partials(link)
     with (link.follower.directory / partial).open("r+b") as file:
@@ -153,31 +153,31 @@ def test_a_file_that_is_not_what_was_announced_is_thrown_away_and_fetched_anew(
 
     link.run(lambda: bool(link.leader.ended))
     assert link.leader.ended[0] == (FOLLOWER, 2001, False, "the checksum differs")
-    assert link.follower.told == []
+    assert link.follower.delivered == []
     assert partials(link) == []
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: len(link.leader.ended) == 2)
 
     assert link.leader.ended[1][2]
-    assert len(link.follower.told) == 1
+    assert len(link.follower.delivered) == 1
 
 
 class Full(OsFiles):
-    """A disk with room for so many bytes."""
+    """A disk that is full after `capacity` bytes."""
 
-    room = 1 << 20
+    capacity = 1 << 20
     error = errno.ENOSPC
 
     def pwrite(self, descriptor: int, parts: Sequence[bytes], offset: int) -> int:
-        if offset > self.room:
+        if offset > self.capacity:
             raise OSError(self.error, "No space left on device")
         return super().pwrite(descriptor, parts, offset)
 
 
-def test_a_full_disk_ends_the_transfer_and_gives_the_space_back(linked: Start) -> None:
-    link = linked(files=Full())
+def test_a_full_disk_ends_the_transfer_and_gives_the_space_back(start_link: Start) -> None:
+    link = start_link(files=Full())
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
 
     ((to, _, ok, reason),) = link.leader.ended
@@ -194,19 +194,19 @@ class NoSync(OsFiles):
         raise OSError(errno.EIO, "Input/output error")
 
 
-def test_nothing_is_told_of_a_file_that_could_not_be_synced(linked: Start) -> None:
-    link = linked(files=NoSync())
+def test_a_file_that_fails_to_sync_is_not_delivered(start_link: Start) -> None:
+    link = start_link(files=NoSync())
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
 
     assert not link.leader.ended[0][2]
-    assert link.follower.told == []
+    assert link.follower.delivered == []
     assert not any(name.startswith("db.3") for name in FILES.list(link.follower.directory))
 
 
 class Recording(OsFiles):
-    """Remembers what was made durable when."""
+    """Records the order of syncs and renames."""
 
     def __init__(self) -> None:
         self.steps: list[str] = []
@@ -220,46 +220,46 @@ class Recording(OsFiles):
         super().rename(old, new)
 
     def sync_directory(self, path: Path) -> None:
-        self.steps.append("folder")
+        self.steps.append("directory")
         super().sync_directory(path)
 
 
-def test_raft_is_told_when_everything_is_durable_and_the_sender_after_that(linked: Start) -> None:
+def test_raft_is_notified_only_after_the_file_is_durable(start_link: Start) -> None:
     files = Recording()
-    link = linked(puts=10, files=files)
+    link = start_link(puts=10, files=files)
     deliver = link.follower.receiver._deliver
 
-    def delivered(payload: bytes) -> bool:
-        files.steps.append("told")
+    def record_delivery(payload: bytes) -> bool:
+        files.steps.append("delivered")
         return deliver(payload)
 
-    link.follower.receiver._deliver = delivered
-    link.leader.sender.start(order(), link.now)
+    link.follower.receiver._deliver = record_delivery
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
 
-    assert files.steps == ["content", "name", "folder", "told"]
+    assert files.steps == ["content", "name", "directory", "delivered"]
 
 
-def test_a_big_file_is_synced_little_by_little(
-    linked: Start, monkeypatch: pytest.MonkeyPatch
+def test_a_large_file_is_synced_incrementally(
+    start_link: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from trouped.actors.snapshotter import receiver as snapshot_receiver
 
     files = Recording()
-    link = linked(files=files)
+    link = start_link(files=files)
     assert SYNC_BYTES > 1 << 20
     monkeypatch.setattr(snapshot_receiver, "SYNC_BYTES", 1 << 20)
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
 
-    assert files.steps.count("content") == 5  # more than 4 MiB: four on the way, one for all
+    assert files.steps.count("content") == 5  # over 4 MiB: four during the transfer, one at the end
 
 
-def test_a_raft_node_that_is_away_is_told_later_and_the_sender_waits(linked: Start) -> None:
-    link = linked(puts=10)
+def test_delivery_is_retried_until_the_raft_node_is_back(start_link: Start) -> None:
+    link = start_link(puts=10)
     link.follower.raft_node_lives = False
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: snapshot_name(TERM, 11) in FILES.list(link.follower.directory))
     for _ in range(100):
         link.step()
@@ -268,28 +268,29 @@ def test_a_raft_node_that_is_away_is_told_later_and_the_sender_waits(linked: Sta
     link.follower.raft_node_lives = True
     link.run(lambda: bool(link.leader.ended))
 
-    assert [m.snapshot.metadata.index for m in link.follower.told] == [11]
+    assert [m.snapshot.metadata.index for m in link.follower.delivered] == [11]
     assert link.leader.ended[0][2]
 
 
-def test_a_file_that_is_complete_is_not_fetched_again(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_a_file_that_is_complete_is_not_fetched_again(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
     link.follower.restart()
     link.bytes_sent = 0
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: len(link.leader.ended) == 2)
 
     assert link.leader.ended[1] == (FOLLOWER, 2001, True, "")
-    assert len(link.follower.told) == 2  # raft may have died before it wrote its record
+    # the raft node may have crashed before it recorded the first
+    assert len(link.follower.delivered) == 2
     assert link.bytes_sent < 10_000
 
 
-def test_a_replayed_transfer_of_what_is_applied_writes_nothing(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_a_replayed_transfer_of_an_applied_snapshot_writes_nothing(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
     replay = [payload for sender, _, payload in link.seen if sender == LEADER]
     link.follower.applied = 2001
@@ -304,8 +305,8 @@ def test_a_replayed_transfer_of_what_is_applied_writes_nothing(linked: Start) ->
     assert len(link.follower.receiver) == 0
 
 
-def test_the_leader_of_a_newer_term_replaces_an_older_one(linked: Start) -> None:
-    link = linked(puts=0)
+def test_the_leader_of_a_newer_term_replaces_an_older_one(start_link: Start) -> None:
+    link = start_link(puts=0)
     receiver = link.follower.receiver
     receiver.received(LEADER, forged(announce(60), checksum=b"a" * 32, number=1), link.now)
 
@@ -324,8 +325,8 @@ def test_the_leader_of_a_newer_term_replaces_an_older_one(linked: Start) -> None
     assert "3-50" in partials(link)[0]
 
 
-def test_no_more_is_taken_than_may_wait_for_the_applier(linked: Start) -> None:
-    link = linked(puts=0)
+def test_offers_are_refused_while_too_many_snapshots_await_installation(start_link: Start) -> None:
+    link = start_link(puts=0)
     for index in range(100, 100 + WAITING_MAX):
         (link.follower.directory / snapshot_name(TERM, index)).write_bytes(b"complete")
 
@@ -337,54 +338,54 @@ def test_no_more_is_taken_than_may_wait_for_the_applier(linked: Start) -> None:
     assert partials(link) == []
 
 
-def test_raft_is_told_anew_of_files_that_wait_without_its_knowing(linked: Start) -> None:
-    """What a leader of an older term sent is not taken by raft, and a raft node may die untold."""
-    link = linked()
+def test_waiting_files_are_delivered_to_raft_again(start_link: Start) -> None:
+    """Raft ignores a snapshot from an old term, and a crashed raft node loses the notification."""
+    link = start_link()
     for times in range(1, WAITING_MAX + 1):
-        link.leader.sender.start(order(index=link.database.index), link.now)
+        link.leader.sender.start(snap_request(index=link.database.index), link.now)
         link.run(lambda times=times: len(link.leader.ended) == times)  # type: ignore[misc]
         link.now += LINGER_SECONDS + 1.0  # the next needs a newer file
         link.step()
         link.database.put(20)
     link.follower.restart()
-    link.follower.told.clear()
+    link.follower.delivered.clear()
 
-    link.leader.sender.start(order(index=link.database.index, term=TERM + 5), link.now)
+    link.leader.sender.start(snap_request(index=link.database.index, term=TERM + 5), link.now)
     link.run(lambda: len(link.leader.ended) == WAITING_MAX + 1)
 
     assert not link.leader.ended[-1][2]
-    (told,) = link.follower.told
+    (message,) = link.follower.delivered
     newest = max(place(name)[1] for name in waiting(link.follower.directory, 0, OsFiles()))
-    assert (told.from_, told.term) == (LEADER, TERM + 5)
-    assert told.snapshot.metadata == SnapshotMetadata(newest, TERM, CONF)
+    assert (message.from_, message.term) == (LEADER, TERM + 5)
+    assert message.snapshot.metadata == SnapshotMetadata(newest, TERM, CONF)
     link.follower.applied = newest
-    link.leader.sender.start(order(index=link.database.index, term=TERM + 5), link.now)
+    link.leader.sender.start(snap_request(index=link.database.index, term=TERM + 5), link.now)
     link.run(lambda: len(link.leader.ended) == WAITING_MAX + 2)
     assert link.leader.ended[-1][2]
 
 
-def test_a_snapshot_for_which_there_is_no_room_is_refused_before_it_is_sent(
-    linked: Start,
+def test_a_snapshot_too_large_for_the_disk_is_refused_before_it_is_sent(
+    start_link: Start,
 ) -> None:
-    link = linked(puts=10, files=Roomless())
+    link = start_link(puts=10, files=NearlyFull())
 
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
 
     assert link.leader.ended[0][2:] == (False, "[Errno 28] No space left on device")
     assert partials(link) == []
 
 
-def test_a_sender_that_goes_away_is_forgotten_but_not_its_bytes(linked: Start) -> None:
-    link = linked()
-    link.leader.sender.start(order(), link.now)
+def test_an_abandoned_transfer_keeps_its_partial_file(start_link: Start) -> None:
+    link = start_link()
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: link.follower.receiver.counts.received_bytes > 1 << 20)
     del link.members[LEADER]
 
     link.run(lambda: not len(link.follower.receiver), seconds=IDLE_SECONDS_MAX + 1)
     assert len(partials(link)) == 1
     link.members[LEADER] = link.leader
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
 
     assert link.leader.ended[0][2]
@@ -392,8 +393,8 @@ def test_a_sender_that_goes_away_is_forgotten_but_not_its_bytes(linked: Start) -
     assert max(accepted) > 1 << 20
 
 
-def test_a_configuration_of_another_moment_is_refused(linked: Start) -> None:
-    link = linked(puts=10)
+def test_an_offer_whose_conf_state_differs_from_the_file_is_refused(start_link: Start) -> None:
+    link = start_link(puts=10)
     spoilt = ConfState(voters=(1, 2))
 
     def spoil(to: int, payload: bytes) -> list[bytes]:
@@ -411,8 +412,8 @@ def test_a_configuration_of_another_moment_is_refused(linked: Start) -> None:
         return [payload]
 
     link.spoil = spoil
-    link.leader.sender.start(order(), link.now)
+    link.leader.sender.start(snap_request(), link.now)
     link.run(lambda: bool(link.leader.ended))
 
     assert not link.leader.ended[0][2]
-    assert link.follower.told == []
+    assert link.follower.delivered == []

@@ -1,4 +1,4 @@
-"""Who a gateway takes its callers for, and for how long."""
+"""How the Authenticator identifies callers, and how long it caches the result."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from trouped.api.auth import authenticator as guard_module
+from trouped.api.auth import authenticator as authenticator_module
 from trouped.api.auth.authenticator import Authenticator
 from trouped.etcdpb.auth_pb2 import User
 from trouped.kv.auth.state import USER_ROW
@@ -19,7 +19,7 @@ VIEW: Any = SimpleNamespace(auth=3, applied_index=9, auth_rows=lambda prefix: RO
 
 
 class Signed:
-    """Tokens that are all root's, until 100."""
+    """A token provider for which every token is root's and expires at time 100."""
 
     def find(self, token: str, source: Any, now: float) -> tuple[str, int | None, float]:
         if now >= 100.0:
@@ -27,7 +27,7 @@ class Signed:
         return "root", 1, 100.0
 
 
-def test_a_signed_token_that_was_known_ends_all_the_same() -> None:
+def test_a_cached_signed_token_still_expires() -> None:
     guard = Authenticator(Signed())
     guard.look(VIEW)
     call = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
@@ -42,8 +42,8 @@ def test_a_signed_token_that_was_known_ends_all_the_same() -> None:
         guard.caller(call, VIEW)
 
 
-def test_tokens_that_strangers_bring_take_little_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(guard_module, "TOKENS_BYTES_MAX", 10_000)
+def test_the_token_cache_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(authenticator_module, "TOKENS_BYTES_MAX", 10_000)
     guard = Authenticator(Signed())
 
     for number in range(100):
@@ -52,7 +52,7 @@ def test_tokens_that_strangers_bring_take_little_room(monkeypatch: pytest.Monkey
     assert sum(map(len, guard._identities)) <= 10_000
 
 
-def test_who_may_do_everything_is_not_held_up_by_many_keys() -> None:
+def test_the_keys_are_not_read_for_the_root_user() -> None:
     guard = Authenticator(Signed())
     guard.look(VIEW)
     call = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
@@ -60,8 +60,8 @@ def test_who_may_do_everything_is_not_held_up_by_many_keys() -> None:
     guard.check_keys(call, VIEW, lambda: pytest.fail("they were read"))
 
 
-def test_a_token_ends_on_every_connection_that_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(guard_module, "IDENTITIES_MAX", 2)
+def test_a_token_expires_on_every_connection_that_uses_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(authenticator_module, "IDENTITIES_MAX", 2)
 
     class Simple(Signed):
         ends = 10.0
@@ -90,7 +90,7 @@ def test_a_token_ends_on_every_connection_that_has_it(monkeypatch: pytest.Monkey
         guard.caller(first, VIEW)
 
 
-def test_a_token_is_told_of_however_soon_after_the_last_time_it_was_used() -> None:
+def test_a_token_used_right_after_take_used_is_reported_next_time() -> None:
     guard = Authenticator(Signed())
     guard.look(VIEW)
     calls = [SimpleNamespace(identity=guard.identify({b"token": name})) for name in (b"a", b"b")]

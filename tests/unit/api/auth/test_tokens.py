@@ -1,4 +1,4 @@
-"""Simple tokens and signed ones."""
+"""Simple tokens and JWTs."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from trouped.api.auth.tokens import SimpleTokens, TokenAheadError, digest, new_l
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 
-MADE = {
+KEYS = {
     "RS256": rsa.generate_private_key(65537, 2048),
     "ES256": ec.generate_private_key(ec.SECP256R1()),
     "EdDSA": ed25519.Ed25519PrivateKey.generate(),
@@ -40,10 +40,10 @@ MADE = {
 VIEW: Any = SimpleNamespace(auth=3, applied_index=10, auth_rows=lambda prefix: {})
 
 
-def written(folder: Path, method: str) -> tuple[Path, Path]:
+def write_key_pair(directory: Path, method: str) -> tuple[Path, Path]:
     """Write a key for a method; return its private and public file."""
-    key: Any = MADE["RS256" if method.startswith("PS") else method]
-    private, public = folder / f"{method}.key", folder / f"{method}.pub"
+    key: Any = KEYS["RS256" if method.startswith("PS") else method]
+    private, public = directory / f"{method}.key", directory / f"{method}.pub"
     private.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     public.write_bytes(
         key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
@@ -58,8 +58,8 @@ def refusal(tokens: Any, token: str, now: float = 0.0) -> Any:
 
 
 @pytest.mark.parametrize("method", ["RS256", "PS256", "ES256", "EdDSA"])
-def test_a_signed_token_says_whose_it_is(method: str, tmp_path: Path) -> None:
-    private, public = written(tmp_path, method)
+def test_a_jwt_carries_its_user_and_revision(method: str, tmp_path: Path) -> None:
+    private, public = write_key_pair(tmp_path, method)
     signs = JwtTokens(f"sign-method={method},priv-key={private},pub-key={public}")
     reads = JwtTokens(f"sign-method={method},pub-key={public}")
 
@@ -73,7 +73,7 @@ def test_a_signed_token_says_whose_it_is(method: str, tmp_path: Path) -> None:
         reads.sign("anna", 7)
 
 
-def test_who_has_signed_with_something_else_is_refused(tmp_path: Path) -> None:
+def test_a_forged_or_malformed_jwt_is_rejected(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_bytes(b"s" * 64)
     tokens = JwtTokens(f"sign-method=HS256,priv-key={secret},ttl=10s")
@@ -103,7 +103,7 @@ def test_who_has_signed_with_something_else_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("bits", [256, 384, 512])
 def test_any_pem_file_is_an_hmac_secret(bits: int, tmp_path: Path) -> None:
-    for secret in (*written(tmp_path, "RS256"), *written(tmp_path, "EdDSA")):
+    for secret in (*write_key_pair(tmp_path, "RS256"), *write_key_pair(tmp_path, "EdDSA")):
         tokens = JwtTokens(f"sign-method=HS{bits},priv-key={secret}")
 
         token = tokens.sign("anna", 7)
@@ -117,13 +117,13 @@ def test_any_pem_file_is_an_hmac_secret(bits: int, tmp_path: Path) -> None:
 @pytest.mark.filterwarnings("ignore:.*key is 1024 bits")
 def test_every_key_either_works_with_a_method_or_is_refused_at_startup(tmp_path: Path) -> None:
     keys: dict[str, Any] = {
-        "rsa2048": MADE["RS256"],
+        "rsa2048": KEYS["RS256"],
         "rsa1024": rsa.generate_private_key(65537, 1024),
-        "p256": MADE["ES256"],
+        "p256": KEYS["ES256"],
         "p384": ec.generate_private_key(ec.SECP384R1()),
         "p521": ec.generate_private_key(ec.SECP521R1()),
         "k256": ec.generate_private_key(ec.SECP256K1()),
-        "ed25519": MADE["EdDSA"],
+        "ed25519": KEYS["EdDSA"],
     }
     rsa_methods = {kind + bits for kind in ("RS", "PS") for bits in ("256", "384", "512")}
     working: dict[str, set[str]] = {name: set() for name in keys}
@@ -149,9 +149,9 @@ def test_every_key_either_works_with_a_method_or_is_refused_at_startup(tmp_path:
     }
 
 
-def test_options_without_sense_are_named(tmp_path: Path) -> None:
-    private, _ = written(tmp_path, "RS256")
-    _, other = written(tmp_path, "ES256")
+def test_invalid_options_are_reported(tmp_path: Path) -> None:
+    private, _ = write_key_pair(tmp_path, "RS256")
+    _, other = write_key_pair(tmp_path, "ES256")
 
     for options, text in {
         "sign-method=RS256": MISSING_KEY,
@@ -162,15 +162,15 @@ def test_options_without_sense_are_named(tmp_path: Path) -> None:
     }.items():
         with pytest.raises(ValueError, match=text):
             tokens_of(f"jwt,{options}", 0)
-    MADE["RS256"], kept = rsa.generate_private_key(65537, 2048), MADE["RS256"]
+    KEYS["RS256"], kept = rsa.generate_private_key(65537, 2048), KEYS["RS256"]
     (tmp_path / "new").mkdir()
-    _, another = written(tmp_path / "new", "RS256")
-    MADE["RS256"] = kept
+    _, another = write_key_pair(tmp_path / "new", "RS256")
+    KEYS["RS256"] = kept
     with pytest.raises(ValueError, match=MISMATCH):
         JwtTokens(f"sign-method=RS256,priv-key={private},pub-key={another}")
 
 
-def test_a_simple_token_is_good_until_it_is_not_used() -> None:
+def test_a_simple_token_expires_when_unused() -> None:
     letters = new_letters()
     row = {TOKEN_ROW + digest(letters).hex(): b"\x92\xa4anna\xcd\x03\xe8"}  # stamp 1000
     view: Any = SimpleNamespace(
@@ -184,7 +184,7 @@ def test_a_simple_token_is_good_until_it_is_not_used() -> None:
         tokens.find(f"{letters}.7", view, 5300.0)
 
 
-def test_a_token_of_an_entry_to_come_may_be_known_later() -> None:
+def test_a_token_from_an_unapplied_entry_raises_token_ahead() -> None:
     tokens = SimpleTokens(300)
 
     assert refusal(tokens, "letters.11") == (TokenAheadError, INVALID_AUTH_TOKEN)

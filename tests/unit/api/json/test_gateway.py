@@ -1,4 +1,4 @@
-"""JSON clients without a member: what they are told, and what slow and rude ones cost."""
+"""The JSON gateway without a member: its responses, and limits on slow or abusive clients."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.api.json_answers import Exchange, recorded
-from tests.support.api.json_gateway import Site
+from tests.support.api.json_gateway import FakeJsonServer
 from tests.support.api.wire import Clock
 from trouped.actors.gateway.json_routes import JsonRoutes
 from trouped.api.json.codec import pieces, to_json
@@ -26,7 +26,7 @@ from trouped.net.http.http1 import Http1Connection, HttpRoutes
 
 
 def split(answer: bytes) -> tuple[int, Any]:
-    """Return the status and what the JSON says."""
+    """Return a response's status and parsed JSON body."""
     head, _, body = answer.partition(b"\r\n\r\n")
     return int(head.split(b" ")[1]), json.loads(body)
 
@@ -55,13 +55,13 @@ ANSWERED = [
 
 
 @pytest.mark.parametrize("exchange", MALFORMED, ids=lambda exchange: exchange.body)
-def test_what_is_malformed_is_refused_as_by_etcd(exchange: Exchange) -> None:
-    site = Site()
+def test_malformed_requests_are_rejected_as_by_etcd(exchange: Exchange) -> None:
+    server = FakeJsonServer()
 
-    status, _ = split(site.post(exchange.path, exchange.body, *header_lines(exchange)))
+    status, _ = split(server.post(exchange.path, exchange.body, *header_lines(exchange)))
 
     assert status == 400
-    assert site.calls == []
+    assert server.calls == []
 
 
 def header_lines(exchange: Exchange) -> list[str]:
@@ -70,15 +70,15 @@ def header_lines(exchange: Exchange) -> list[str]:
 
 @pytest.mark.parametrize("exchange", ANSWERED, ids=lambda exchange: exchange.body)
 def test_a_request_is_read_and_answered_as_by_etcd(exchange: Exchange) -> None:
-    site = Site()
-    site.post(exchange.path, exchange.body, *header_lines(exchange))
-    (call, data) = site.calls[0]
+    server = FakeJsonServer()
+    server.post(exchange.path, exchange.body, *header_lines(exchange))
+    (call, data) = server.calls[0]
     theirs = json.loads(exchange.answer)
 
     call.reply(response(theirs).SerializeToString())
 
     assert pb.RangeRequest.FromString(data).key in (b"foo", b"fo", b"a", b"\0")
-    assert split(site.connection.data_to_send()) == (200, theirs)
+    assert split(server.connection.data_to_send()) == (200, theirs)
 
 
 def response(answer: dict[str, Any]) -> pb.RangeResponse:
@@ -89,20 +89,20 @@ def response(answer: dict[str, Any]) -> pb.RangeResponse:
 
 
 def test_an_error_has_its_status_code_and_text() -> None:
-    site = Site()
-    site.post("/v3/kv/range", "{}")
+    server = FakeJsonServer()
+    server.post("/v3/kv/range", "{}")
 
-    site.calls[0][0].fail(LEASE_NOT_FOUND)
+    server.calls[0][0].fail(LEASE_NOT_FOUND)
 
-    answer = split(site.connection.data_to_send())
+    answer = split(server.connection.data_to_send())
     assert answer == (404, {"code": 5, "message": "etcdserver: requested lease not found"})
-    assert site.method.handled[Code.NOT_FOUND] == 1
+    assert server.method.handled[Code.NOT_FOUND] == 1
 
 
-def test_the_token_and_metadata_go_with_the_call_and_who_is_refused_is_told() -> None:
-    site = Site(refused=NO_LEADER)
+def test_the_interceptor_sees_the_token_and_metadata_and_can_reject_the_call() -> None:
+    server = FakeJsonServer(refused=NO_LEADER)
 
-    answer = site.post(
+    answer = server.post(
         "/v3/kv/range",
         "{}",
         "Authorization: token",
@@ -110,81 +110,81 @@ def test_the_token_and_metadata_go_with_the_call_and_who_is_refused_is_told() ->
         "X-Other: 1",
     )
 
-    assert site.seen == [{b"authorization": b"token", b"hasleader": b"true"}]
+    assert server.seen == [{b"authorization": b"token", b"hasleader": b"true"}]
     assert split(answer) == (503, {"code": 14, "message": "etcdserver: no leader"})
-    assert site.calls == []
+    assert server.calls == []
 
 
-def test_a_call_is_never_made_in_the_name_of_a_certificate() -> None:
-    site = Site()
-    site.connection.peer_common_name = "root"
+def test_a_json_call_never_uses_the_client_certificates_name() -> None:
+    server = FakeJsonServer()
+    server.connection.peer_common_name = "root"
 
-    site.post("/v3/kv/range", "{}")
+    server.post("/v3/kv/range", "{}")
 
-    assert site.calls[0][0].connection.certificate_name == ""
+    assert server.calls[0][0].connection.certificate_name == ""
 
 
-def test_a_method_that_is_not_built_is_unimplemented() -> None:
-    answer = Site().post("/v3/kv/put", "{}")
+def test_an_unregistered_method_is_unimplemented() -> None:
+    answer = FakeJsonServer().post("/v3/kv/put", "{}")
 
     text = "unknown method Put for service etcdserverpb.KV"
     assert split(answer) == (501, {"code": 12, "message": text})
 
 
-def test_a_time_out_ends_the_call_and_an_answer_its_timer() -> None:
-    site = Site()
-    site.post("/v3/kv/range", "{}", "Grpc-Timeout: 1S")
-    site.timers[0].due()
-    late = split(site.connection.data_to_send())
-    site.post("/v3/kv/range", "{}", "Grpc-Timeout: 1S")
-    site.calls[1][0].reply(b"")
+def test_a_timeout_ends_the_call_and_a_response_cancels_the_timer() -> None:
+    server = FakeJsonServer()
+    server.post("/v3/kv/range", "{}", "Grpc-Timeout: 1S")
+    server.timers[0].due()
+    late = split(server.connection.data_to_send())
+    server.post("/v3/kv/range", "{}", "Grpc-Timeout: 1S")
+    server.calls[1][0].reply(b"")
 
     assert late == (504, {"code": 4, "message": "context deadline exceeded"})
-    assert site.calls[0][0].cancelled
-    assert site.timers[1].cancelled
+    assert server.calls[0][0].cancelled
+    assert server.timers[1].cancelled
 
 
-def test_a_client_that_goes_cancels_its_call() -> None:
-    site = Site()
+def test_a_disconnect_cancels_the_call() -> None:
+    server = FakeJsonServer()
     closed: list[bool] = []
-    site.post("/v3/kv/range", "{}")
-    call = site.calls[0][0]
+    server.post("/v3/kv/range", "{}")
+    call = server.calls[0][0]
     call.on_close = lambda: closed.append(True)
 
-    site.connection.lost()
+    server.connection.lost()
 
     assert (call.cancelled, closed) == (True, [True])
 
 
 def test_a_body_over_the_limit_is_refused_before_it_is_read() -> None:
-    site = Site()
+    server = FakeJsonServer()
     head = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 99999999\r\n\r\n"
 
-    site.connection.receive(head)
+    server.connection.receive(head)
 
-    assert site.connection.data_to_send().startswith(b"HTTP/1.1 413 ")
-    assert site.connection.closed
+    assert server.connection.data_to_send().startswith(b"HTTP/1.1 413 ")
+    assert server.connection.closed
 
 
 def test_a_message_over_the_limit_is_refused_as_by_etcd() -> None:
-    site = Site()
+    server = FakeJsonServer()
     limit = Limits().message_bytes_max
 
-    answer = site.post("/v3/kv/range", '{"key":"' + "A" * (limit * 4 // 3 + 4) + '"}')
+    answer = server.post("/v3/kv/range", '{"key":"' + "A" * (limit * 4 // 3 + 4) + '"}')
 
-    status, told = split(answer)
-    assert (status, told["code"]) == (429, 8)
-    assert told["message"].startswith("grpc: received message larger than max (")
+    status, result = split(answer)
+    assert (status, result["code"]) == (429, 8)
+    assert result["message"].startswith("grpc: received message larger than max (")
 
 
 @pytest.mark.parametrize(
     ("path", "body"),
     [("kv/txn", '{"compare":[' + '{"key":""},' * 100_000 + "{}]}"), ("watch", "{}" * 100_000)],
 )
-def test_a_body_of_too_many_values_holds_nobody_up(path: str, body: str) -> None:
-    site = Site()
+def test_a_body_with_too_many_values_is_rejected(path: str, body: str) -> None:
+    server = FakeJsonServer()
 
-    answer = site.post(f"/v3/{path}", body)
+    answer = server.post(f"/v3/{path}", body)
 
     text = "etcdserver: too many operations in txn request"
     assert split(answer) == (400, {"code": 3, "message": text})
@@ -221,42 +221,42 @@ def test_a_body_of_too_many_values_holds_nobody_up(path: str, body: str) -> None
         ('{"sort_order":1,"sortOrder":1}', 'proto: duplicate field "sortOrder"'),
     ],
 )
-def test_what_is_wrong_is_told_in_the_words_of_go(body: str | bytes, text: str) -> None:
-    answer = Site().post("/v3/kv/range", body)
+def test_parse_errors_have_gos_wording(body: str | bytes, text: str) -> None:
+    answer = FakeJsonServer().post("/v3/kv/range", body)
 
     assert split(answer) == (400, {"code": 3, "message": text})
 
 
-def test_a_double_name_among_many_is_found_soon() -> None:
-    site = Site()
+def test_a_duplicate_among_many_fields_is_found_quickly() -> None:
+    server = FakeJsonServer()
     names = [*range(10_000), "key", "key"]
     began = process_time()
 
-    answer = site.post("/v3/kv/range", "{" + ",".join(f'"{name}":""' for name in names) + "}")
+    answer = server.post("/v3/kv/range", "{" + ",".join(f'"{name}":""' for name in names) + "}")
 
     assert split(answer)[1]["message"] == 'proto: duplicate field "key"'
     assert process_time() - began < 1.0
 
 
-def test_an_error_behind_a_long_value_is_found_soon_and_in_little_memory() -> None:
+def test_an_error_after_a_long_value_is_located_with_little_memory() -> None:
     text = '{"value":"' + "a" * 4_000_000 + '" 1}'
     with pytest.raises(json.JSONDecodeError) as caught:
         json.loads(text)
     tracemalloc.start()
     try:
-        said = reason(caught.value)
+        message_text = reason(caught.value)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
 
-    assert said == "invalid character '1' after object key:value pair"
+    assert message_text == "invalid character '1' after object key:value pair"
     assert peak < 4 * len(text)
 
 
-def test_who_comes_before_the_member_is_ready_waits() -> None:
-    site = Site()
+def test_a_request_waits_until_the_member_is_ready() -> None:
+    server = FakeJsonServer()
     held = [True]
-    door = JsonRoutes(
+    gateway_routes = JsonRoutes(
         SimpleNamespace(call_soon=None, call_later=None),
         {},
         lambda *_: None,
@@ -266,67 +266,67 @@ def test_who_comes_before_the_member_is_ready_waits() -> None:
         lambda: held[0],
     )
     routes = HttpRoutes()
-    door.add_to(routes)
-    site.connection = Http1Connection(routes, Limits(), Clock())
+    gateway_routes.add_to(routes)
+    server.connection = Http1Connection(routes, Limits(), Clock())
 
-    early = site.post("/v3/kv/nothing", "{}")
+    early = server.post("/v3/kv/nothing", "{}")
     held[0] = False
-    door.release()
+    gateway_routes.release()
 
     assert early == b""
-    assert split(site.connection.data_to_send())[0] == 404
+    assert split(server.connection.data_to_send())[0] == 404
 
 
 @pytest.mark.parametrize(
     ("name", "users", "status"), [("alice", True, 400), ("alice", False, 404), ("", True, 404)]
 )
-def test_who_shows_a_name_is_told_that_the_gateway_ignores_it(
+def test_a_common_name_is_rejected_while_auth_is_enabled(
     name: str, users: bool, status: int
 ) -> None:
-    site = Site()
+    server = FakeJsonServer()
     loop = SimpleNamespace(call_soon=None, call_later=None)
     nothing = [lambda *_: None] * 2
-    door = JsonRoutes(loop, {}, *nothing, 1, 1, lambda: False, lambda: users)
+    gateway_routes = JsonRoutes(loop, {}, *nothing, 1, 1, lambda: False, lambda: users)
     routes = HttpRoutes()
-    door.add_to(routes)
-    site.connection = Http1Connection(routes, Limits(), Clock(), peer_common_name=name)
+    gateway_routes.add_to(routes)
+    server.connection = Http1Connection(routes, Limits(), Clock(), peer_common_name=name)
 
-    answer = site.post("/v3/kv/nothing", "{}")
+    answer = server.post("/v3/kv/nothing", "{}")
 
     assert answer.startswith(f"HTTP/1.1 {status} ".encode())
     assert (b"CommonName of client sending" in answer) is (status == 400)
 
 
 @pytest.mark.thorough
-def test_a_long_answer_is_written_as_it_is_read() -> None:
-    site = Site()
-    site.post("/v3/kv/range", "{}")
+def test_a_large_response_is_written_with_backpressure() -> None:
+    server = FakeJsonServer()
+    server.post("/v3/kv/range", "{}")
     answer = pb.RangeResponse(count=2**40, more=True)
     answer.header.revision = 7
     for number in range(20_000):
         answer.kvs.add(key=b"%d" % number, value=b"x" * 100, version=number)
 
-    site.calls[0][0].reply(answer.SerializeToString())
-    data, most, turns = b"", 0, 0
-    while site.later:
-        site.turn()
-        turns += 1
-        if turns % 5 == 0 or not site.later:  # the client reads now and then
-            most = max(most, site.connection.queued)
-            data += site.connection.data_to_send()
-    data += site.connection.data_to_send()
+    server.calls[0][0].reply(answer.SerializeToString())
+    data, most, iterations = b"", 0, 0
+    while server.later:
+        server.run_deferred()
+        iterations += 1
+        if iterations % 5 == 0 or not server.later:  # the client reads now and then
+            most = max(most, server.connection.queued)
+            data += server.connection.data_to_send()
+    data += server.connection.data_to_send()
 
-    told = json.loads(unchunked(data.partition(b"\r\n\r\n")[2]))
-    assert response(told) == answer
-    assert turns > 5
+    result = json.loads(unchunked(data.partition(b"\r\n\r\n")[2]))
+    assert response(result) == answer
+    assert iterations > 5
     assert most < 2 * Limits().stream_queue_bytes
 
 
-def test_a_stream_gives_its_requests_and_tells_its_messages_line_by_line() -> None:
-    site = Site()
+def test_a_stream_passes_on_its_requests_and_sends_one_line_per_message() -> None:
+    server = FakeJsonServer()
     body = '{"create_request":{"key":"YQ=="}}\n{"progress_request":{}}'
-    site.post("/v3/watch", body)
-    stream = site.streams[0]
+    server.post("/v3/watch", body)
+    stream = server.streams[0]
     one = pb.WatchResponse(watch_id=1).SerializeToString()
     two = pb.WatchResponse(watch_id=2, created=True).SerializeToString()
 
@@ -335,8 +335,8 @@ def test_a_stream_gives_its_requests_and_tells_its_messages_line_by_line() -> No
     stream.call.send_framed(framed, 2)
     stream.call.finish(Code.UNAVAILABLE, "bye")
 
-    told = unchunked(site.connection.data_to_send().partition(b"\r\n\r\n")[2])
-    assert [json.loads(line) for line in told.splitlines()] == [
+    result = unchunked(server.connection.data_to_send().partition(b"\r\n\r\n")[2])
+    assert [json.loads(line) for line in result.splitlines()] == [
         {"result": {"watch_id": "1"}},
         {"result": {"watch_id": "1"}},
         {"result": {"watch_id": "2", "created": True}},
@@ -344,35 +344,35 @@ def test_a_stream_gives_its_requests_and_tells_its_messages_line_by_line() -> No
     ]
     create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
     progress = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
-    assert stream.told == [create, progress, "half-closed"]
+    assert stream.received == [create, progress, "half-closed"]
 
 
-def test_a_stream_nobody_reads_is_not_writable_until_somebody_does() -> None:
-    site = Site()
-    site.post("/v3/watch", '{"create_request":{"key":"YQ=="}}')
-    stream = site.streams[0]
+def test_a_stream_is_not_writable_until_the_client_reads() -> None:
+    server = FakeJsonServer()
+    server.post("/v3/watch", '{"create_request":{"key":"YQ=="}}')
+    stream = server.streams[0]
     event = pb.WatchResponse(cancel_reason="x" * 10_000).SerializeToString()
 
     sent = 0
     while stream.call.writable:
         stream.call.send(event)
         sent += 1
-    site.connection.data_to_send()
+    server.connection.data_to_send()
 
     assert sent == Limits().stream_queue_bytes // 10_000 + 1
-    assert stream.told[-1] == "room"
+    assert stream.received[-1] == "drained"
     assert stream.call.writable
 
 
 def test_a_stream_ends_with_its_client_and_with_the_server() -> None:
-    gone, drained = Site(), Site()
-    for site in (gone, drained):
-        site.post("/v3/watch", '{"create_request":{"key":"YQ=="}}')
+    gone, drained = FakeJsonServer(), FakeJsonServer()
+    for server in (gone, drained):
+        server.post("/v3/watch", '{"create_request":{"key":"YQ=="}}')
 
     gone.connection.lost()
     drained.connection.drain()
 
-    assert [site.streams[0].told[-1] for site in (gone, drained)] == ["cancelled"] * 2
+    assert [server.streams[0].received[-1] for server in (gone, drained)] == ["cancelled"] * 2
     error = {"error": {"code": 14, "message": "etcdserver: server stopped"}}
     answer = drained.connection.data_to_send()
     assert answer.startswith(b"HTTP/1.1 503 ")
@@ -380,9 +380,9 @@ def test_a_stream_ends_with_its_client_and_with_the_server() -> None:
 
 
 def test_a_stream_that_fails_at_once_has_the_status_of_its_error() -> None:
-    site = Site(refused=NO_LEADER)
+    server = FakeJsonServer(refused=NO_LEADER)
 
-    answer = site.post("/v3/watch", "{}")
+    answer = server.post("/v3/watch", "{}")
 
     assert answer.startswith(b"HTTP/1.1 503 ")
     error = {"error": {"code": 14, "message": "etcdserver: no leader"}}
@@ -399,7 +399,7 @@ def test_a_gateway_without_json_clients_loads_nothing_for_them() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_a_long_answer_is_written_as_a_short_one() -> None:
+def test_piecewise_encoding_equals_whole_encoding() -> None:
     answer = pb.RangeResponse(count=7, more=True)
     answer.header.revision = 5
     for number in range(3):

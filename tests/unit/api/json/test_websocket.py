@@ -1,4 +1,4 @@
-"""WebSocket without a member: broken offers, and what slow and rude clients cost."""
+"""WebSocket without a member: bad handshakes, and limits on slow or abusive clients."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from wsproto.events import (
     TextMessage,
 )
 
-from tests.support.api.json_gateway import Site
+from tests.support.api.json_gateway import FakeJsonServer
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net.grpc.connection import Limits
 
@@ -23,60 +23,60 @@ CREATE = '{"create_request":{"key":"YQ=="}}'
 
 
 class Client:
-    """One WebSocket to a Site."""
+    """A WebSocket client connected to a FakeJsonServer."""
 
     def __init__(self, path: str = "/v3/watch") -> None:
-        self.site = Site()
+        self.server = FakeJsonServer()
         self._frames = WSConnection(ConnectionType.CLIENT)
-        self.say(Request(host="x", target=path))
-        (accepted,) = self.told()
+        self.send(Request(host="x", target=path))
+        (accepted,) = self.read_events()
         assert isinstance(accepted, AcceptConnection)
 
-    def say(self, *events: Event) -> None:
-        """Send events in one piece."""
-        self.site.connection.receive(b"".join(map(self._frames.send, events)))
+    def send(self, *events: Event) -> None:
+        """Send events in a single write."""
+        self.server.connection.receive(b"".join(map(self._frames.send, events)))
 
-    def told(self) -> list[Event]:
-        """Return what the server has said."""
-        self._frames.receive_data(self.site.connection.data_to_send())
+    def read_events(self) -> list[Event]:
+        """Return the events that the server has sent."""
+        self._frames.receive_data(self.server.connection.data_to_send())
         return list(self._frames.events())
 
 
-def test_requests_are_carried_out_as_they_come() -> None:
+def test_requests_are_executed_as_they_arrive() -> None:
     client = Client()
-    client.say(TextMessage(CREATE), TextMessage(CREATE))
-    client.say(TextMessage(CREATE[:9], message_finished=False), TextMessage(CREATE[9:]))
+    client.send(TextMessage(CREATE), TextMessage(CREATE))
+    client.send(TextMessage(CREATE[:9], message_finished=False), TextMessage(CREATE[9:]))
 
-    (stream,) = client.site.streams
+    (stream,) = client.server.streams
     stream.call.send(pb.WatchResponse(watch_id=1).SerializeToString())
 
-    assert stream.told == [pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))] * 3
-    (message,) = client.told()
+    assert stream.received == [pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))] * 3
+    (message,) = client.read_events()
     assert isinstance(message, TextMessage)
     assert json.loads(message.data) == {"result": {"watch_id": "1"}}
 
 
-def test_who_does_not_wait_for_the_answer_to_the_offer_is_heard() -> None:
-    site, frames = Site(), Connection(ConnectionType.CLIENT)
+def test_a_message_sent_before_the_handshake_completes_is_handled() -> None:
+    server, frames = FakeJsonServer(), Connection(ConnectionType.CLIENT)
     offer = WSConnection(ConnectionType.CLIENT).send(Request(host="x", target="/v3/watch"))
 
-    site.connection.receive(offer + frames.send(TextMessage(CREATE)))
+    server.connection.receive(offer + frames.send(TextMessage(CREATE)))
 
-    assert len(site.streams[0].told) == 1
+    assert len(server.streams[0].received) == 1
 
 
-def test_who_goes_cancels_the_call() -> None:
+def test_a_close_or_disconnect_cancels_the_call() -> None:
     for go in (
-        lambda client: client.say(CloseConnection(1000)),
-        lambda client: client.site.connection.lost(),
+        lambda client: client.send(CloseConnection(1000)),
+        lambda client: client.server.connection.lost(),
     ):
         client = Client()
-        client.say(TextMessage(CREATE))
+        client.send(TextMessage(CREATE))
 
         go(client)
 
-        assert client.site.streams[0].told[-1] == "cancelled"
-        assert client.site.connection.closed
+        assert client.server.streams[0].received[-1] == "cancelled"
+        assert client.server.connection.closed
 
 
 def test_a_message_over_the_limit_ends_the_connection_before_it_is_whole() -> None:
@@ -84,20 +84,20 @@ def test_a_message_over_the_limit_ends_the_connection_before_it_is_whole() -> No
     part = TextMessage("x" * (1 << 20), message_finished=False)
 
     sent = 0
-    while not client.site.connection.closed:
-        client.say(part)
+    while not client.server.connection.closed:
+        client.send(part)
         sent += 1 << 20
 
     assert sent <= Limits().http1_body_bytes_max + (1 << 20)
-    (close,) = client.told()
+    (close,) = client.read_events()
     assert isinstance(close, CloseConnection)
     assert close.code == 1009
 
 
-def test_a_stream_nobody_reads_is_not_writable_until_somebody_does() -> None:
+def test_a_stream_is_not_writable_until_the_client_reads() -> None:
     client = Client()
-    client.say(TextMessage(CREATE))
-    (stream,) = client.site.streams
+    client.send(TextMessage(CREATE))
+    (stream,) = client.server.streams
     event = pb.WatchResponse(cancel_reason="x" * 10_000).SerializeToString()
 
     sent = 0
@@ -106,20 +106,20 @@ def test_a_stream_nobody_reads_is_not_writable_until_somebody_does() -> None:
         sent += 1
 
     assert sent == Limits().stream_queue_bytes // 10_000 + 1
-    assert len(client.told()) == sent
-    assert stream.told[-1] == "room"
+    assert len(client.read_events()) == sent
+    assert stream.received[-1] == "drained"
 
 
 def test_a_long_answer_is_one_message() -> None:
     client = Client("/v3/kv/range")
-    client.say(TextMessage('{"key":"YQ=="}'))
+    client.send(TextMessage('{"key":"YQ=="}'))
     answer = pb.RangeResponse(kvs=[{"key": b"%d" % number} for number in range(10_000)])
 
-    client.site.calls[0][0].reply(answer.SerializeToString())
-    text, events = "", client.told()
-    while client.site.later:
-        client.site.turn()
-        events += client.told()
+    client.server.calls[0][0].reply(answer.SerializeToString())
+    text, events = "", client.read_events()
+    while client.server.later:
+        client.server.run_deferred()
+        events += client.read_events()
 
     *parts, close = events
     text = "".join(part.data for part in parts if isinstance(part, TextMessage))
@@ -131,16 +131,16 @@ def test_a_long_answer_is_one_message() -> None:
 def test_a_broken_frame_ends_the_connection() -> None:
     client = Client()
 
-    client.site.connection.receive(b"\xff" * 100)
+    client.server.connection.receive(b"\xff" * 100)
 
-    (close,) = client.told()
+    (close,) = client.read_events()
     assert isinstance(close, CloseConnection)
     assert close.code == 1002
 
 
 @pytest.mark.parametrize("lacks", ["Sec-WebSocket-Version: 13", "Sec-WebSocket-Key"])
-def test_an_offer_that_is_none_is_refused(lacks: str) -> None:
-    site = Site()
+def test_an_invalid_handshake_is_rejected(lacks: str) -> None:
+    server = FakeJsonServer()
     lines = [
         "GET /v3/watch HTTP/1.1",
         "Host: x",
@@ -151,28 +151,28 @@ def test_an_offer_that_is_none_is_refused(lacks: str) -> None:
     ]
     offer = [line for line in lines if not line.startswith(lacks)]
 
-    site.connection.receive("\r\n".join([*offer, "", ""]).encode())
+    server.connection.receive("\r\n".join([*offer, "", ""]).encode())
 
-    assert site.connection.data_to_send().startswith(b"HTTP/1.1 400 Bad Request")
-    assert site.connection.closed
+    assert server.connection.data_to_send().startswith(b"HTTP/1.1 400 Bad Request")
+    assert server.connection.closed
 
 
-def test_elsewhere_the_offer_is_ignored() -> None:
-    site = Site()
+def test_an_upgrade_on_another_path_is_ignored() -> None:
+    server = FakeJsonServer()
     offer = b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
 
-    site.connection.receive(offer)
+    server.connection.receive(offer)
 
-    assert site.connection.data_to_send().startswith(b"HTTP/1.1 404 ")
+    assert server.connection.data_to_send().startswith(b"HTTP/1.1 404 ")
 
 
 @pytest.mark.parametrize(
     "cookies", ["flag; token=t", 'a={"b": 1}; token="t"; token=u', "path=/;token=t", "=; token=t"]
 )
 def test_odd_cookies_do_not_hide_the_token(cookies: str) -> None:
-    site = Site()
+    server = FakeJsonServer()
     offer = Request(host="x", target="/v3/watch", extra_headers=[(b"cookie", cookies.encode())])
 
-    site.connection.receive(WSConnection(ConnectionType.CLIENT).send(offer))
+    server.connection.receive(WSConnection(ConnectionType.CLIENT).send(offer))
 
-    assert site.seen == [{b"authorization": b"Bearer t"}]
+    assert server.seen == [{b"authorization": b"Bearer t"}]

@@ -1,4 +1,4 @@
-"""Parameters of /v2/keys; what is refused, and in which order, was seen on etcd 3.4."""
+"""Parameters of /v2/keys. The errors and their order were observed on etcd 3.4."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def read(query: str = "", body: bytes = b"", method: str = "PUT", **more: Any) -
     return read_parameters(request)  # type: ignore[arg-type]
 
 
-def test_the_body_comes_before_the_query_and_the_first_counts() -> None:
+def test_the_body_takes_precedence_and_the_first_value_wins() -> None:
     found = read("value=3&dir=1&ttl=", b"value=1+%2b%ff&value=2")
 
     assert found == Parameters(value=b"1 +\xff", is_dir=True)
@@ -29,7 +29,7 @@ def test_the_body_comes_before_the_query_and_the_first_counts() -> None:
     ("method", "headers"),
     [("GET", {}), ("DELETE", {}), ("PUT", {"content-type": "application/json"})],
 )
-def test_a_body_that_is_no_form_is_ignored(method: str, headers: dict[str, str]) -> None:
+def test_a_body_that_is_not_a_form_is_ignored(method: str, headers: dict[str, str]) -> None:
     assert read("", b"value=1&ttl=x", method, **headers) == Parameters()
 
 
@@ -49,20 +49,20 @@ def test_a_body_that_is_no_form_is_ignored(method: str, headers: dict[str, str])
         ("refresh=true", 212, "No TTL value set"),
     ],
 )
-def test_the_first_fault_is_told(query: str, code: int, cause: str) -> None:
+def test_the_first_error_is_reported(query: str, code: int, cause: str) -> None:
     with pytest.raises(V2Error) as caught:
         read(query)
 
     assert (caught.value.code, caught.value.cause.decode()) == (code, cause)
 
 
-def test_numbers_may_have_zeros_before_them() -> None:
+def test_numbers_may_have_leading_zeros() -> None:
     assert read("ttl=" + "0" * 100 + "7&prevIndex=18446744073709551615") == Parameters(
         ttl=7, prev_index=2**64 - 1
     )
 
 
-def test_a_form_is_read_or_refused_in_no_time() -> None:
+def test_huge_forms_are_rejected_quickly() -> None:
     many, long = b"value=1" + b"&" * 10_000, b"ttl=" + b"0" * (4 << 20) + b"x"
     began = time.process_time()
 
@@ -71,5 +71,5 @@ def test_a_form_is_read_or_refused_in_no_time() -> None:
     with pytest.raises(V2Error, match="202 "):
         read(body=long)
 
-    assert time.process_time() - began < 1.0  # either took seconds, for which a gateway stood still
+    assert time.process_time() - began < 1.0  # each used to block the gateway for seconds
     assert read(body=many[:-1]) == Parameters(value=b"1")

@@ -1,4 +1,4 @@
-"""What /v2/keys does not ask of a member, and of a cluster that could not carry it out."""
+"""/v2/keys: when writes are rejected or delayed, and how reads are batched."""
 
 from __future__ import annotations
 
@@ -35,17 +35,17 @@ class Post:
 def posted(
     release: int = 0, *, index: int = FIRST_INDEX, unguarded: bool = False, **status: Any
 ) -> tuple[Backend, Post]:
-    """Return what became of a POST in a cluster known to be of a release."""
+    """Send a POST to a cluster that has recorded `release`; return the backend and request."""
     tree = SimpleNamespace(index=lambda: index)
     view = SimpleNamespace(release=lambda: release, v2=lambda: tree)
     backend, post = Backend(view, SimpleNamespace(**READY | status)), Post()
-    nobody: Any = None
-    service = KeysService(backend, nobody, nobody, 1, nobody, unguarded=unguarded)  # type: ignore[arg-type]
+    unused: Any = None
+    service = KeysService(backend, unused, unused, 1, unused, unguarded=unguarded)  # type: ignore[arg-type]
     service.handle(post, b"/a")  # type: ignore[arg-type]
     return backend, post
 
 
-def test_a_change_goes_to_the_log() -> None:
+def test_a_write_is_proposed() -> None:
     backend, post = posted()
 
     assert [op for op, *_ in backend.proposed] == [Op.V2]
@@ -60,7 +60,7 @@ def test_a_change_goes_to_the_log() -> None:
         ({"asks_for_users": True}, 401, b"Insufficient credentials"),
     ],
 )
-def test_what_can_t_be_done_is_refused_before(
+def test_an_impossible_write_is_rejected_before_it_is_proposed(
     status: dict[str, Any], code: int, text: bytes
 ) -> None:
     backend, post = posted(**status)
@@ -70,7 +70,7 @@ def test_what_can_t_be_done_is_refused_before(
     assert text in post.answers[0].body
 
 
-def test_who_serves_everybody_asks_no_user() -> None:
+def test_unguarded_writes_are_proposed_while_auth_is_enabled() -> None:
     backend, _ = posted(unguarded=True, asks_for_users=True)
 
     assert len(backend.proposed) == 1
@@ -88,23 +88,21 @@ def test_a_value_too_large_for_an_event_is_refused(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize(("release", "proposed"), [(1, 0), (2, 1)])
-def test_while_a_member_is_silent_what_the_cluster_agreed_on_decides(
-    release: int, proposed: int
-) -> None:
+def test_the_recorded_release_decides_while_a_member_is_silent(release: int, proposed: int) -> None:
     backend, post = posted(release, lowest_release=0)
     backend.serve()
 
     assert (len(backend.proposed), len(post.answers)) == (proposed, 1 - proposed)
 
 
-def test_a_silent_member_holds_up_nothing_once_there_was_a_change() -> None:
+def test_a_silent_member_delays_nothing_after_the_first_v2_write() -> None:
     backend, _ = posted(index=FIRST_INDEX + 1, lowest_release=0)
     backend.serve()
 
     assert len(backend.proposed) == 1
 
 
-def test_a_change_waits_for_members_that_nobody_has_heard_of_yet() -> None:
+def test_a_write_waits_for_members_that_have_not_started_yet() -> None:
     backend, post = posted(lowest_release=0)
     backend.serve()
     assert (backend.proposed, post.answers) == ([], [])
@@ -115,7 +113,7 @@ def test_a_change_waits_for_members_that_nobody_has_heard_of_yet() -> None:
     assert [op for op, *_ in backend.proposed] == [Op.V2]
 
 
-def test_a_change_is_refused_once_an_older_member_was_heard() -> None:
+def test_a_waiting_write_is_rejected_once_an_older_member_appears() -> None:
     backend, post = posted(lowest_release=0)
     backend.serve()
 
@@ -127,7 +125,7 @@ def test_a_change_is_refused_once_an_older_member_was_heard() -> None:
 
 
 class LargeFiles:
-    """A directory `/d` of 300 files of a megabyte; counts those that were read."""
+    """A directory `/d` with 300 keys of a megabyte each. Counts how many were read."""
 
     value = b"v" * 1_000_000
 
@@ -148,21 +146,21 @@ class LargeFiles:
         return [self.node(name) for name in names]
 
 
-def test_gets_of_one_turn_are_answered_as_each_alone(tmp_path: Path) -> None:
+def test_batched_gets_return_the_same_as_single_gets(tmp_path: Path) -> None:
     tree = TreeDriver("sqlite", tmp_path)
     for name in ("a", "b"):
         tree.set(f"/d/{name}", value=name)
     tree.set("/d/large", value=b"v" * (LOOK_UP_BYTES + 1))
     paths = [b"/d/a", b"/d/none", b"/d", b"/d/large", b"/d/b", b"/d/a", b"/none/a", b""]
 
-    def bodies(*turns: list[bytes]) -> list[bytes]:
+    def bodies(*batches: list[bytes]) -> list[bytes]:
         backend = Backend(None, SimpleNamespace(asks_for_users=False, committed_index=9, term=1))
-        nobody: Any = None
-        service = KeysService(backend, nobody, nobody, 1, lambda *_: None, unguarded=False)  # type: ignore[arg-type]
+        unused: Any = None
+        service = KeysService(backend, unused, unused, 1, lambda *_: None, unguarded=False)  # type: ignore[arg-type]
         gets = []
-        for turn in turns:
+        for batch_paths in batches:
             with tree.driver.reader.view() as backend.view:  # type: ignore[attr-defined]
-                for path in turn:
+                for path in batch_paths:
                     get = Post()
                     get.method = "GET"  # type: ignore[misc]
                     gets.append(get)
@@ -176,8 +174,8 @@ def test_gets_of_one_turn_are_answered_as_each_alone(tmp_path: Path) -> None:
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(("path", "listed"), [(b"/d/007", 0), (b"/d", 1)])
-def test_a_directory_of_large_files_is_no_answer_for_one_turn(path: bytes, listed: int) -> None:
-    """140 of them took 6 s, for which the gateway stood still."""
+def test_a_directory_of_large_values_is_listed_incrementally(path: bytes, listed: int) -> None:
+    """Listing 140 such keys at once used to block the gateway for 6 s."""
     reads = LargeFiles()
     view = SimpleNamespace(v2=lambda: reads, applied_index=9)
     backend, get = Backend(view, SimpleNamespace(asks_for_users=False)), Post()
@@ -185,8 +183,8 @@ def test_a_directory_of_large_files_is_no_answer_for_one_turn(path: bytes, liste
     get.method = "GET"  # type: ignore[misc]
     writes: list[Any] = []
     listings: Any = SimpleNamespace(start=lambda request, floor, write, *done: writes.append(write))
-    nobody: Any = None
-    service = KeysService(backend, nobody, listings, 1, lambda *_: None, unguarded=False)  # type: ignore[arg-type]
+    unused: Any = None
+    service = KeysService(backend, unused, listings, 1, lambda *_: None, unguarded=False)  # type: ignore[arg-type]
 
     service.handle(get, path)  # type: ignore[arg-type]
     backend.serve()

@@ -1,4 +1,4 @@
-"""Who asks for the members of a cluster that was just founded hears where they serve."""
+"""/v2/members and /v2/machines: waiting for client URLs, and rejecting bad bodies."""
 
 from __future__ import annotations
 
@@ -14,31 +14,31 @@ from trouped.net.http.http1 import Request, Response
 
 
 class Get(Request):
-    """A request that keeps its answer."""
+    """A request that records its response."""
 
-    said: Response | None = None
+    sent: Response | None = None
 
     def __init__(self) -> None:
         super().__init__(cast("Any", None), "GET", b"/v2/machines", {})
 
     def reply(self, response: Response) -> None:
-        self.said = response
+        self.sent = response
 
 
-def test_machines_are_told_once_one_has_said_where_it_serves() -> None:
+def test_machines_waits_until_a_member_has_published_client_urls() -> None:
     members = [Member(1), Member(2)]
     backend = Backend(SimpleNamespace(members=lambda: members))
     get = Get()
     MembersService(cast("Any", backend), 1).machines(get)
     backend.serve()
-    assert get.said is None
+    assert get.sent is None
 
     members[1] = Member(2, client_urls=("http://a:1",))
     backend.later_calls.pop()()
     backend.serve()
 
-    assert get.said is not None
-    assert get.said.body == b"http://a:1"
+    assert get.sent is not None
+    assert get.sent.body == b"http://a:1"
 
 
 @pytest.mark.parametrize(
@@ -51,13 +51,15 @@ def test_machines_are_told_once_one_has_said_where_it_serves() -> None:
         (b"[\xed\xa0\x80]", "invalid character 'í' looking for beginning of value".encode()),
     ],
 )
-def test_a_body_that_could_end_or_hold_up_a_gateway_is_refused(body: bytes, message: bytes) -> None:
+def test_a_body_that_could_crash_or_block_a_gateway_is_rejected(
+    body: bytes, message: bytes
+) -> None:
     get = Get()
     get.method, get.headers = "POST", {"content-type": "application/json"}
     get.body = b'{"peerURLs":%b}' % body
 
     MembersService(cast("Any", Backend()), 1).add(get)
 
-    assert get.said is not None
-    assert get.said.status == 400
-    assert message in get.said.body
+    assert get.sent is not None
+    assert get.sent.status == 400
+    assert message in get.sent.body

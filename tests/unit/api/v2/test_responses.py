@@ -1,4 +1,4 @@
-"""Answers of the v2 API to the byte."""
+"""The exact bytes of v2 API responses."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from trouped.kv.v2.text import event_text, quoted
 )
 def test_bytes_are_written_as_go_writes_strings(text: bytes, shown: str) -> None:
     assert quoted(text) == shown
-    assert quoted(text * 1000) == f'"{shown[1:-1] * 1000}"'  # long ones go another way
+    assert quoted(text * 1000) == f'"{shown[1:-1] * 1000}"'  # long values take another code path
 
 
-def test_a_long_value_of_html_is_quoted_at_once() -> None:
+def test_a_long_value_of_html_is_quoted_quickly() -> None:
     began = time.process_time()
 
     text = quoted(b"<" * 1_000_000)
 
     assert len(text) == 6_000_002
-    assert time.process_time() - began < 1.0  # it took 2.5 s, for which a gateway stood still
+    assert time.process_time() - began < 1.0  # used to block the gateway for 2.5 s
 
 
 @pytest.mark.parametrize(

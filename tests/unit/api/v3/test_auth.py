@@ -1,4 +1,4 @@
-"""The Auth service: what it answers itself, and what it puts into the log."""
+"""The Auth service: which requests it answers directly, and what it proposes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from trouped.kv.errors import (
 
 
 class Passwords:
-    """Hashes by writing backwards, at once."""
+    """A synchronous fake hasher whose hash is the reversed password."""
 
     def hash(self, password: str, done: Any, asker: Any) -> None:
         done(password[::-1].encode())
@@ -37,16 +37,16 @@ class Passwords:
         done(password[::-1].encode() == hashed)
 
 
-class Asked:
-    """A service whose database is `view`."""
+class Harness:
+    """An AuthService with a fake backend and one caller."""
 
-    def __init__(self, *, auth: int | None = None, able: bool = True, **rows: bytes) -> None:
+    def __init__(self, *, auth: int | None = None, supported: bool = True, **rows: bytes) -> None:
         view = SimpleNamespace(
             revision=7,
             auth=auth,
             applied_index=9,
             auth_rows=lambda prefix: dict(rows),
-            release=lambda: able,
+            release=lambda: supported,
         )
         self.backend = Backend(view=view)
         self.backend.guard.look(view)
@@ -54,7 +54,7 @@ class Asked:
         self.caller = Caller()
 
     def ask(self, method: str, request: Any = None) -> Any:
-        """Call a method; return what it answered, if it did."""
+        """Call a method, and return its response or None if there is none yet."""
         path = b"/etcdserverpb.Auth/" + method.encode()
         handler: Any = self.service.methods()[path].message
         handler(self.caller, b"" if request is None else request.SerializeToString())
@@ -62,96 +62,96 @@ class Asked:
         return self.caller.outcomes[-1] if self.caller.outcomes else None
 
 
-def test_nobody_gets_a_token_while_it_is_off() -> None:
-    assert Asked().ask("Authenticate") == (AUTH_NOT_ENABLED.code, AUTH_NOT_ENABLED.text)
+def test_authenticate_fails_while_auth_is_disabled() -> None:
+    assert Harness().ask("Authenticate") == (AUTH_NOT_ENABLED.code, AUTH_NOT_ENABLED.text)
 
 
 def test_the_status_is_off_at_the_first_revision() -> None:
-    response = pb.AuthStatusResponse.FromString(Asked().ask("AuthStatus"))
+    response = pb.AuthStatusResponse.FromString(Harness().ask("AuthStatus"))
 
     assert (response.enabled, response.authRevision, response.header.revision) == (False, 1, 7)
 
 
-def test_to_disable_what_never_was_on_changes_nothing() -> None:
-    asked = Asked(able=False)
+def test_disabling_auth_that_was_never_enabled_proposes_nothing() -> None:
+    harness = Harness(supported=False)
 
-    assert pb.AuthDisableResponse.FromString(asked.ask("AuthDisable")).header.revision == 7
-    assert asked.backend.proposed == []
+    assert pb.AuthDisableResponse.FromString(harness.ask("AuthDisable")).header.revision == 7
+    assert harness.backend.proposed == []
 
 
 @pytest.mark.parametrize("method", ["Authenticate", "AuthStatus", "AuthDisable", "UserList"])
-def test_every_answer_needs_a_quorum(method: str) -> None:
-    asked = Asked()
-    asked.ask(method)
+def test_reads_are_linearizable(method: str) -> None:
+    harness = Harness()
+    harness.ask(method)
 
-    assert [serializable for _, _, serializable in asked.backend.reads] == [False]
+    assert [serializable for _, _, serializable in harness.backend.reads] == [False]
 
 
 def test_a_change_waits_for_a_new_cluster_to_record_its_release() -> None:
-    asked = Asked(able=False)
-    assert asked.ask("RoleAdd", pb.AuthRoleAddRequest(name="r")) is None
-    assert asked.backend.proposed == []
+    harness = Harness(supported=False)
+    assert harness.ask("RoleAdd", pb.AuthRoleAddRequest(name="r")) is None
+    assert harness.backend.proposed == []
 
-    asked.backend.reads.clear()
-    asked.backend.view.release = lambda: 2
-    asked.backend.later_calls.pop()()
-    asked.backend.serve()
+    harness.backend.reads.clear()
+    harness.backend.view.release = lambda: 2
+    harness.backend.later_calls.pop()()
+    harness.backend.serve()
 
-    assert [op for op, _, _ in asked.backend.proposed] == [Op.AUTH]
+    assert [op for op, _, _ in harness.backend.proposed] == [Op.AUTH]
 
 
 def test_a_change_is_refused_if_a_member_stays_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trouped.api.v3.auth.AGREEMENT_SECONDS", 0.0)
 
-    answer = Asked(able=False).ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
+    answer = Harness(supported=False).ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
 
     assert answer == (Code.FAILED_PRECONDITION, OLD_MEMBERS)
 
 
-def test_a_change_is_refused_at_once_beside_a_member_without_users() -> None:
-    asked = Asked()
-    asked.backend.member_status.lowest_release = FIRST_RELEASE
+def test_a_change_is_refused_at_once_if_a_member_runs_the_first_release() -> None:
+    harness = Harness()
+    harness.backend.member_status.lowest_release = FIRST_RELEASE
 
-    answer = asked.ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
+    answer = harness.ask("RoleAdd", pb.AuthRoleAddRequest(name="r"))
 
     assert answer == (Code.FAILED_PRECONDITION, OLD_MEMBERS)
 
 
-def test_the_log_has_no_password() -> None:
-    asked = Asked()
+def test_only_a_passwords_hash_is_proposed() -> None:
+    harness = Harness()
 
-    asked.ask("UserAdd", pb.AuthUserAddRequest(name="u", password="secret"))
+    harness.ask("UserAdd", pb.AuthUserAddRequest(name="u", password="secret"))
 
-    ((op, data, _),) = asked.backend.proposed
+    ((op, data, _),) = harness.backend.proposed
     assert (op, data[0]) == (Op.AUTH, AuthOp.USER_ADD)
     request = pb.AuthUserAddRequest.FromString(data[1:])
     assert (request.password, base64.b64decode(request.hashedPassword)) == ("", b"terces")
 
 
-def test_the_log_has_no_password_of_a_user_who_is_to_have_none_either() -> None:
-    asked = Asked()
+def test_a_no_password_user_is_proposed_without_its_password() -> None:
+    harness = Harness()
     options = UserAddOptions(no_password=True)
 
-    asked.ask("UserAdd", pb.AuthUserAddRequest(name="u", password="secret", options=options))
+    harness.ask("UserAdd", pb.AuthUserAddRequest(name="u", password="secret", options=options))
 
-    ((_, data, _),) = asked.backend.proposed
+    ((_, data, _),) = harness.backend.proposed
     assert pb.AuthUserAddRequest.FromString(data[1:]) == pb.AuthUserAddRequest(
         name="u", options=options
     )
 
 
-def test_a_password_too_long_for_bcrypt_is_refused_whoever_brings_it() -> None:
-    answer = Asked(auth=3).ask("UserAdd", pb.AuthUserAddRequest(name="u", password="x" * 73))
+def test_a_password_too_long_for_bcrypt_is_rejected_before_the_permission_check() -> None:
+    answer = Harness(auth=3).ask("UserAdd", pb.AuthUserAddRequest(name="u", password="x" * 73))
 
     assert answer == (Code.UNKNOWN, "bcrypt: password length exceeds 72 bytes")
 
 
-def test_the_status_is_told_to_nobody_but_not_to_who_has_a_wrong_token() -> None:
-    nobody, stranger = Asked(auth=3), Asked(auth=3)
-    stranger.caller.identity = Identity("none")
+def test_auth_status_needs_no_token_but_rejects_an_invalid_one() -> None:
+    anonymous, bad_token = Harness(auth=3), Harness(auth=3)
+    bad_token.caller.identity = Identity("none")
 
-    assert pb.AuthStatusResponse.FromString(nobody.ask("AuthStatus")).enabled
-    assert stranger.ask("AuthStatus") == (INVALID_AUTH_TOKEN.code, INVALID_AUTH_TOKEN.text)
+    assert pb.AuthStatusResponse.FromString(anonymous.ask("AuthStatus")).enabled
+    assert bad_token.ask("AuthStatus") == (INVALID_AUTH_TOKEN.code, INVALID_AUTH_TOKEN.text)
 
 
 USERS = {
@@ -168,24 +168,26 @@ USERS = {
         ("cert", "secret", NO_PASSWORD_USER),
     ],
 )
-def test_who_gets_no_token(name: str, password: str, status: Any) -> None:
-    asked = Asked(auth=9, **USERS)
+def test_bad_credentials_get_no_token(name: str, password: str, status: Any) -> None:
+    harness = Harness(auth=9, **USERS)
 
-    answer = asked.ask("Authenticate", pb.AuthenticateRequest(name=name, password=password))
+    answer = harness.ask("Authenticate", pb.AuthenticateRequest(name=name, password=password))
 
     assert answer == (status.code, status.text)
-    assert asked.backend.proposed == []
+    assert harness.backend.proposed == []
 
 
-def test_a_token_is_known_to_the_log_by_its_digest_alone() -> None:
-    asked = Asked(auth=9, **USERS)
-    asked.backend.guard.tokens.ages.wall_clock = lambda: 1000.5  # type: ignore[attr-defined]
+def test_only_a_tokens_digest_is_proposed() -> None:
+    harness = Harness(auth=9, **USERS)
+    harness.backend.guard.tokens.ages.wall_clock = lambda: 1000.5  # type: ignore[attr-defined]
 
-    assert asked.ask("Authenticate", pb.AuthenticateRequest(name="anna", password="secret")) is None
-    ((_, data, answer),) = asked.backend.proposed
+    assert (
+        harness.ask("Authenticate", pb.AuthenticateRequest(name="anna", password="secret")) is None
+    )
+    ((_, data, answer),) = harness.backend.proposed
     answer.answered(7, b"12")
 
-    token = pb.AuthenticateResponse.FromString(asked.caller.outcomes[0]).token
+    token = pb.AuthenticateResponse.FromString(harness.caller.outcomes[0]).token
     letters, _, index = token.partition(".")
     assert index == "12"
     assert len(letters) == 16
@@ -193,13 +195,13 @@ def test_a_token_is_known_to_the_log_by_its_digest_alone() -> None:
     assert letters.encode() not in data
 
 
-def test_a_password_checked_too_early_is_checked_again() -> None:
-    asked = Asked(auth=9, **USERS)
-    asked.ask("Authenticate", pb.AuthenticateRequest(name="anna", password="secret"))
-    asked.backend.reads.clear()
+def test_a_password_is_checked_again_if_users_changed() -> None:
+    harness = Harness(auth=9, **USERS)
+    harness.ask("Authenticate", pb.AuthenticateRequest(name="anna", password="secret"))
+    harness.backend.reads.clear()
 
-    asked.backend.proposed[0][2].fail(PASSWORD_CHECKED_EARLY)
-    asked.backend.serve()
+    harness.backend.proposed[0][2].fail(PASSWORD_CHECKED_EARLY)
+    harness.backend.serve()
 
-    assert len(asked.backend.proposed) == 2
-    assert asked.caller.outcomes == []
+    assert len(harness.backend.proposed) == 2
+    assert harness.caller.outcomes == []

@@ -1,4 +1,4 @@
-"""What the Cluster service refuses before anybody is asked."""
+"""Requests that the Cluster service rejects before it proposes anything."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ from trouped.etcdpb.rpc_pb2 import MemberAddRequest, MemberUpdateRequest
 from trouped.kv.errors import MEMBER_BAD_URLS
 
 
-@pytest.mark.parametrize(("count", "taken"), [(0, False), (1000, True), (1001, False)])
-def test_a_member_has_urls_but_no_more_than_can_be_read_at_once(count: int, taken: bool) -> None:
+@pytest.mark.parametrize(("count", "accepted"), [(0, False), (1000, True), (1001, False)])
+def test_member_add_needs_between_one_and_a_thousand_urls(count: int, accepted: bool) -> None:
     backend, call = Backend(), Caller()
     request = MemberAddRequest(peerURLs=[f"http://a:{port}" for port in range(count)])
 
     service = ClusterService(cast("Any", backend))
     service.member_add(cast("Any", call), request.SerializeToString())
 
-    refused = [] if taken else [(MEMBER_BAD_URLS.code, MEMBER_BAD_URLS.text)]
-    assert (len(backend.changes), call.outcomes) == (int(taken), refused)
+    refused = [] if accepted else [(MEMBER_BAD_URLS.code, MEMBER_BAD_URLS.text)]
+    assert (len(backend.changes), call.outcomes) == (int(accepted), refused)
 
 
-@pytest.mark.parametrize(("count", "taken"), [(1000, True), (1001, False)])
-def test_member_update_has_the_same_limit_on_urls(count: int, taken: bool) -> None:
+@pytest.mark.parametrize(("count", "accepted"), [(1000, True), (1001, False)])
+def test_member_update_has_the_same_limit_on_urls(count: int, accepted: bool) -> None:
     backend, call = Backend(), Caller()
     request = MemberUpdateRequest(ID=1, peerURLs=["x"] * count)
 
     service = ClusterService(cast("Any", backend))
     service.member_update(cast("Any", call), request.SerializeToString())
 
-    refused = [] if taken else [(MEMBER_BAD_URLS.code, MEMBER_BAD_URLS.text)]
-    assert (len(backend.changes), call.outcomes) == (int(taken), refused)
+    refused = [] if accepted else [(MEMBER_BAD_URLS.code, MEMBER_BAD_URLS.text)]
+    assert (len(backend.changes), call.outcomes) == (int(accepted), refused)

@@ -1,4 +1,4 @@
-"""Recipes step by step: what a caller that goes away, a refusal or a compaction makes of them."""
+"""Recipes step by step: how they handle a disconnect, a failed step and a compaction."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from trouped.kv.errors import LEASE_NOT_FOUND, PERMISSION_DENIED, EtcdError, Sta
 
 
 class Caller:
-    """A call; `leave` is the client going away."""
+    """A fake call. `leave` simulates the client disconnecting."""
 
     def __init__(self) -> None:
         self.closed = False
@@ -63,8 +63,8 @@ class Caller:
         self.on_close()
 
 
-class Kitchen:
-    """A backend that keeps what it is asked until the test answers."""
+class FakeBackend:
+    """A fake backend that holds each request until the test answers it."""
 
     def __init__(self) -> None:
         self.header = HeaderWriter(1, 2)
@@ -85,7 +85,7 @@ class Kitchen:
         assert not serializable
         self.reads.append((call, request))
 
-    def cook(self, recipe: Recipe) -> None:
+    def run_recipe(self, recipe: Recipe) -> None:
         parts: tuple[Any, Any, Any] = (self, self.bench.hub, self.caller)
         RecipeRunner(*parts, recipe)
 
@@ -102,21 +102,21 @@ class Kitchen:
 
 
 @pytest.fixture
-def kitchen() -> Kitchen:
-    return Kitchen()
+def fake() -> FakeBackend:
+    return FakeBackend()
 
 
-def lock(kitchen: Kitchen, lease: int = 7) -> None:
+def lock(fake: FakeBackend, lease: int = 7) -> None:
     """Ask for the lock `l`."""
-    hub: Any = kitchen.bench.hub
-    backend: Any = kitchen
-    call: Any = kitchen.caller
+    hub: Any = fake.bench.hub
+    backend: Any = fake
+    call: Any = fake.caller
     LockService(backend, hub).lock(
         call, lpb.LockRequest(name=b"l", lease=lease).SerializeToString()
     )
 
 
-def taken(*, ours: bool, first: int) -> pb.TxnResponse:
+def lock_txn_result(*, ours: bool, first: int) -> pb.TxnResponse:
     """Return the result of a lock's first step: the queue's first key was created at `first`."""
     response = pb.TxnResponse(succeeded=ours)
     response.responses.add()
@@ -129,166 +129,166 @@ def deleted_key(written: tuple[int, bytes]) -> bytes:
     return pb.DeleteRangeRequest.FromString(written[1]).key
 
 
-def test_steps_are_carried_out_one_after_the_other(kitchen: Kitchen) -> None:
-    came: list[Any] = []
+def test_steps_are_executed_in_order(fake: FakeBackend) -> None:
+    results: list[Any] = []
 
     def recipe() -> Recipe:
-        came.append((yield Write(Op.PUT, b"x")))
-        came.append((yield pb.RangeRequest(key=b"a")).header.revision)
-        came.append((yield Wait(b"k", b"", 0, lambda event: event.kv.value == b"2")).kv.value)
+        results.append((yield Write(Op.PUT, b"x")))
+        results.append((yield pb.RangeRequest(key=b"a")).header.revision)
+        results.append((yield Wait(b"k", b"", 0, lambda event: event.kv.value == b"2")).kv.value)
 
-    kitchen.cook(recipe())
-    kitchen.answer_write(5)
-    kitchen.answer_read(6)
-    kitchen.bench.write(k=b"1")
-    kitchen.bench.write(k=b"2")
+    fake.run_recipe(recipe())
+    fake.answer_write(5)
+    fake.answer_read(6)
+    fake.bench.write(k=b"1")
+    fake.bench.write(k=b"2")
 
-    assert came == [(5, b""), 6, b"2"]
-    assert len(kitchen.bench.hub) == 0
-
-
-def test_a_refusal_is_the_caller_s_answer_with_its_text_alone(kitchen: Kitchen) -> None:
-    kitchen.refuse = LEASE_NOT_FOUND
-    lock(kitchen)
-
-    assert kitchen.caller.outcomes == [(2, "etcdserver: requested lease not found")]
+    assert results == [(5, b""), 6, b"2"]
+    assert len(fake.bench.hub) == 0
 
 
-def test_a_recipe_may_go_on_after_a_refusal(kitchen: Kitchen) -> None:
+def test_a_failed_step_ends_the_call_with_unknown_and_its_text(fake: FakeBackend) -> None:
+    fake.refuse = LEASE_NOT_FOUND
+    lock(fake)
+
+    assert fake.caller.outcomes == [(2, "etcdserver: requested lease not found")]
+
+
+def test_a_recipe_may_continue_after_a_failed_step(fake: FakeBackend) -> None:
     def recipe() -> Recipe:
         try:
             yield Write(Op.PUT, b"x")
         except EtcdError:
-            kitchen.refuse = None
+            fake.refuse = None
             yield Write(Op.PUT, b"y")
 
-    kitchen.refuse = LEASE_NOT_FOUND
-    kitchen.cook(recipe())
+    fake.refuse = LEASE_NOT_FOUND
+    fake.run_recipe(recipe())
 
-    assert kitchen.writes[0][1] == b"y"
-    assert kitchen.caller.outcomes == []
-
-
-def test_who_leaves_while_waiting_is_tidied_up_after(kitchen: Kitchen) -> None:
-    lock(kitchen)
-    kitchen.answer_write(9, taken(ours=True, first=3))
-    kitchen.answer_read(9, KeyValue(key=b"l/1", create_revision=3))
-    assert len(kitchen.bench.hub) == 1
-
-    kitchen.caller.leave()
-
-    assert len(kitchen.bench.hub) == 0
-    assert deleted_key(kitchen.answer_write(10)) == b"l/7"
+    assert fake.writes[0][1] == b"y"
+    assert fake.caller.outcomes == []
 
 
-def test_who_leaves_while_its_key_is_written_is_tidied_up_after(kitchen: Kitchen) -> None:
-    lock(kitchen)
+def test_a_disconnect_while_waiting_deletes_the_lock_key(fake: FakeBackend) -> None:
+    lock(fake)
+    fake.answer_write(9, lock_txn_result(ours=True, first=3))
+    fake.answer_read(9, KeyValue(key=b"l/1", create_revision=3))
+    assert len(fake.bench.hub) == 1
 
-    kitchen.caller.leave()
-    early = len(kitchen.writes)
-    kitchen.answer_write(9, taken(ours=True, first=3))
+    fake.caller.leave()
+
+    assert len(fake.bench.hub) == 0
+    assert deleted_key(fake.answer_write(10)) == b"l/7"
+
+
+def test_a_disconnect_during_the_write_deletes_the_lock_key(fake: FakeBackend) -> None:
+    lock(fake)
+
+    fake.caller.leave()
+    early = len(fake.writes)
+    fake.answer_write(9, lock_txn_result(ours=True, first=3))
 
     assert early == 1
-    assert not kitchen.reads
-    assert deleted_key(kitchen.answer_write(10)) == b"l/7"
+    assert not fake.reads
+    assert deleted_key(fake.answer_write(10)) == b"l/7"
 
 
-def test_a_lock_that_nobody_waits_for_any_more_is_let_go(kitchen: Kitchen) -> None:
-    lock(kitchen)
+def test_a_lock_acquired_after_a_disconnect_is_released(fake: FakeBackend) -> None:
+    lock(fake)
 
-    kitchen.caller.leave()
-    kitchen.answer_write(9, taken(ours=True, first=9))
+    fake.caller.leave()
+    fake.answer_write(9, lock_txn_result(ours=True, first=9))
 
-    assert deleted_key(kitchen.answer_write(10)) == b"l/7"
+    assert deleted_key(fake.answer_write(10)) == b"l/7"
 
 
-def test_a_read_that_nobody_waits_for_is_dropped(kitchen: Kitchen) -> None:
+def test_a_read_is_dropped_after_a_disconnect(fake: FakeBackend) -> None:
     ended: list[str] = []
 
     def recipe() -> Recipe:
         try:
             yield pb.RangeRequest(key=b"a")
         except CallEndedError:
-            ended.append("told")
+            ended.append("raised")
             raise
 
-    kitchen.cook(recipe())
-    kitchen.caller.leave()
-    kitchen.answer_read(6)
+    fake.run_recipe(recipe())
+    fake.caller.leave()
+    fake.answer_read(6)
 
-    assert ended == ["told"]
-    assert kitchen.caller.outcomes == []
+    assert ended == ["raised"]
+    assert fake.caller.outcomes == []
 
 
-def test_a_compaction_during_a_wait_makes_the_queue_be_read_again(kitchen: Kitchen) -> None:
+def test_a_compaction_during_a_wait_makes_the_queue_be_read_again(fake: FakeBackend) -> None:
     for _ in range(6):
-        kitchen.bench.write(other=b"x")
-    lock(kitchen)
-    kitchen.answer_write(7, taken(ours=True, first=3))
-    kitchen.bench.history.compact(6)
-    kitchen.answer_read(4, KeyValue(key=b"l/1", create_revision=3))
-    kitchen.bench.loop.run()
+        fake.bench.write(other=b"x")
+    lock(fake)
+    fake.answer_write(7, lock_txn_result(ours=True, first=3))
+    fake.bench.history.compact(6)
+    fake.answer_read(4, KeyValue(key=b"l/1", create_revision=3))
+    fake.bench.loop.run()
 
-    again = kitchen.answer_read(7)
-    kitchen.answer_read(7, KeyValue(key=b"l/7", create_revision=7))
+    again = fake.answer_read(7)
+    fake.answer_read(7, KeyValue(key=b"l/7", create_revision=7))
 
     assert again.max_create_revision == 6
-    (answer,) = kitchen.caller.outcomes
+    (answer,) = fake.caller.outcomes
     assert lpb.LockResponse.FromString(answer).key == b"l/7"
 
 
-def test_who_observes_is_told_nothing_once_he_may_not_read_it(kitchen: Kitchen) -> None:
+def test_observe_ends_when_the_read_permission_is_revoked(fake: FakeBackend) -> None:
     def users(revision: int, key: bytes) -> None:
         role = Role(name=b"r", keyPermission=[Permission(key=key, range_end=key + b"0")])
-        kitchen.bench.history.auth = 2 * revision + 1
-        kitchen.bench.history.users = {
+        fake.bench.history.auth = 2 * revision + 1
+        fake.bench.history.users = {
             USER_ROW + "anna": User(name=b"anna", roles=["r"]).SerializeToString(),
             ROLE_ROW + "r": role.SerializeToString(),
         }
 
-    identity = kitchen.caller.identity = Identity("token")
+    identity = fake.caller.identity = Identity("token")
     identity.caller = ("anna", 5)
     users(5, b"n")
-    parts: tuple[Any, Any, Any] = (kitchen, kitchen.bench.hub, kitchen.caller)
+    parts: tuple[Any, Any, Any] = (fake, fake.bench.hub, fake.caller)
     ElectionService(*parts[:2]).observe(parts[2], epb.LeaderRequest(name=b"n").SerializeToString())
-    kitchen.answer_read(1)
+    fake.answer_read(1)
 
-    kitchen.bench.write(**{"n/1": b"told"})
+    fake.bench.write(**{"n/1": b"visible"})
     users(6, b"m")
-    kitchen.bench.write(**{"n/1": b"secret"})
+    fake.bench.write(**{"n/1": b"secret"})
 
-    told, end = kitchen.caller.outcomes
-    assert epb.LeaderResponse.FromString(told).kv.value == b"told"
+    observed, end = fake.caller.outcomes
+    assert epb.LeaderResponse.FromString(observed).kv.value == b"visible"
     assert end == (2, PERMISSION_DENIED.text)
 
 
 @pytest.mark.parametrize("path", ["Proclaim", "Resign"])
-def test_a_leader_without_a_key_is_refused_as_by_etcd(kitchen: Kitchen, path: str) -> None:
-    parts: tuple[Any, Any, Any] = (kitchen, kitchen.bench.hub, kitchen.caller)
+def test_a_leader_without_a_key_is_refused_as_by_etcd(fake: FakeBackend, path: str) -> None:
+    parts: tuple[Any, Any, Any] = (fake, fake.bench.hub, fake.caller)
     service = ElectionService(*parts[:2])
     request = getattr(epb, f"{path}Request")(leader=epb.LeaderKey(name=b"n"))
 
     getattr(service, path.lower())(parts[2], request.SerializeToString())
 
-    assert kitchen.caller.outcomes == [(2, "etcdserver: key is not provided")]
-    assert kitchen.writes == []
+    assert fake.caller.outcomes == [(2, "etcdserver: key is not provided")]
+    assert fake.writes == []
 
 
-def test_room_is_waited_for(kitchen: Kitchen) -> None:
+def test_the_writable_step_waits_for_the_client_to_read(fake: FakeBackend) -> None:
     def recipe() -> Recipe:
         yield WRITABLE
-        kitchen.caller.send(b"one")
-        kitchen.caller.writable = False
+        fake.caller.send(b"one")
+        fake.caller.writable = False
         yield WRITABLE
-        kitchen.caller.send(b"two")
+        fake.caller.send(b"two")
 
-    kitchen.cook(recipe())
-    before = list(kitchen.caller.outcomes)
-    kitchen.caller.writable = True
-    assert kitchen.caller.on_drain is not None
-    kitchen.caller.on_drain()
+    fake.run_recipe(recipe())
+    before = list(fake.caller.outcomes)
+    fake.caller.writable = True
+    assert fake.caller.on_drain is not None
+    fake.caller.on_drain()
 
-    assert (before, kitchen.caller.outcomes) == ([b"one"], [b"one", b"two"])
+    assert (before, fake.caller.outcomes) == ([b"one"], [b"one", b"two"])
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The KV service: what is refused, what goes into the log, what is read and how."""
+"""The KV service: what it rejects, what it proposes, and how it serves reads."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ PUT = RequestOp(request_put=PutRequest(key=b"k"))
 
 
 class View:
-    """A moment at revision 9."""
+    """A fake read view at revision 9."""
 
     revision = 9
     padding = b""
@@ -71,7 +71,7 @@ class View:
         return TxnResponse(succeeded=True).SerializeToString() + self.padding
 
 
-class Desk:
+class Harness:
     def __init__(self) -> None:
         self.backend = Backend(View())
         backend: Any = self.backend
@@ -91,18 +91,18 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def harness() -> Harness:
+    return Harness()
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_what_cannot_be_parsed_is_refused_as_grpc_go_does(desk: Desk, method: str) -> None:
-    caller = desk.ask(method, RUBBISH)
+def test_a_malformed_request_is_rejected_as_by_grpc_go(harness: Harness, method: str) -> None:
+    caller = harness.ask(method, RUBBISH)
 
     ((code, text),) = caller.outcomes
     assert code == Code.INTERNAL
     assert text.startswith("grpc: error unmarshalling request")
-    assert desk.backend.proposed == desk.backend.reads == desk.backend.scans == []
+    assert harness.backend.proposed == harness.backend.reads == harness.backend.scans == []
 
 
 @pytest.mark.parametrize(
@@ -114,11 +114,13 @@ def test_what_cannot_be_parsed_is_refused_as_grpc_go_does(desk: Desk, method: st
         ("DeleteRange", DeleteRangeRequest()),
     ],
 )
-def test_a_request_without_a_key_is_refused(desk: Desk, method: str, request_: Message) -> None:
-    caller = desk.ask(method, request_)
+def test_a_request_without_a_key_is_refused(
+    harness: Harness, method: str, request_: Message
+) -> None:
+    caller = harness.ask(method, request_)
 
     assert caller.outcomes == [(EMPTY_KEY.code, EMPTY_KEY.text)]
-    assert desk.backend.proposed == desk.backend.reads == desk.backend.scans == []
+    assert harness.backend.proposed == harness.backend.reads == harness.backend.scans == []
 
 
 @pytest.mark.parametrize(
@@ -130,13 +132,13 @@ def test_a_request_without_a_key_is_refused(desk: Desk, method: str, request_: M
         ("Compact", CompactionRequest(revision=5), Op.COMPACT),
     ],
 )
-def test_what_writes_goes_into_the_log_as_the_clients_own_bytes(
-    desk: Desk, method: str, request_: Message, op: Op
+def test_writes_are_proposed_as_the_clients_own_bytes(
+    harness: Harness, method: str, request_: Message, op: Op
 ) -> None:
-    caller = desk.ask(method, request_)
+    caller = harness.ask(method, request_)
 
-    assert desk.proposed() == [(op, request_.SerializeToString())]
-    assert desk.backend.proposed[0][2] is caller
+    assert harness.proposed() == [(op, request_.SerializeToString())]
+    assert harness.backend.proposed[0][2] is caller
     assert caller.outcomes == []
 
 
@@ -151,28 +153,26 @@ def test_what_writes_goes_into_the_log_as_the_clients_own_bytes(
         ),
     ],
 )
-def test_what_is_too_large_for_the_log_is_refused(
-    desk: Desk, method: str, request_: Message
-) -> None:
-    caller = desk.ask(method, request_)
+def test_an_oversized_write_is_rejected(harness: Harness, method: str, request_: Message) -> None:
+    caller = harness.ask(method, request_)
 
     assert caller.outcomes == [(REQUEST_TOO_LARGE.code, REQUEST_TOO_LARGE.text)]
-    assert desk.backend.proposed == []
+    assert harness.backend.proposed == []
 
 
 @pytest.mark.parametrize("serializable", [False, True])
 def test_one_key_is_read_from_a_view_with_its_revision_in_the_header(
-    desk: Desk, serializable: bool
+    harness: Harness, serializable: bool
 ) -> None:
-    caller = desk.ask("Range", RangeRequest(key=b"k", serializable=serializable))
+    caller = harness.ask("Range", RangeRequest(key=b"k", serializable=serializable))
     early = list(caller.outcomes)
 
-    desk.backend.serve()
+    harness.backend.serve()
 
     response = RangeResponse.FromString(caller.outcomes[0])
     header = response.header
     assert early == []
-    assert desk.backend.reads[0][2] is serializable
+    assert harness.backend.reads[0][2] is serializable
     assert response.count == 1
     assert (header.cluster_id, header.member_id, header.revision, header.raft_term) == (
         CLUSTER_ID,
@@ -182,23 +182,23 @@ def test_one_key_is_read_from_a_view_with_its_revision_in_the_header(
     )
 
 
-def test_what_is_found_ahead_is_what_would_be_answered(desk: Desk) -> None:
-    caller = desk.ask("Range", RangeRequest(key=b"k"))
-    found = desk.backend.found(desk.backend.view)
+def test_the_speculative_read_equals_the_response(harness: Harness) -> None:
+    caller = harness.ask("Range", RangeRequest(key=b"k"))
+    found = harness.backend.found(harness.backend.view)
 
-    desk.backend.serve()
+    harness.backend.serve()
 
     assert caller.outcomes == [found]
 
 
-def test_a_range_that_may_be_big_is_a_scan(desk: Desk) -> None:
+def test_a_range_that_may_be_big_is_a_scan(harness: Harness) -> None:
     request = RangeRequest(key=b"a", range_end=b"z", serializable=True)
 
-    desk.ask("Range", request)
-    desk.ask("RangeStream", request)
+    harness.ask("Range", request)
+    harness.ask("RangeStream", request)
 
-    assert desk.backend.scans == [(request, True, False), (request, True, True)]
-    assert desk.backend.reads == []
+    assert harness.backend.scans == [(request, True, False), (request, True, True)]
+    assert harness.backend.reads == []
 
 
 @pytest.mark.parametrize(
@@ -213,14 +213,14 @@ def test_a_range_that_may_be_big_is_a_scan(desk: Desk) -> None:
         (RangeRequest(key=b"a", max_create_revision=2), "revision filters"),
     ],
 )
-def test_a_stream_refuses_what_needs_the_whole_range(
-    desk: Desk, request_: RangeRequest, text: str
+def test_range_stream_rejects_sorting_and_filters(
+    harness: Harness, request_: RangeRequest, text: str
 ) -> None:
-    caller = desk.ask("RangeStream", request_)
+    caller = harness.ask("RangeStream", request_)
 
-    ((code, told),) = caller.outcomes
+    ((code, reported),) = caller.outcomes
     assert code == Code.UNIMPLEMENTED
-    assert told.endswith(text)
+    assert reported.endswith(text)
 
 
 @pytest.mark.parametrize(
@@ -230,55 +230,55 @@ def test_a_stream_refuses_what_needs_the_whole_range(
         RangeRequest(key=b"a", sort_order=RangeRequest.ASCEND),
     ],
 )
-def test_a_stream_takes_a_sort_target_without_an_order_and_the_keys_own_order(
-    desk: Desk, request_: RangeRequest
+def test_range_stream_accepts_requests_in_key_order(
+    harness: Harness, request_: RangeRequest
 ) -> None:
-    desk.ask("RangeStream", request_)
+    harness.ask("RangeStream", request_)
 
-    assert desk.backend.scans == [(request_, False, True)]
+    assert harness.backend.scans == [(request_, False, True)]
 
 
 @pytest.mark.parametrize(
     ("operations", "serializable"), [([GET], False), ([LOCAL_GET], True), ([GET, LOCAL_GET], False)]
 )
 def test_a_txn_that_only_reads_is_served_from_a_view(
-    desk: Desk, operations: list[RequestOp], serializable: bool
+    harness: Harness, operations: list[RequestOp], serializable: bool
 ) -> None:
-    caller = desk.ask("Txn", TxnRequest(compare=[Compare(key=b"k")], success=operations))
+    caller = harness.ask("Txn", TxnRequest(compare=[Compare(key=b"k")], success=operations))
 
-    desk.backend.serve()
+    harness.backend.serve()
 
-    assert desk.backend.proposed == []
-    assert desk.backend.reads[0][2] is serializable
+    assert harness.backend.proposed == []
+    assert harness.backend.reads[0][2] is serializable
     response = TxnResponse.FromString(caller.outcomes[0])
     assert (response.succeeded, response.header.revision) == (True, 9)
 
 
-def test_what_a_client_does_not_read_is_read_again_when_it_does(desk: Desk) -> None:
+def test_a_large_read_is_deferred_while_the_client_is_not_reading(harness: Harness) -> None:
     for method, request_ in (
         ("Range", RangeRequest(key=b"k")),
         ("Txn", TxnRequest(success=[GET])),
     ):
-        desk.backend.view.padding = b"x" * ROOMLESS_BYTES
-        caller = desk.ask(method, request_)
+        harness.backend.view.padding = b"x" * ROOMLESS_BYTES
+        caller = harness.ask(method, request_)
         caller.reads = False
 
-        desk.backend.serve()
+        harness.backend.serve()
 
         assert caller.outcomes == []
-        assert desk.backend.scans == [(request_, True, False)]
-        desk.backend.scans.clear()
-        desk.backend.reads.clear()
+        assert harness.backend.scans == [(request_, True, False)]
+        harness.backend.scans.clear()
+        harness.backend.reads.clear()
 
 
-def test_a_small_answer_asks_for_no_room(desk: Desk) -> None:
-    caller = desk.ask("Range", RangeRequest(key=b"k"))
+def test_a_small_response_ignores_backpressure(harness: Harness) -> None:
+    caller = harness.ask("Range", RangeRequest(key=b"k"))
     caller.reads = False
 
-    desk.backend.serve()
+    harness.backend.serve()
 
     assert len(caller.outcomes) == 1
-    assert desk.backend.scans == []
+    assert harness.backend.scans == []
 
 
 @pytest.mark.parametrize(
@@ -290,26 +290,28 @@ def test_a_small_answer_asks_for_no_room(desk: Desk) -> None:
         TxnRequest(compare=[Compare(key=b"k", range_end=b"l")], failure=[LOCAL_GET]),
     ],
 )
-def test_a_txn_that_may_read_much_is_served_in_slices(desk: Desk, request_: TxnRequest) -> None:
-    caller = desk.ask("Txn", request_)
+def test_a_txn_that_may_read_much_is_served_in_slices(
+    harness: Harness, request_: TxnRequest
+) -> None:
+    caller = harness.ask("Txn", request_)
 
-    assert desk.backend.scans == [(request_, is_serializable(request_), False)]
-    assert desk.backend.reads == desk.backend.proposed == caller.outcomes == []
+    assert harness.backend.scans == [(request_, is_serializable(request_), False)]
+    assert harness.backend.reads == harness.backend.proposed == caller.outcomes == []
 
 
-def test_a_txn_of_too_many_operations_is_refused(desk: Desk) -> None:
-    caller = desk.ask("Txn", TxnRequest(success=[GET] * (MAX_OPS + 1)))
+def test_a_txn_of_too_many_operations_is_refused(harness: Harness) -> None:
+    caller = harness.ask("Txn", TxnRequest(success=[GET] * (MAX_OPS + 1)))
 
     assert caller.outcomes == [(TOO_MANY_OPS.code, TOO_MANY_OPS.text)]
 
 
-def test_a_physical_compaction_is_answered_when_the_disk_has_forgotten(desk: Desk) -> None:
-    caller = desk.ask("Compact", CompactionRequest(revision=5, physical=True))
-    (_, _, answer) = desk.backend.proposed[0]
+def test_a_physical_compaction_is_answered_after_pruning(harness: Harness) -> None:
+    caller = harness.ask("Compact", CompactionRequest(revision=5, physical=True))
+    (_, _, answer) = harness.backend.proposed[0]
 
     answer.answered(7, b"")
     early = list(caller.outcomes)
-    ((revision, call, done),) = desk.backend.pruning
+    ((revision, call, done),) = harness.backend.pruning
     done()
 
     assert early == []
@@ -317,63 +319,63 @@ def test_a_physical_compaction_is_answered_when_the_disk_has_forgotten(desk: Des
     assert CompactionResponse.FromString(caller.outcomes[0]).header.revision == 7
 
 
-def test_a_refused_physical_compaction_waits_for_nothing(desk: Desk) -> None:
-    caller = desk.ask("Compact", CompactionRequest(revision=5, physical=True))
-    (_, _, answer) = desk.backend.proposed[0]
+def test_a_refused_physical_compaction_waits_for_nothing(harness: Harness) -> None:
+    caller = harness.ask("Compact", CompactionRequest(revision=5, physical=True))
+    (_, _, answer) = harness.backend.proposed[0]
 
     answer.fail(COMPACTED)
 
     assert caller.outcomes == [(COMPACTED.code, COMPACTED.text)]
     assert answer.closed
-    assert desk.backend.pruning == []
+    assert harness.backend.pruning == []
 
 
 @pytest.mark.parametrize(
     ("alarm", "refuses"), [(AlarmType.NOSPACE, True), (AlarmType.CORRUPT, False), (None, False)]
 )
-def test_a_put_in_a_nested_txn_waits_for_a_look_at_the_alarms(
-    desk: Desk, alarm: int | None, refuses: bool
+def test_a_put_in_a_nested_txn_is_checked_against_the_alarms_first(
+    harness: Harness, alarm: int | None, refuses: bool
 ) -> None:
-    """The state machine of all releases carries it out whatever is raised."""
+    """The state machine of every release applies such a put regardless of alarms."""
     nested = RequestOp(request_txn=TxnRequest(success=[PUT]))
     request = TxnRequest(success=[nested])
     if alarm is not None:
-        desk.backend.view.raised = ((7, alarm),)
+        harness.backend.view.raised = ((7, alarm),)
 
-    caller = desk.ask("Txn", request)
-    early = desk.proposed()
-    desk.backend.serve()
+    caller = harness.ask("Txn", request)
+    early = harness.proposed()
+    harness.backend.serve()
 
     assert early == []
-    assert desk.backend.reads[0][2] is False
+    assert harness.backend.reads[0][2] is False
     assert caller.outcomes == ([(NO_SPACE.code, NO_SPACE.text)] if refuses else [])
-    assert desk.proposed() == ([] if refuses else [(Op.TXN, request.SerializeToString())])
+    assert harness.proposed() == ([] if refuses else [(Op.TXN, request.SerializeToString())])
 
 
 @pytest.mark.parametrize(
-    ("fault", "status", "told"),
+    ("fault", "status", "reported"),
     [
         (FUTURE_REV, KEY_NOT_FOUND, FUTURE_REV),
-        (None, KEY_NOT_FOUND, KEY_NOT_FOUND),  # by now nothing is wrong any more
+        (None, KEY_NOT_FOUND, KEY_NOT_FOUND),  # the later view finds no error
         (FUTURE_REV, NO_SPACE, NO_SPACE),
     ],
 )
-def test_a_refused_txn_is_told_of_its_first_fault(
-    desk: Desk, fault: Status | None, status: Status, told: Status
+def test_a_rejected_txn_reports_its_first_error(
+    harness: Harness, fault: Status | None, status: Status, reported: Status
 ) -> None:
-    desk.backend.view.fault = fault
-    caller: Any = desk.ask("Txn", TxnRequest(success=[PUT]))
-    backend: Any = desk.backend
+    harness.backend.view.fault = fault
+    caller: Any = harness.ask("Txn", TxnRequest(success=[PUT]))
+    backend: Any = harness.backend
 
     refused(backend, caller, status)
     backend.serve()
 
-    assert caller.outcomes == [(told.code, told.text)]
+    assert caller.outcomes == [(reported.code, reported.text)]
 
 
-def test_what_is_no_txn_is_refused_as_the_log_says(desk: Desk) -> None:
-    caller: Any = desk.ask("Put", PutRequest(key=b"k", lease=5))
-    backend: Any = desk.backend
+def test_other_rejected_requests_report_the_state_machines_error(harness: Harness) -> None:
+    caller: Any = harness.ask("Put", PutRequest(key=b"k", lease=5))
+    backend: Any = harness.backend
 
     refused(backend, caller, LEASE_NOT_FOUND)
 

@@ -1,4 +1,4 @@
-"""The Lease service alone: what it settles itself, asks of the log, the database and the lessor."""
+"""The Lease service with a fake backend: its proposals, reads and requests to the lessor."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class View:
 
 
 class Emptied(View):
-    """The same a revision later: the lease has gone."""
+    """The same database a revision later, when the lease is gone."""
 
     revision = 13
 
@@ -104,13 +104,15 @@ def granted(backend: Backend) -> LeaseGrantRequest:
     return LeaseGrantRequest.FromString(data)
 
 
-@pytest.mark.parametrize(("ttl", "logged"), [(60, 60), (1, 2), (0, 2), (-5, 2), (TTL_MAX, TTL_MAX)])
-def test_a_grant_is_logged_with_a_ttl_that_all_members_agree_on(
-    service: LeaseService, backend: Backend, ttl: int, logged: int
+@pytest.mark.parametrize(
+    ("ttl", "proposed_value"), [(60, 60), (1, 2), (0, 2), (-5, 2), (TTL_MAX, TTL_MAX)]
+)
+def test_a_grant_is_proposed_with_the_minimum_ttl_applied(
+    service: LeaseService, backend: Backend, ttl: int, proposed_value: int
 ) -> None:
     service.grant(Caller(), LeaseGrantRequest(ID=8, TTL=ttl).SerializeToString())  # type: ignore[arg-type]
 
-    assert granted(backend) == LeaseGrantRequest(ID=8, TTL=logged)
+    assert granted(backend) == LeaseGrantRequest(ID=8, TTL=proposed_value)
 
 
 def test_a_grant_without_an_id_gets_a_positive_one(service: LeaseService, backend: Backend) -> None:
@@ -128,12 +130,14 @@ def test_a_grant_with_too_large_a_ttl_is_refused(service: LeaseService, backend:
     assert backend.proposed == []
 
 
-def test_a_revocation_is_logged_as_it_came(service: LeaseService, backend: Backend) -> None:
+def test_a_revocation_is_proposed_unchanged(service: LeaseService, backend: Backend) -> None:
     data = LeaseRevokeRequest(ID=8).SerializeToString()
 
     service.revoke(Caller(), data)  # type: ignore[arg-type]
 
-    assert [(op, logged) for op, logged, _ in backend.proposed] == [(Op.LEASE_REVOKE, data)]
+    assert [(op, proposed_value) for op, proposed_value, _ in backend.proposed] == [
+        (Op.LEASE_REVOKE, data)
+    ]
 
 
 def test_leases_are_listed_from_the_database(service: LeaseService, backend: Backend) -> None:
@@ -145,10 +149,10 @@ def test_leases_are_listed_from_the_database(service: LeaseService, backend: Bac
     response = LeaseLeasesResponse.FromString(call.outcomes[0])
     assert [status.ID for status in response.leases] == [7, 5]
     assert response.header.revision == 12
-    assert backend.reads[0][2]  # without a quorum too
+    assert backend.reads[0][2]  # serializable: no quorum is needed
 
 
-def test_leases_are_listed_by_what_they_have_left(service: LeaseService, backend: Backend) -> None:
+def test_leases_are_listed_by_remaining_ttl(service: LeaseService, backend: Backend) -> None:
     call: Any = Caller()
     backend.expiries = {5: 100, 7: 900}
 
@@ -159,8 +163,8 @@ def test_leases_are_listed_by_what_they_have_left(service: LeaseService, backend
     assert [status.ID for status in response.leases] == [5, 7]
 
 
-def read_on(call: Any, backend: Backend) -> None:
-    """Let a client read what waited for it, and be served what it waited for."""
+def drain_and_serve(call: Any, backend: Backend) -> None:
+    """Let the client drain its buffer, and serve the deferred read."""
     backend.reads.clear()
     call.reads = True
     call.on_drain()
@@ -174,7 +178,7 @@ def test_leases_are_listed_when_the_client_reads(service: LeaseService, backend:
     backend.serve()
     early = list(call.outcomes)
 
-    read_on(call, backend)
+    drain_and_serve(call, backend)
 
     assert early == []
     assert call.on_drain is None
@@ -192,7 +196,7 @@ def time_to_live(service: LeaseService, backend: Backend, lease: int, *, keys: b
 
 
 @pytest.mark.parametrize("keys", [True, False])
-def test_what_is_left_comes_from_the_lessor_the_rest_from_the_database(
+def test_the_remaining_ttl_comes_from_the_lessor_and_the_rest_from_the_database(
     service: LeaseService, backend: Backend, keys: bool
 ) -> None:
     call = time_to_live(service, backend, 5, keys=keys)
@@ -216,7 +220,7 @@ def test_an_unknown_lease_has_a_ttl_of_minus_one(service: LeaseService, backend:
     assert backend.asked == []
 
 
-def test_a_lease_that_goes_meanwhile_has_a_ttl_of_minus_one_and_no_keys(
+def test_a_lease_unknown_to_the_lessor_has_a_ttl_of_minus_one_and_no_keys(
     service: LeaseService, backend: Backend
 ) -> None:
     call = time_to_live(service, backend, 5, keys=True)
@@ -240,14 +244,14 @@ def test_keys_of_a_lease_are_read_when_the_client_reads(
     backend.serve()
     early = list(call.outcomes)
 
-    read_on(call, backend)
+    drain_and_serve(call, backend)
 
     assert early == []
     response = LeaseTimeToLiveResponse.FromString(call.outcomes[0])
     assert (response.TTL, list(response.keys)) == (41, [b"a", b"b"])
 
 
-def test_a_lease_that_goes_before_its_keys_are_read_never_was(
+def test_a_lease_revoked_before_its_keys_are_read_is_reported_as_unknown(
     service: LeaseService, backend: Backend
 ) -> None:
     call = time_to_live(service, backend, 5, keys=True)
@@ -262,9 +266,7 @@ def test_a_lease_that_goes_before_its_keys_are_read_never_was(
     assert (response.TTL, list(response.keys), response.header.revision) == (-1, [], 13)
 
 
-def test_a_question_that_fails_is_answered_with_its_error(
-    service: LeaseService, backend: Backend
-) -> None:
+def test_a_failed_lessor_request_fails_the_call(service: LeaseService, backend: Backend) -> None:
     call = time_to_live(service, backend, 5, keys=False)
     ((_, _, answer, token),) = backend.asked
 
@@ -298,7 +300,7 @@ def test_keep_alives_are_answered_in_order_when_they_can_be(
     assert [kind for kind, _, _, _ in backend.asked] == [RENEW] * 3
 
 
-def test_the_header_is_of_before_the_renewal(service: LeaseService, backend: Backend) -> None:
+def test_the_header_revision_predates_the_renewal(service: LeaseService, backend: Backend) -> None:
     call: Any = Stream()
     stream = service.keep_alive(call)
     stream.on_message(keep_alive(1))
@@ -312,11 +314,11 @@ def test_the_header_is_of_before_the_renewal(service: LeaseService, backend: Bac
     assert call.messages[0].header.revision == 9
 
 
-def test_a_renewal_is_looked_at_as_soon_as_the_member_asks_for_users(
+def test_a_renewal_is_authorized_as_soon_as_auth_is_enabled(
     service: LeaseService, backend: Backend
 ) -> None:
     call: Any = Stream()
-    backend.member_status.asks_for_users = True  # of which the guard has not heard
+    backend.member_status.asks_for_users = True  # the Authenticator's cache does not know yet
     try:
         service.keep_alive(call).on_message(keep_alive(1))
     finally:
@@ -357,7 +359,7 @@ def test_a_keep_alive_that_fails_ends_the_stream_after_what_was_answered(
     assert call.outcomes == [(Code.UNAVAILABLE, TIMEOUT.text)]
 
 
-def test_a_flood_waits_and_in_the_end_ends_its_stream(
+def test_a_flood_is_queued_and_eventually_fails_its_stream(
     service: LeaseService, backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lease_module, "IN_FLIGHT_MAX", 2)
@@ -377,7 +379,7 @@ def test_a_flood_waits_and_in_the_end_ends_its_stream(
     assert call.outcomes == [(Code.UNKNOWN, REQUEST_TOO_MANY_REQUESTS.text)]
 
 
-def test_a_client_that_does_not_read_is_asked_for_nothing_more_until_it_does(
+def test_renewals_pause_while_the_client_is_not_reading(
     service: LeaseService, backend: Backend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lease_module, "IN_FLIGHT_MAX", 1)
@@ -396,7 +398,7 @@ def test_a_client_that_does_not_read_is_asked_for_nothing_more_until_it_does(
     assert len(backend.asked) == 2
 
 
-def test_a_lease_is_renewed_for_who_may_write_all_of_its_keys(
+def test_a_renewal_needs_write_permission_on_all_of_the_leases_keys(
     service: LeaseService, backend: Backend
 ) -> None:
     permission = Permission(permType=Permission.WRITE, key=b"a", range_end=b"b")
@@ -404,11 +406,11 @@ def test_a_lease_is_renewed_for_who_may_write_all_of_its_keys(
         USER_ROW + "anna": User(name=b"anna", roles=["r"]).SerializeToString(),
         ROLE_ROW + "r": Role(name=b"r", keyPermission=[permission]).SerializeToString(),
     }
-    keys, looked = [b"a%03d" % number for number in range(1000)], []
+    keys, lookups = [b"a%03d" % number for number in range(1000)], []
 
-    def lease_key(lease: int, place: bytes) -> bytes | None:
-        looked.append(place)
-        return next((key for key in keys if key >= place), None)
+    def lease_key(lease: int, start: bytes) -> bytes | None:
+        lookups.append(start)
+        return next((key for key in keys if key >= start), None)
 
     view = SimpleNamespace(auth=11, auth_rows=lambda prefix: rows, lease_key=lease_key)
     backend.view = view
@@ -420,7 +422,7 @@ def test_a_lease_is_renewed_for_who_may_write_all_of_its_keys(
 
     stream.on_message(keep_alive(5))
     backend.serve()
-    assert (len(backend.asked), looked) == (1, [b"", b"b"])  # not at each of them
+    assert (len(backend.asked), lookups) == (1, [b"", b"b"])  # not one lookup per key
 
     keys.append(b"b")
     backend.reads.clear()
@@ -430,7 +432,7 @@ def test_a_lease_is_renewed_for_who_may_write_all_of_its_keys(
     assert call.outcomes == [(PERMISSION_DENIED.code, PERMISSION_DENIED.text)]
 
 
-def test_what_is_no_keep_alive_ends_the_stream(service: LeaseService) -> None:
+def test_a_malformed_keep_alive_ends_the_stream(service: LeaseService) -> None:
     call: Any = Stream()
 
     service.keep_alive(call).on_message(b"\xff")
@@ -441,7 +443,7 @@ def test_what_is_no_keep_alive_ends_the_stream(service: LeaseService) -> None:
 @pytest.mark.parametrize(
     ("heartbeat", "election", "seconds"), [(100, 1000, 2), (20, 200, 1), (500, 5000, 8)]
 )
-def test_the_least_ttl_is_one_and_a_half_election_timeouts(
+def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(
     heartbeat: int, election: int, seconds: int
 ) -> None:
     assert min_ttl_seconds(heartbeat, election) == seconds

@@ -1,4 +1,4 @@
-"""Maintenance, Cluster, Health and the response header: small services, each by itself."""
+"""The Maintenance, Cluster and Health services and the response header, with a fake backend."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ SERVING, NOT_SERVING = HealthCheckResponse.SERVING, HealthCheckResponse.NOT_SERV
 
 @dataclass
 class Status:
-    """What a member knows of itself."""
+    """A fake MemberStatus."""
 
     leader: int = MEMBER_ID
     term: int = TERM
@@ -65,13 +65,13 @@ class Status:
 
 
 class View:
-    """A moment: two alarms, two members."""
+    """A fake read view with two alarms and two members."""
 
     revision = 9
     applied_index = 19
 
     def __init__(self) -> None:
-        self.target, self.all_can = "", 2
+        self.target, self.common_release = "", 2
         self.raised = [(1, int(AlarmType.NOSPACE)), (2, int(AlarmType.CORRUPT))]
 
     def alarms(self) -> list[tuple[int, int]]:
@@ -84,7 +84,7 @@ class View:
         return self.target
 
     def release(self) -> int:
-        return self.all_can
+        return self.common_release
 
     def members(self) -> list[Member]:
         return [
@@ -101,7 +101,7 @@ def call(methods: dict[bytes, Method], path: str, data: bytes) -> Caller:
     return caller  # type: ignore[no-any-return]
 
 
-class Desk:
+class Harness:
     def __init__(self) -> None:
         self.member = Status()
         self.backend = Backend(View(), self.member)
@@ -115,15 +115,15 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_status_asks_nobody_else(desk: Desk) -> None:
-    caller = desk.ask("/etcdserverpb.Maintenance/Status", StatusRequest().SerializeToString())
+def test_status_is_a_local_read(harness: Harness) -> None:
+    caller = harness.ask("/etcdserverpb.Maintenance/Status", StatusRequest().SerializeToString())
 
     status = StatusResponse.FromString(caller.outcomes[0])
-    assert desk.backend.reads[0][2] is True
+    assert harness.backend.reads[0][2] is True
     assert (status.version, status.storageVersion) == (VERSION, CLUSTER_VERSION)
     assert (status.leader, status.raftTerm) == (MEMBER_ID, TERM)
     assert (status.raftIndex, status.raftAppliedIndex) == (20, 19)
@@ -133,61 +133,63 @@ def test_status_asks_nobody_else(desk: Desk) -> None:
     assert list(status.errors) == ["memberID:1 alarm:NOSPACE", "memberID:2 alarm:CORRUPT"]
 
 
-def test_status_tells_an_alarm_without_a_name_by_its_number(desk: Desk) -> None:
-    desk.backend.view.raised = [(1, 99)]
+def test_status_reports_an_unnamed_alarm_by_its_number(harness: Harness) -> None:
+    harness.backend.view.raised = [(1, 99)]
 
-    caller = desk.ask("/etcdserverpb.Maintenance/Status", b"")
+    caller = harness.ask("/etcdserverpb.Maintenance/Status", b"")
 
     assert list(StatusResponse.FromString(caller.outcomes[0]).errors) == ["memberID:1 alarm:99"]
 
 
-def test_status_without_a_leader_says_so(desk: Desk) -> None:
-    desk.member.leader = 0
-    desk.backend.view.raised = []
+def test_status_without_a_leader_says_so(harness: Harness) -> None:
+    harness.member.leader = 0
+    harness.backend.view.raised = []
 
-    caller = desk.ask("/etcdserverpb.Maintenance/Status", b"")
+    caller = harness.ask("/etcdserverpb.Maintenance/Status", b"")
 
     assert list(StatusResponse.FromString(caller.outcomes[0]).errors) == [NO_LEADER.text]
 
 
-def test_a_snapshot_is_the_gateways_work(desk: Desk) -> None:
-    caller = desk.ask("/etcdserverpb.Maintenance/Snapshot", b"")
+def test_snapshot_is_delegated_to_the_backend(harness: Harness) -> None:
+    caller = harness.ask("/etcdserverpb.Maintenance/Snapshot", b"")
 
-    assert len(desk.backend.snapshots) == 1
+    assert len(harness.backend.snapshots) == 1
     assert not caller.outcomes
 
 
 @pytest.mark.parametrize("action", [AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE])
-def test_alarms_are_raised_and_cleared_through_the_log(desk: Desk, action: Any) -> None:
+def test_alarms_are_raised_and_cleared_through_the_log(harness: Harness, action: Any) -> None:
     request = AlarmRequest(action=action, memberID=1, alarm=AlarmType.NOSPACE).SerializeToString()
 
-    caller = desk.ask("/etcdserverpb.Maintenance/Alarm", request)
+    caller = harness.ask("/etcdserverpb.Maintenance/Alarm", request)
 
-    assert desk.backend.proposed == [(Op.ALARM, request, caller)]
+    assert harness.backend.proposed == [(Op.ALARM, request, caller)]
 
 
-def test_the_leader_hands_over_to_a_voter(desk: Desk) -> None:
+def test_the_leader_hands_over_to_a_voter(harness: Harness) -> None:
     request = MoveLeaderRequest(targetID=1).SerializeToString()
 
-    caller = desk.ask("/etcdserverpb.Maintenance/MoveLeader", request)
+    caller = harness.ask("/etcdserverpb.Maintenance/MoveLeader", request)
 
-    assert desk.backend.moves == [(caller, 1)]
+    assert harness.backend.moves == [(caller, 1)]
 
 
 @pytest.mark.parametrize("target", [2, 99])
-def test_a_learner_or_a_stranger_cannot_be_made_the_leader(desk: Desk, target: int) -> None:
+def test_a_learner_or_unknown_member_cannot_be_made_the_leader(
+    harness: Harness, target: int
+) -> None:
     request = MoveLeaderRequest(targetID=target).SerializeToString()
 
-    caller = desk.ask("/etcdserverpb.Maintenance/MoveLeader", request)
+    caller = harness.ask("/etcdserverpb.Maintenance/MoveLeader", request)
 
     assert caller.outcomes == [(Code.FAILED_PRECONDITION, BAD_LEADER_TRANSFEREE.text)]
-    assert desk.backend.moves == []
+    assert harness.backend.moves == []
 
 
-def test_who_does_not_lead_hands_nothing_over(desk: Desk) -> None:
-    desk.member.is_leader = False
+def test_move_leader_fails_on_a_follower(harness: Harness) -> None:
+    harness.member.is_leader = False
 
-    caller = desk.ask(
+    caller = harness.ask(
         "/etcdserverpb.Maintenance/MoveLeader", MoveLeaderRequest().SerializeToString()
     )
 
@@ -204,19 +206,19 @@ def test_who_does_not_lead_hands_nothing_over(desk: Desk) -> None:
     ],
 )
 def test_alarms_are_listed_linearizably_and_filtered(
-    desk: Desk, request_: AlarmRequest, found: list[tuple[int, int]]
+    harness: Harness, request_: AlarmRequest, found: list[tuple[int, int]]
 ) -> None:
-    caller = desk.ask("/etcdserverpb.Maintenance/Alarm", request_.SerializeToString())
+    caller = harness.ask("/etcdserverpb.Maintenance/Alarm", request_.SerializeToString())
 
     response = AlarmResponse.FromString(caller.outcomes[0])
     assert [(alarm.memberID, alarm.alarm) for alarm in response.alarms] == found
-    assert desk.backend.reads[0][2] is False
+    assert harness.backend.reads[0][2] is False
 
 
-def test_hash_kv_tells_what_was_hashed(desk: Desk) -> None:
+def test_hash_kv_reports_the_hash_and_its_revisions(harness: Harness) -> None:
     request = HashKVRequest(revision=7)
-    caller = desk.ask("/etcdserverpb.Maintenance/HashKV", request.SerializeToString())
-    ((revision, finished),) = desk.backend.hashes
+    caller = harness.ask("/etcdserverpb.Maintenance/HashKV", request.SerializeToString())
+    ((revision, finished),) = harness.backend.hashes
 
     finished(9, 12345, 3, 7)
 
@@ -226,9 +228,9 @@ def test_hash_kv_tells_what_was_hashed(desk: Desk) -> None:
     assert response.header.revision == 9
 
 
-def test_hash_tells_the_hash_of_the_state(desk: Desk) -> None:
-    caller = desk.ask("/etcdserverpb.Maintenance/Hash", b"")
-    (finished,) = desk.backend.state_hashes
+def test_hash_reports_the_hash_of_the_state(harness: Harness) -> None:
+    caller = harness.ask("/etcdserverpb.Maintenance/Hash", b"")
+    (finished,) = harness.backend.state_hashes
 
     finished(9, 12345)
 
@@ -236,11 +238,11 @@ def test_hash_tells_the_hash_of_the_state(desk: Desk) -> None:
     assert (response.hash, response.header.revision) == (12345, 9)
 
 
-def test_defragment_is_answered_by_the_member(desk: Desk) -> None:
-    caller = desk.ask("/etcdserverpb.Maintenance/Defragment", b"")
+def test_defragment_is_delegated_to_the_backend(harness: Harness) -> None:
+    caller = harness.ask("/etcdserverpb.Maintenance/Defragment", b"")
 
-    assert desk.backend.defragments == [caller]
-    assert caller.outcomes == desk.backend.reads == []
+    assert harness.backend.defragments == [caller]
+    assert caller.outcomes == harness.backend.reads == []
 
 
 @pytest.mark.parametrize(
@@ -257,13 +259,13 @@ def test_defragment_is_answered_by_the_member(desk: Desk) -> None:
         (7, "3.6", UNKNOWN_METHOD),
     ],
 )
-def test_a_downgrade_is_judged_as_etcd_does(
-    desk: Desk, action: Any, version: str, expected: Any
+def test_a_downgrade_is_validated_as_by_etcd(
+    harness: Harness, action: Any, version: str, expected: Any
 ) -> None:
-    """What etcd 3.7.1 answers."""
+    """The expected results are those of etcd 3.7.1."""
     request = DowngradeRequest(action=action, version=version)
 
-    (outcome,) = desk.ask(
+    (outcome,) = harness.ask(
         "/etcdserverpb.Maintenance/Downgrade", request.SerializeToString()
     ).outcomes
 
@@ -274,48 +276,50 @@ def test_a_downgrade_is_judged_as_etcd_does(
         assert outcome == (expected.code, expected.text)
 
 
-def ask_downgrade(desk: Desk, action: int, version: str = "3.6") -> list[Any]:
+def ask_downgrade(harness: Harness, action: int, version: str = "3.6") -> list[Any]:
     request = DowngradeRequest(action=action, version=version)  # type: ignore[arg-type]
-    asked = desk.ask("/etcdserverpb.Maintenance/Downgrade", request.SerializeToString())
-    found: list[Any] = asked.outcomes
+    caller = harness.ask("/etcdserverpb.Maintenance/Downgrade", request.SerializeToString())
+    found: list[Any] = caller.outcomes
     return found
 
 
-def test_a_downgrade_goes_through_the_log(desk: Desk) -> None:
-    assert ask_downgrade(desk, DowngradeRequest.ENABLE, "3.6.4") == []
-    desk.backend.view.target = "3.6.0"
-    assert ask_downgrade(desk, DowngradeRequest.CANCEL) == []
+def test_a_downgrade_goes_through_the_log(harness: Harness) -> None:
+    assert ask_downgrade(harness, DowngradeRequest.ENABLE, "3.6.4") == []
+    harness.backend.view.target = "3.6.0"
+    assert ask_downgrade(harness, DowngradeRequest.CANCEL) == []
 
-    proposed = [(op, request) for op, request, _ in desk.backend.proposed]
+    proposed = [(op, request) for op, request, _ in harness.backend.proposed]
     assert proposed == [(Op.DOWNGRADE, b"3.6.0"), (Op.DOWNGRADE, b"")]
 
 
-def test_there_is_one_downgrade_at_a_time(desk: Desk) -> None:
-    desk.backend.view.target = "3.6.0"
+def test_there_is_one_downgrade_at_a_time(harness: Harness) -> None:
+    harness.backend.view.target = "3.6.0"
 
     for action in (DowngradeRequest.VALIDATE, DowngradeRequest.ENABLE):
         expected = [(DOWNGRADE_IN_PROCESS.code, DOWNGRADE_IN_PROCESS.text)]
-        assert ask_downgrade(desk, action) == expected
+        assert ask_downgrade(harness, action) == expected
 
 
-def test_no_downgrade_is_begun_beside_members_that_do_not_know_it(desk: Desk) -> None:
-    desk.backend.view.all_can = 1
+def test_a_downgrade_is_refused_while_a_member_is_too_old(harness: Harness) -> None:
+    harness.backend.view.common_release = 1
 
-    outcomes = ask_downgrade(desk, DowngradeRequest.ENABLE)
+    outcomes = ask_downgrade(harness, DowngradeRequest.ENABLE)
 
     assert outcomes == [(Code.FAILED_PRECONDITION, OLD_MEMBERS)]
-    assert desk.backend.proposed == []
+    assert harness.backend.proposed == []
 
 
 @pytest.mark.parametrize("linearizable", [False, True])
-def test_members_are_listed_with_a_header_without_revision(desk: Desk, linearizable: bool) -> None:
+def test_members_are_listed_with_a_header_without_revision(
+    harness: Harness, linearizable: bool
+) -> None:
     request = MemberListRequest(linearizable=linearizable)
 
-    caller = desk.ask("/etcdserverpb.Cluster/MemberList", request.SerializeToString())
+    caller = harness.ask("/etcdserverpb.Cluster/MemberList", request.SerializeToString())
 
     response = MemberListResponse.FromString(caller.outcomes[0])
     first, second = response.members
-    assert desk.backend.reads[0][2] is not linearizable
+    assert harness.backend.reads[0][2] is not linearizable
     assert (first.ID, first.name, list(first.clientURLs)) == (1, "m1", ["http://a:2379"])
     assert (second.isLearner, list(second.peerURLs)) == (True, ["http://b:2380"])
     assert (response.header.revision, response.header.raft_term) == (0, TERM)
@@ -324,14 +328,14 @@ def test_members_are_listed_with_a_header_without_revision(desk: Desk, lineariza
 @pytest.mark.parametrize(
     "method", ["Maintenance/Status", "Maintenance/Alarm", "Cluster/MemberList"]
 )
-def test_rubbish_is_refused(desk: Desk, method: str) -> None:
-    caller = desk.ask(f"/etcdserverpb.{method}", b"\xff\xff")
+def test_a_malformed_request_is_rejected(harness: Harness, method: str) -> None:
+    caller = harness.ask(f"/etcdserverpb.{method}", b"\xff\xff")
 
     assert caller.outcomes[0][0] == Code.INTERNAL
 
 
 class Health:
-    """The health service of a server that may be ready."""
+    """A HealthService whose readiness the test controls."""
 
     def __init__(self) -> None:
         self.ready = False
@@ -362,12 +366,12 @@ def test_a_server_serves_once_it_is_ready(health: Health) -> None:
     assert {name: found.status for name, found in listed.statuses.items()} == {"": SERVING}
 
 
-def test_a_service_nobody_knows_is_not_found(health: Health) -> None:
+def test_an_unknown_service_is_not_found(health: Health) -> None:
     assert health.ask("Check", "nope").outcomes == [(Code.NOT_FOUND, "unknown service")]
     assert statuses(health.ask("Watch", "nope")) == [HealthCheckResponse.SERVICE_UNKNOWN]
 
 
-def test_a_watcher_is_told_now_and_at_every_change_until_it_goes(health: Health) -> None:
+def test_a_health_watcher_gets_the_status_and_each_change_until_it_closes(health: Health) -> None:
     caller = health.ask("Watch")
 
     health.ready = True

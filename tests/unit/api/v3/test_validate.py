@@ -1,4 +1,4 @@
-"""Requests are refused for the fault etcd finds first."""
+"""Invalid KV requests are rejected with the error that etcd finds first."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def of_txn(txn: TxnRequest, max_ops: int = MAX_OPS) -> Status | None:
     return refusal(lambda: check_txn_request(txn, max_ops))
 
 
-def test_a_range_needs_a_key_first_and_known_sort_options_then() -> None:
+def test_a_range_is_checked_for_its_key_before_its_sort_options() -> None:
     def check(**fields: Any) -> Status | None:
         return refusal(lambda: check_range_request(RangeRequest(**fields)))
 
@@ -110,7 +110,7 @@ def test_a_nested_txn_has_what_is_left_of_the_budget() -> None:
     assert of_txn(TxnRequest(success=[inner], compare=[Compare(key=b"k")] * 2), 3) == TOO_MANY_OPS
 
 
-def test_faults_are_found_in_etcds_order() -> None:
+def test_errors_are_found_in_etcds_order() -> None:
     no_key = Compare()
     both = TxnRequest(compare=[no_key], success=[put(b"a"), put(b"a")])
 
@@ -156,13 +156,13 @@ def test_a_key_changed_twice_in_one_branch_is_refused(operations: list[RequestOp
         [put(b"a\0"), delete(b"a")],
         [nested([put(b"a")], [put(b"a")])],
         [nested([put(b"a")], [delete(b"a")])],
-        [nested([put(b"a")]), nested([delete(b"a")])],  # etcd looks at earlier deletes only
-        [put(b"b"), delete(b"a", b"\0")],  # etcd takes this end for an ordinary key
+        [nested([put(b"a")]), nested([delete(b"a")])],  # etcd checks only earlier deletes
+        [put(b"b"), delete(b"a", b"\0")],  # etcd treats this range end as an ordinary key
         [put(b"b"), delete(b"c", b"a")],
         [put(b"a"), RequestOp(request_range=RangeRequest(key=b"a"))],
     ],
 )
-def test_what_etcd_takes_is_taken(operations: list[RequestOp]) -> None:
+def test_txns_that_etcd_accepts_are_accepted(operations: list[RequestOp]) -> None:
     assert of_txn(TxnRequest(success=operations)) is None
 
 

@@ -1,4 +1,4 @@
-"""Watch streams: what a client sends and the responses it gets, on a hub over a fake history."""
+"""Watch streams: requests and their responses, with a real hub and a fake history."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class StreamCall:
     def __init__(self, headers: dict[bytes, bytes]) -> None:
         self._headers = headers
         self.full = False
-        self.room = 1 << 60  # bytes until it is full
+        self.capacity = 1 << 60  # bytes until it is full
         self.closed = False
         self.responses: list[pb.WatchResponse] = []
         self.status: tuple[int, str] | None = None
@@ -40,10 +40,10 @@ class StreamCall:
 
     @property
     def writable(self) -> bool:
-        return not self.full and self.room > 0
+        return not self.full and self.capacity > 0
 
     def send(self, message: bytes) -> None:
-        self.room -= len(message)
+        self.capacity -= len(message)
         self.responses.append(pb.WatchResponse.FromString(message))
 
     def send_framed(self, data: bytes, messages: int) -> None:
@@ -61,8 +61,8 @@ class StreamCall:
         self.finish(status.code, status.text)
 
 
-class Desk:
-    """A service with one stream open."""
+class Harness:
+    """A WatchService with one open stream."""
 
     def __init__(self) -> None:
         self.bench = Bench(slice_rows=100)
@@ -99,21 +99,21 @@ class Desk:
         self.send(progress_request=pb.WatchProgressRequest())
 
     def write(self, **changes: bytes | None) -> list[pb.WatchResponse]:
-        """Write; return the responses it brought."""
+        """Write keys, and return the responses that this caused."""
         before = len(self.call.responses)
         self.bench.write(**changes)
         return self.call.responses[before:]
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_a_create_is_answered_with_its_id_and_the_revision(desk: Desk) -> None:
-    desk.bench.write(a=b"1")
+def test_a_create_is_answered_with_its_id_and_the_revision(harness: Harness) -> None:
+    harness.bench.write(a=b"1")
 
-    response = desk.create()
+    response = harness.create()
 
     header = pb.ResponseHeader(
         cluster_id=CLUSTER_ID, member_id=MEMBER_ID, revision=2, raft_term=TERM
@@ -121,235 +121,238 @@ def test_a_create_is_answered_with_its_id_and_the_revision(desk: Desk) -> None:
     assert response == pb.WatchResponse(header=header, created=True)
 
 
-def test_events_come_with_id_and_header(desk: Desk) -> None:
-    desk.create(watch_id=7)
+def test_events_come_with_id_and_header(harness: Harness) -> None:
+    harness.create(watch_id=7)
 
-    (response,) = desk.write(a=b"1")
+    (response,) = harness.write(a=b"1")
 
     assert (response.watch_id, response.header.revision) == (7, 2)
     assert [event.kv.value for event in response.events] == [b"1"]
     assert (response.created, response.canceled, response.fragment) == (False, False, False)
 
 
-def test_ids_count_up_and_skip_those_in_use(desk: Desk) -> None:
+def test_ids_count_up_and_skip_those_in_use(harness: Harness) -> None:
     ids = [
-        desk.create(watch_id=1).watch_id,
-        desk.create().watch_id,
-        desk.create().watch_id,
-        desk.create(watch_id=-5).watch_id,
-        desk.create().watch_id,
+        harness.create(watch_id=1).watch_id,
+        harness.create().watch_id,
+        harness.create().watch_id,
+        harness.create(watch_id=-5).watch_id,
+        harness.create().watch_id,
     ]
 
     assert ids == [1, 0, 2, -5, 3]
 
 
-def test_an_id_in_use_is_refused(desk: Desk) -> None:
-    desk.create(watch_id=9)
+def test_an_id_in_use_is_refused(harness: Harness) -> None:
+    harness.create(watch_id=9)
 
-    response = desk.create(watch_id=9)
+    response = harness.create(watch_id=9)
 
     assert (response.watch_id, response.created, response.canceled) == (-1, True, True)
     assert response.cancel_reason == "mvcc: duplicate watch ID provided on the WatchStream"
-    assert len(desk.bench.hub) == 1
+    assert len(harness.bench.hub) == 1
 
 
-def test_a_range_that_ends_before_it_begins_is_refused(desk: Desk) -> None:
-    response = desk.create(b"b", b"a")
+def test_a_range_that_ends_before_it_begins_is_refused(harness: Harness) -> None:
+    response = harness.create(b"b", b"a")
 
     assert (response.watch_id, response.created, response.canceled) == (-1, True, True)
     assert response.cancel_reason == "mvcc: watcher range is empty"
 
 
-def test_a_negative_revision_is_refused(desk: Desk) -> None:
-    response = desk.create(start_revision=-3)
+def test_a_negative_revision_is_refused(harness: Harness) -> None:
+    response = harness.create(start_revision=-3)
 
     assert (response.watch_id, response.created, response.canceled) == (-1, True, True)
     assert response.cancel_reason == "etcdserver: mvcc: required revision has been compacted"
 
 
-def test_a_cancel_is_answered_and_events_end(desk: Desk) -> None:
-    desk.create(watch_id=4)
+def test_a_cancel_is_answered_and_events_end(harness: Harness) -> None:
+    harness.create(watch_id=4)
 
-    desk.cancel(4)
+    harness.cancel(4)
 
-    answer = desk.call.responses[-1]
+    answer = harness.call.responses[-1]
     assert (answer.watch_id, answer.canceled, answer.cancel_reason) == (4, True, "")
-    assert desk.write(a=b"1") == []
+    assert harness.write(a=b"1") == []
 
 
 @pytest.mark.thorough
-def test_cancels_of_unknown_ids_and_empty_requests_are_ignored(desk: Desk) -> None:
+def test_cancels_of_unknown_ids_and_empty_requests_are_ignored(harness: Harness) -> None:
     for number in range(100_000):
-        desk.cancel(number)
-    desk.send()
+        harness.cancel(number)
+    harness.send()
 
-    assert desk.call.responses == []
-    assert not desk.call.closed
+    assert harness.call.responses == []
+    assert not harness.call.closed
 
 
-def test_a_compacted_watcher_is_told_and_keeps_its_id_until_it_is_cancelled(desk: Desk) -> None:
+def test_a_compacted_watcher_keeps_its_id_until_it_is_cancelled(harness: Harness) -> None:
     for _ in range(5):
-        desk.bench.write(a=b"1")
-    desk.bench.history.compact(4)
-    desk.create(start_revision=2, watch_id=3)
-    desk.bench.loop.run()
+        harness.bench.write(a=b"1")
+    harness.bench.history.compact(4)
+    harness.create(start_revision=2, watch_id=3)
+    harness.bench.loop.run()
 
-    told = desk.call.responses[-1]
-    again = desk.create(watch_id=3)
-    desk.cancel(3)
+    received = harness.call.responses[-1]
+    again = harness.create(watch_id=3)
+    harness.cancel(3)
 
-    assert (told.watch_id, told.canceled, told.compact_revision) == (3, True, 4)
-    assert (told.header.revision, told.cancel_reason) == (0, "")
+    assert (received.watch_id, received.canceled, received.compact_revision) == (3, True, 4)
+    assert (received.header.revision, received.cancel_reason) == (0, "")
     assert again.cancel_reason.startswith("mvcc: duplicate")
-    assert (desk.call.responses[-1].watch_id, desk.call.responses[-1].canceled) == (3, True)
-    assert not desk.create(watch_id=3).canceled
+    assert (harness.call.responses[-1].watch_id, harness.call.responses[-1].canceled) == (3, True)
+    assert not harness.create(watch_id=3).canceled
 
 
-def test_a_big_response_is_cut_for_those_who_ask(desk: Desk) -> None:
-    desk.create(b"k", b"l", fragment=True, watch_id=1)
-    desk.create(b"k", b"l", watch_id=2)
+def test_a_large_response_is_fragmented_on_request(harness: Harness) -> None:
+    harness.create(b"k", b"l", fragment=True, watch_id=1)
+    harness.create(b"k", b"l", watch_id=2)
 
-    responses = desk.write(**{f"k{number}": b"x" * 500 for number in range(8)})
+    responses = harness.write(**{f"k{number}": b"x" * 500 for number in range(8)})
 
-    cut = [response for response in responses if response.watch_id == 1]
+    fragments = [response for response in responses if response.watch_id == 1]
     whole = [response for response in responses if response.watch_id == 2]
-    assert [response.fragment for response in cut] == [True] * (len(cut) - 1) + [False]
-    assert all(response.ByteSize() < FRAGMENT_BYTES for response in cut)
-    assert len(cut) > 1
+    assert [response.fragment for response in fragments] == [True] * (len(fragments) - 1) + [False]
+    assert all(response.ByteSize() < FRAGMENT_BYTES for response in fragments)
+    assert len(fragments) > 1
     assert [len(response.events) for response in whole] == [8]
-    assert [event for response in cut for event in response.events] == list(whole[0].events)
+    assert [event for response in fragments for event in response.events] == list(whole[0].events)
 
 
-def test_a_client_that_does_not_read_is_sent_no_more_and_loses_nothing(desk: Desk) -> None:
-    desk.create(watch_id=1)
-    desk.call.full = True
-    nothing = [desk.write(a=b"%d" % number) for number in range(5)]
+def test_a_client_that_does_not_read_is_sent_no_more_and_loses_nothing(harness: Harness) -> None:
+    harness.create(watch_id=1)
+    harness.call.full = True
+    nothing = [harness.write(a=b"%d" % number) for number in range(5)]
 
-    desk.call.full = False
-    desk.stream.on_drain()
-    desk.bench.loop.run()
+    harness.call.full = False
+    harness.stream.on_drain()
+    harness.bench.loop.run()
 
-    values = [event.kv.value for response in desk.call.responses for event in response.events]
+    values = [event.kv.value for response in harness.call.responses for event in response.events]
     assert nothing == [[]] * 5
     assert values == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_what_a_round_queues_for_one_stream_is_bounded(desk: Desk) -> None:
+def test_one_delivery_queues_a_bounded_amount_per_stream(harness: Harness) -> None:
     for _ in range(100):
-        desk.create()
-    desk.call.room = 1000
+        harness.create()
+    harness.call.capacity = 1000
 
-    first = desk.write(a=b"x" * 10_000)
-    desk.call.room = 1 << 60
-    desk.stream.on_drain()
-    desk.bench.loop.run()
+    first = harness.write(a=b"x" * 10_000)
+    harness.call.capacity = 1 << 60
+    harness.stream.on_drain()
+    harness.bench.loop.run()
 
     assert sum(response.ByteSize() for response in first) < 1000 + 64 * 1024 + 11_000
-    assert sum(1 for response in desk.call.responses if response.events) == 100
+    assert sum(1 for response in harness.call.responses if response.events) == 100
 
 
-def test_progress_of_the_stream_is_told_when_all_are_synced(desk: Desk) -> None:
-    desk.create()
-    desk.create(b"z")
-    desk.bench.history.write(z=b"1")
+def test_stream_progress_is_sent_when_all_watchers_are_synced(harness: Harness) -> None:
+    harness.create()
+    harness.create(b"z")
+    harness.bench.history.write(z=b"1")
 
-    desk.ask_progress()
-    desk.bench.loop.turn()
+    harness.ask_progress()
+    harness.bench.loop.turn()
 
-    events, progress = desk.call.responses[-2:]
+    events, progress = harness.call.responses[-2:]
     assert len(events.events) == 1
     assert (progress.watch_id, progress.header.revision, len(progress.events)) == (-1, 2, 0)
 
 
-def test_progress_waits_for_a_watcher_that_is_behind(desk: Desk) -> None:
+def test_progress_waits_for_a_watcher_that_is_behind(harness: Harness) -> None:
     for _ in range(3):
-        desk.bench.write(a=b"1")
-    desk.create(start_revision=2)
+        harness.bench.write(a=b"1")
+    harness.create(start_revision=2)
 
-    desk.ask_progress()
-    before = desk.call.responses[-1].created
-    desk.bench.loop.run()
+    harness.ask_progress()
+    before = harness.call.responses[-1].created
+    harness.bench.loop.run()
 
     assert before
-    assert len(desk.call.responses[-2].events) == 3
-    assert (desk.call.responses[-1].watch_id, desk.call.responses[-1].header.revision) == (-1, 4)
+    assert len(harness.call.responses[-2].events) == 3
+    assert (harness.call.responses[-1].watch_id, harness.call.responses[-1].header.revision) == (
+        -1,
+        4,
+    )
 
 
-def test_progress_that_is_asked_for_many_times_in_a_turn_is_told_once(desk: Desk) -> None:
-    desk.create()
+def test_progress_requests_in_one_iteration_share_a_response(harness: Harness) -> None:
+    harness.create()
     for _ in range(1000):
-        desk.ask_progress()
-    desk.bench.loop.run()
-    first = len(desk.call.responses)
-    desk.ask_progress()
+        harness.ask_progress()
+    harness.bench.loop.run()
+    first = len(harness.call.responses)
+    harness.ask_progress()
 
-    desk.bench.loop.run()
+    harness.bench.loop.run()
 
-    assert (first, len(desk.call.responses)) == (2, 3)
-    assert [response.watch_id for response in desk.call.responses[1:]] == [-1, -1]
-
-
-def test_there_is_no_progress_without_watchers_or_before_their_start(desk: Desk) -> None:
-    desk.ask_progress()
-    desk.create(start_revision=50)
-    desk.ask_progress()
-    desk.bench.loop.run()
-
-    assert [response.created for response in desk.call.responses] == [True]
-    assert not desk.service.waiting
+    assert (first, len(harness.call.responses)) == (2, 3)
+    assert [response.watch_id for response in harness.call.responses[1:]] == [-1, -1]
 
 
-def test_idle_watchers_that_ask_are_told_their_progress(desk: Desk) -> None:
-    desk.create(watch_id=1, progress_notify=True)
-    desk.create(watch_id=2)
-    desk.service.tick(PROGRESS_SECONDS * 0.9)
-    early = len(desk.call.responses)
+def test_there_is_no_progress_without_watchers_or_before_their_start(harness: Harness) -> None:
+    harness.ask_progress()
+    harness.create(start_revision=50)
+    harness.ask_progress()
+    harness.bench.loop.run()
 
-    desk.service.tick(PROGRESS_SECONDS * 1.2)
+    assert [response.created for response in harness.call.responses] == [True]
+    assert not harness.service.waiting
 
-    told = desk.call.responses[-1]
+
+def test_idle_watchers_with_progress_notify_get_notifications(harness: Harness) -> None:
+    harness.create(watch_id=1, progress_notify=True)
+    harness.create(watch_id=2)
+    harness.service.tick(PROGRESS_SECONDS * 0.9)
+    early = len(harness.call.responses)
+
+    harness.service.tick(PROGRESS_SECONDS * 1.2)
+
+    received = harness.call.responses[-1]
     assert early == 2
-    assert (told.watch_id, told.header.revision, len(told.events)) == (1, 1, 0)
-    assert len(desk.call.responses) == 3
+    assert (received.watch_id, received.header.revision, len(received.events)) == (1, 1, 0)
+    assert len(harness.call.responses) == 3
 
 
-def test_a_watcher_that_had_events_is_not_told_its_progress_once(desk: Desk) -> None:
-    desk.create(watch_id=1, progress_notify=True)
-    desk.write(a=b"1")
+def test_a_watcher_that_had_events_skips_one_notification(harness: Harness) -> None:
+    harness.create(watch_id=1, progress_notify=True)
+    harness.write(a=b"1")
 
-    desk.service.tick(PROGRESS_SECONDS * 1.2)
-    first = len(desk.call.responses)
-    desk.service.tick(PROGRESS_SECONDS * 2.5)
+    harness.service.tick(PROGRESS_SECONDS * 1.2)
+    first = len(harness.call.responses)
+    harness.service.tick(PROGRESS_SECONDS * 2.5)
 
     assert first == 2
-    assert (len(desk.call.responses), desk.call.responses[-1].header.revision) == (3, 2)
+    assert (len(harness.call.responses), harness.call.responses[-1].header.revision) == (3, 2)
 
 
-def test_half_a_close_ends_no_events_and_the_end_ends_all(desk: Desk) -> None:
-    desk.create()
-    desk.stream.on_half_close()
-    told = desk.write(a=b"1")
+def test_a_half_close_keeps_the_watchers_and_a_cancel_removes_them(harness: Harness) -> None:
+    harness.create()
+    harness.stream.on_half_close()
+    received = harness.write(a=b"1")
 
-    desk.stream.on_cancel()
+    harness.stream.on_cancel()
 
-    assert len(told) == 1
-    assert len(desk.bench.hub) == 0
-    assert desk.stream not in desk.service.streams
-
-
-def test_what_is_no_request_ends_the_stream(desk: Desk) -> None:
-    desk.stream.on_message(b"\xff\xff")
-
-    assert desk.call.status == (13, MALFORMED_MESSAGE)
-    assert len(desk.bench.hub) == 0
+    assert len(received) == 1
+    assert len(harness.bench.hub) == 0
+    assert harness.stream not in harness.service.streams
 
 
-def test_a_stream_that_has_ended_is_not_kept_until_its_progress_would_be_due(desk: Desk) -> None:
-    desk.create(watch_id=1, progress_notify=True)
-    stream = weakref.ref(desk.stream)
+def test_a_malformed_request_ends_the_stream(harness: Harness) -> None:
+    harness.stream.on_message(b"\xff\xff")
 
-    desk.stream.on_cancel()
-    del desk.stream
+    assert harness.call.status == (13, MALFORMED_MESSAGE)
+    assert len(harness.bench.hub) == 0
+
+
+def test_the_progress_timer_does_not_keep_an_ended_stream_alive(harness: Harness) -> None:
+    harness.create(watch_id=1, progress_notify=True)
+    stream = weakref.ref(harness.stream)
+
+    harness.stream.on_cancel()
+    del harness.stream
 
     assert stream() is None
 
@@ -357,113 +360,122 @@ def test_a_stream_that_has_ended_is_not_kept_until_its_progress_would_be_due(des
 # --- users ------------------------------------------------------------------------------------
 
 
-def let_read(desk: Desk, revision: int, key: bytes | None, *, enabled: bool = True) -> None:
-    """Have one user, anna, who may read one key or none."""
+def let_read(harness: Harness, revision: int, key: bytes | None, *, enabled: bool = True) -> None:
+    """Define one user, anna, who may read `key`, or nothing if it is None."""
     role = Role(name=b"r", keyPermission=[Permission(key=key)] if key else [])
-    desk.bench.history.users = {
+    harness.bench.history.users = {
         USER_ROW + "anna": User(name=b"anna", roles=["r"]).SerializeToString(),
         ROLE_ROW + "r": role.SerializeToString(),
     }
-    desk.bench.history.auth = 2 * revision + enabled
+    harness.bench.history.auth = 2 * revision + enabled
 
 
-def come_as_anna(desk: Desk) -> None:
-    """Let the database know a token of hers, and the stream bring it."""
-    guard = desk.backend.guard
+def use_annas_token(harness: Harness) -> None:
+    """Make the stream carry a valid token of anna's."""
+    guard = harness.backend.guard
     guard.tokens = SimpleNamespace(find=lambda token, *_: (token, None, inf))  # type: ignore[assignment]
-    desk.call.identity = guard.identify({b"token": b"anna"})
+    harness.call.identity = guard.identify({b"token": b"anna"})
 
 
-def test_a_watch_needs_the_permission_to_read(desk: Desk) -> None:
-    let_read(desk, 5, b"a")
-    nobody = desk.create(b"a")
-    come_as_anna(desk)
+def test_a_watch_needs_the_permission_to_read(harness: Harness) -> None:
+    let_read(harness, 5, b"a")
+    anonymous = harness.create(b"a")
+    use_annas_token(harness)
 
-    desk.create(b"a")
-    desk.create(b"b")
-    desk.ask_progress()
-    assert len(desk.call.responses) == 1  # it is not known yet who this is
-    desk.backend.serve()
+    harness.create(b"a")
+    harness.create(b"b")
+    harness.ask_progress()
+    assert len(harness.call.responses) == 1  # the token has not been looked up yet
+    harness.backend.serve()
 
-    told = [(each.created, each.canceled, each.cancel_reason) for each in desk.call.responses]
+    received = [
+        (each.created, each.canceled, each.cancel_reason) for each in harness.call.responses
+    ]
     refused = "rpc error: code = {} desc = etcdserver: {}"
-    assert nobody.cancel_reason == refused.format("InvalidArgument", "user name is empty")
-    assert told[1:3] == [
+    assert anonymous.cancel_reason == refused.format("InvalidArgument", "user name is empty")
+    assert received[1:3] == [
         (True, False, ""),
         (True, True, refused.format("PermissionDenied", "permission denied")),
     ]
 
 
-def test_a_watch_ends_before_it_tells_what_was_written_after_its_permission_went(
-    desk: Desk,
+def test_a_watch_gets_no_events_written_after_its_permission_is_revoked(
+    harness: Harness,
 ) -> None:
-    let_read(desk, 5, b"a")
-    desk.create(b"a")  # by nobody: from here on it is known that users matter
-    come_as_anna(desk)
-    desk.create(b"a")
-    desk.backend.serve()
-    let_read(desk, 6, None)
+    let_read(harness, 5, b"a")
+    harness.create(b"a")  # anonymous; makes the gateway load the auth state
+    use_annas_token(harness)
+    harness.create(b"a")
+    harness.backend.serve()
+    let_read(harness, 6, None)
 
-    (response,) = desk.write(a=b"secret")
+    (response,) = harness.write(a=b"secret")
 
     assert (response.canceled, len(response.events)) == (True, 0)
     assert response.cancel_reason.endswith("permission denied")
 
 
-def know_anna(desk: Desk) -> list[Any]:
-    """Let her have a watcher; return what her next request waits for: users have changed."""
-    let_read(desk, 5, b"a")
-    desk.create(b"a")  # by nobody: from here on it is known that users matter
-    come_as_anna(desk)
-    desk.create(b"a")
-    desk.backend.serve()
-    desk.backend.reads.clear()
-    let_read(desk, 6, b"a")
+def start_token_lookup(harness: Harness) -> list[Any]:
+    """Give anna a watcher, change the users, and send a create that waits for a token lookup.
+
+    Returns the list that collects the backend's deferred callbacks.
+    """
+    let_read(harness, 5, b"a")
+    harness.create(b"a")  # anonymous; makes the gateway load the auth state
+    use_annas_token(harness)
+    harness.create(b"a")
+    harness.backend.serve()
+    harness.backend.reads.clear()
+    let_read(harness, 6, b"a")
     later: list[Any] = []
-    desk.backend.soon = later.append  # type: ignore[method-assign]
-    desk.create(b"a")
+    harness.backend.soon = later.append  # type: ignore[method-assign]
+    harness.create(b"a")
     return later
 
 
-def test_who_cannot_be_told_in_time_gets_no_watcher_and_keeps_the_others(desk: Desk) -> None:
-    later = know_anna(desk)
-    ((asker, _, _),) = desk.backend.reads
+def test_a_failed_token_lookup_rejects_the_create_but_keeps_other_watchers(
+    harness: Harness,
+) -> None:
+    later = start_token_lookup(harness)
+    ((asker, _, _),) = harness.backend.reads
 
     asker.fail(TIMEOUT)
     later.pop()()
 
-    assert (len(desk.bench.hub), desk.call.status) == (1, None)
-    assert desk.call.responses[-1].cancel_reason.endswith(TIMEOUT.text)
+    assert (len(harness.bench.hub), harness.call.status) == (1, None)
+    assert harness.call.responses[-1].cancel_reason.endswith(TIMEOUT.text)
 
 
-def test_who_has_gone_when_he_is_known_gets_no_watcher(desk: Desk) -> None:
-    later = know_anna(desk)
-    desk.backend.serve()
+def test_a_client_that_disconnects_during_the_token_lookup_gets_no_watcher(
+    harness: Harness,
+) -> None:
+    later = start_token_lookup(harness)
+    harness.backend.serve()
 
-    desk.call.closed = True
-    desk.stream.on_cancel()
+    harness.call.closed = True
+    harness.stream.on_cancel()
     later.pop()()
 
-    assert len(desk.bench.hub) == 0
+    assert len(harness.bench.hub) == 0
 
 
-def test_what_waits_for_its_sender_to_be_known_has_a_bound(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_requests_held_for_the_token_lookup_are_bounded(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trouped.api.v3.watch.HELD_BYTES_MAX", 5000)
-    know_anna(desk)
+    start_token_lookup(harness)
 
     for _ in range(5):
-        desk.create(b"k" * 1000)
+        harness.create(b"k" * 1000)
 
-    assert desk.call.status == (TOO_MANY.code, TOO_MANY.text)
+    assert harness.call.status == (TOO_MANY.code, TOO_MANY.text)
 
 
-def test_a_watch_of_nobody_ends_when_users_begin_to_matter(desk: Desk) -> None:
-    let_read(desk, 5, b"a", enabled=False)
-    desk.create(b"a")
-    let_read(desk, 5, b"a")
+def test_an_anonymous_watch_ends_when_auth_is_enabled(harness: Harness) -> None:
+    let_read(harness, 5, b"a", enabled=False)
+    harness.create(b"a")
+    let_read(harness, 5, b"a")
 
-    (response,) = desk.write(a=b"1")
+    (response,) = harness.write(a=b"1")
 
     assert response.cancel_reason.endswith("user name is empty")

@@ -1,4 +1,4 @@
-"""What one connection may have queued, however many streams it has."""
+"""Backpressure: the data queued for one connection is bounded, however many streams it has."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_a_crowded_connection_lets_each_stream_queue_one_message_more() -> None:
     assert not any(call.writable for call in calls)
 
 
-def test_it_goes_on_when_the_client_has_read() -> None:
+def test_sending_resumes_when_the_client_has_read() -> None:
     limits = Limits(stream_queue_bytes=4 * PIECE, connection_queue_bytes=2 * PIECE)
     wire = Wire(limits=limits)
     stream_id = wire.open(STREAM)
@@ -43,7 +43,7 @@ def test_it_goes_on_when_the_client_has_read() -> None:
 
 
 def unread_streams(count: int) -> Wire:
-    """Return a client with streams that it does not read, each as full as it may be."""
+    """Return a client that does not read its streams, each of which is filled to its limit."""
     wire = Wire(reads=False)
     for _ in range(count):
         wire.open(STREAM)
@@ -65,26 +65,26 @@ def upload(wire: Wire, messages: int) -> list[int]:
     return [left for each in streams if (left := wire.client.queued_body_size(each))]
 
 
-def test_streams_that_are_not_read_hold_up_no_other_call_of_their_connection() -> None:
+def test_unread_streams_do_not_block_other_calls_on_their_connection() -> None:
     wire = unread_streams(100)
 
     stuck = upload(wire, 60)
-    room = [call.take_room(PIECE) for call, _ in wire.service.waiting for _ in range(10)]
+    granted = [call.take_room(PIECE) for call, _ in wire.service.waiting for _ in range(10)]
 
     assert wire.server.http2.queued_body_size() > Limits().connection_queue_bytes
     assert not stuck
-    assert room == [True] * 600
+    assert granted == [True] * 600
 
 
-def test_streams_of_one_connection_share_what_may_be_queued() -> None:
+def test_streams_of_one_connection_share_its_queue_limit() -> None:
     wire = unread_streams(1000)
 
     limits = Limits()
-    pieces = 1000 * (PIECE + 5)  # a piece goes to whoever has nothing queued
+    pieces = 1000 * (PIECE + 5)  # a stream with an empty queue may always send once
     assert wire.server.http2.queued_body_size() < pieces + 2 * limits.connection_queue_bytes
 
 
-def test_streams_that_have_ended_unread_hold_their_connection_up() -> None:
+def test_finished_but_unread_streams_block_their_connection() -> None:
     wire = unread_streams(100)
     for handler in wire.service.streams:
         handler.call.finish()
@@ -93,7 +93,7 @@ def test_streams_that_have_ended_unread_hold_their_connection_up() -> None:
     assert upload(wire, 60)
 
 
-def test_answers_that_ask_for_no_room_hold_their_connection_up() -> None:
+def test_messages_sent_without_backpressure_block_their_connection() -> None:
     wire = unread_streams(10)
     for handler in wire.service.streams:
         handler.call.send(b"x" * 100 * PIECE)
@@ -103,7 +103,7 @@ def test_answers_that_ask_for_no_room_hold_their_connection_up() -> None:
 
 
 def unread(wire: Wire, answers: int) -> int:
-    """Make unary calls that are answered as far as there is room; return how many were."""
+    """Make unary calls, answer those that get buffer space, and return how many did."""
     for _ in range(answers):
         wire.call(LATER, b"")
     sent = 0
@@ -120,11 +120,11 @@ def test_a_client_that_reads_nothing_has_a_bounded_number_of_answers_queued() ->
 
     sent = unread(wire, 100)
 
-    assert 10 < sent <= 24  # the bound twice, and what fits in the windows
+    assert 10 < sent <= 24  # twice the limit, plus the flow-control windows
     assert wire.server.http2.queued_body_size() < 22 * PIECE
 
 
-def test_calls_without_room_are_told_when_the_client_has_read() -> None:
+def test_blocked_calls_are_notified_when_the_client_has_read() -> None:
     wire = Wire(limits=Limits(connection_queue_bytes=10 * PIECE), reads=False)
     unread(wire, 100)
     (refused, *_) = (call for call, _ in wire.service.waiting if not call.closed)
