@@ -1,4 +1,4 @@
-# One member, reachable from this machine and kept in a named volume:
+# One member, reachable from this machine, with its data in a named volume:
 #   docker compose -f compose.single.yaml up -d --build
 name: trouped-single
 

@@ -1,4 +1,4 @@
-# The members of compose.yaml, but clients need a certificate and speak TLS:
+# The members of compose.yaml, with mTLS for clients:
 #   deploy/certificates.sh certificates m1 m2 m3 localhost 127.0.0.1
 #   docker compose -f compose.tls.yaml up -d --build
 #   etcdctl --endpoints https://localhost:2379 --cacert certificates/ca.crt \

@@ -1,6 +1,6 @@
-# Three members on a private network, reachable from this machine and kept in named volumes:
+# Three members on a private network, reachable from this machine, with data in named volumes:
 #   docker compose up -d --build && docker compose exec m1 troupectl tree
-# One member alone: compose.single.yaml.
+# For a single member, use compose.single.yaml.
 name: trouped
 
 x-member: &member
@@ -18,8 +18,8 @@ x-member: &member
   security_opt:
     - no-new-privileges:true
   stop_grace_period: 10s
-  # A member that was removed from its cluster ends with 0, and is not to come back. One that was
-  # stopped ends with --stopped-exit-code, and comes back after a restart of the machine.
+  # A member that was removed from its cluster exits with 0 and must not be restarted. A member
+  # that was stopped exits with --stopped-exit-code, so it is restarted after a reboot.
   restart: on-failure
 
 services:

@@ -1,11 +1,11 @@
 #!/bin/sh
-# Makes certificates with openssl: of an authority, of members and of a client.
-#   deploy/certificates.sh FOLDER HOST...      HOST: a name or address by which clients reach members
-# Run again, it writes new ones of the same authority over the old: members take them up by
-# themselves. Only this script needs ca.key.
+# Uses openssl to create a CA, a certificate for the members, and a client certificate.
+#   deploy/certificates.sh DIR HOST...      HOST: a name or address by which clients reach members
+# Running it again renews the certificates with the same CA, and members reload them
+# automatically. Only this script needs ca.key.
 set -eu
 if [ $# -lt 2 ]; then
-    echo "usage: $0 FOLDER HOST..." >&2
+    echo "usage: $0 DIR HOST..." >&2
     exit 2
 fi
 umask 077
@@ -24,14 +24,14 @@ for host; do
     names=${names:+$names,}$kind:$host
 done
 
-request() { # NAME MORE...: with a new key
+request() { # NAME OPENSSL_ARGS...: runs `openssl req` with a new key
     name=$1
     shift
     openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$name" \
         -keyout "$name.key" "$@"
 }
 
-sign() { # NAME EXTENSIONS: for a year
+sign() { # NAME EXTENSIONS: issues a certificate that is valid for one year
     request "$1" -new -out request
     printf 'authorityKeyIdentifier=keyid\n%s\n' "$2" >extensions
     openssl x509 -req -in request -CA ca.crt -CAkey ca.key -set_serial "0x$(openssl rand -hex 16)" \
@@ -42,9 +42,9 @@ sign() { # NAME EXTENSIONS: for a year
 if [ ! -e ca.crt ]; then
     request ca -x509 -days 3650 -addext keyUsage=critical,keyCertSign,cRLSign -out ca.crt
 fi
-# Members show theirs to each other's health checks, too.
+# Health checks also present the member certificate, as a client certificate.
 sign member "subjectAltName=$names
 extendedKeyUsage=serverAuth,clientAuth"
 sign client "extendedKeyUsage=clientAuth"
-# A container's user reads it there; here the folder keeps others out.
+# The container's user must be able to read these. On the host, the directory's mode protects them.
 chmod 644 member.key ./*.crt

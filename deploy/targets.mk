@@ -3,17 +3,17 @@ IMAGE ?= trouped:latest
 
 .PHONY: image image-test wheelhouse up down
 
-image:          ## the container image; uses ./wheelhouse when there is one
+image:          ## build the container image, using ./wheelhouse if it exists
 	docker build --build-arg PYTHON_IMAGE=$(PYTHON_IMAGE) -t $(IMAGE) .
 
-wheelhouse:     ## wheels of everything the image needs, for a build without a network
+wheelhouse:     ## collect the wheels that the image needs, for an offline build
 	$(PYTHON) -m pip wheel --wheel-dir=wheelhouse . 'setuptools>=68' wheel
 	rm -f wheelhouse/trouped-*.whl
 
-image-test:     ## builds the image and breaks three members in containers; skips without an engine
+image-test:     ## build the image and run fault tests in containers; needs a container engine
 	PYTHON_IMAGE=$(PYTHON_IMAGE) $(PYTHON) -m pytest -m slow -rs tests/integration/image
 
-up:             ## three members in containers
+up:             ## start three members in containers
 	docker compose up --detach --build --wait
 
 down:

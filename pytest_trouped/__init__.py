@@ -1,4 +1,4 @@
-"""pytest-trouped: break a member, or run one of its actors alone, in your own tests.
+"""A pytest plugin for injecting faults into trouped, or testing one of its actors in isolation.
 
-Fixtures: `isolated_actor`, `member`, `cluster` (see pytest_trouped.plugin).
+Fixtures: `isolated_actor`, `member`, `member_client`, `cluster` (see pytest_trouped.plugin).
 """

@@ -1,6 +1,7 @@
-"""An etcd client on grpcio with the raw messages: what it sends is what the test wrote.
+"""A minimal etcd client that sends raw protobuf messages exactly as the test wrote them.
 
-It retries nothing and hides nothing. It is independent of the server's own HTTP/2 stack.
+It never retries or hides an error. It uses grpcio, so it is independent of the server's own HTTP/2
+stack.
 """
 
 from __future__ import annotations
@@ -46,11 +47,11 @@ METHODS: Final[dict[type[Message], tuple[str, type[Message]]]] = {
     pb.MoveLeaderRequest: ("/etcdserverpb.Maintenance/MoveLeader", pb.MoveLeaderResponse),
 }
 RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"
-# A channel of its own for every client, quick to come back to a server that restarts.
+# Each client gets its own connection, and reconnects quickly when the server restarts.
 OPTIONS: Final = [
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.initial_reconnect_backoff_ms", 20),
-    ("grpc.min_reconnect_backoff_ms", 10_000),  # how long one attempt may take
+    ("grpc.min_reconnect_backoff_ms", 10_000),  # the timeout of one connection attempt
     ("grpc.max_reconnect_backoff_ms", 100),
     ("grpc.max_send_message_length", -1),
     ("grpc.max_receive_message_length", -1),
@@ -63,7 +64,7 @@ M = TypeVar("M", bound=Message)
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a call came back with: a message, or a status other than OK and its text."""
+    """The result of a call: a response message, or an error's status code and text."""
 
     code: str
     text: str
@@ -79,7 +80,7 @@ class Answer:
 
 
 class CallError(Exception):
-    """A call the test expected to succeed did not."""
+    """A call that was expected to succeed failed."""
 
     def __init__(self, answer: Answer) -> None:
         super().__init__(str(answer))
@@ -118,15 +119,15 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close the connection; calls under way fail."""
+        """Close the connection. Calls in flight fail."""
         self._channel.close()
 
     def begin(
         self, request: Message, timeout: float = TIMEOUT_SECONDS, *, wait: bool = False
     ) -> Callable[[], Answer]:
-        """Send a request; the returned function waits for its answer.
+        """Send a request, and return a function that waits for its answer.
 
-        `wait` lets the call wait for a connection instead of failing without one.
+        With `wait`, the call waits for a connection instead of failing if there is none.
         """
         call = self._stubs[type(request)].future(request, timeout=timeout, wait_for_ready=wait)
         return lambda: _answer_of(call)
@@ -134,14 +135,14 @@ class Client:
     def then(
         self, request: Message, done: Callable[[Answer], None], timeout: float = TIMEOUT_SECONDS
     ) -> None:
-        """Send a request; `done` gets its answer on a thread of the connection."""
+        """Send a request, and call `done` with its answer on a gRPC thread."""
         call = self._stubs[type(request)].future(request, timeout=timeout)
         call.add_done_callback(lambda finished: done(_answer_of(finished)))
 
     def answer(
         self, request: Message, timeout: float = TIMEOUT_SECONDS, *, wait: bool = False
     ) -> Answer:
-        """Send a request and return its answer, whatever it is."""
+        """Send a request and return its answer, without raising if the call fails."""
         return self.begin(request, timeout, wait=wait)()
 
     def call(self, request: Message, response: type[M], timeout: float = TIMEOUT_SECONDS) -> M:
@@ -159,7 +160,7 @@ class Client:
     def get(
         self, key: bytes, *, serializable: bool = False, timeout: float = TIMEOUT_SECONDS
     ) -> bytes | None:
-        """Return a key's value, None if it has none. Raises CallError."""
+        """Return a key's value, or None if the key does not exist. Raises CallError."""
         request = pb.RangeRequest(key=key, serializable=serializable)
         response = self.call(request, pb.RangeResponse, timeout)
         return response.kvs[0].value if response.kvs else None
@@ -169,7 +170,7 @@ class Client:
         return self.call(request, pb.RangeResponse, timeout)
 
     def range_stream(self, request: pb.RangeRequest) -> Answer:
-        """Collect a RangeStream into the RangeResponse it stands for."""
+        """Call RangeStream and merge its parts into one RangeResponse."""
         whole = pb.RangeResponse()
         try:
             for part in self._range_stream(request, timeout=TIMEOUT_SECONDS):
@@ -179,7 +180,7 @@ class Client:
         return Answer("OK", "", whole)
 
     def raw(self, path: str, payload: bytes, timeout: float = TIMEOUT_SECONDS) -> Answer:
-        """Send bytes as they are to a unary method; an OK answer has an empty message."""
+        """Send raw bytes to a unary method. A successful answer has an empty message."""
         stub: Any = self._channel.unary_unary(path)
         call = stub.future(payload, timeout=timeout)
         answer = _answer_of(call)

@@ -1,8 +1,7 @@
-"""Clusters of real processes, and the ways to hurt them.
+"""Runs clusters of real member processes for tests, and kills or freezes their members.
 
-Members of trouped or of etcd, on loopback or each in a network namespace of its own.
-
-`TROUPED_TEST_BINARY` names another program to stand in for trouped, as for a single member.
+The members are trouped or etcd, either on loopback or each in its own network namespace. As for a
+single member, `TROUPED_TEST_BINARY` names a program to run instead of trouped.
 """
 
 from __future__ import annotations
@@ -32,29 +31,29 @@ from trouped.supervisor.isolate.running import Running
 READY_SECONDS: Final = 180.0
 STARTS_MAX: Final = 4
 LOOK_SECONDS: Final = 1.0
-"""How long a member is asked who leads: one that is frozen does not say."""
+"""Timeout for asking a member for the leader. A frozen member never answers."""
 POLL_SECONDS: Final = 0.01
 POLL_SECONDS_MAX: Final = 0.05
-CLIENT_PORT_INSIDE: Final = 12_379  # in a namespace of one's own every port is free
+CLIENT_PORT_INSIDE: Final = 12_379  # all ports are free in a private namespace
 PEER_PORT_INSIDE: Final = 12_380
 
 
 class ClusterError(Exception):
-    """A cluster did not get where the test wanted it; holds the ends of the members' logs."""
+    """A cluster did not reach the expected state. The text ends with the members' recent logs."""
 
 
 class Network(Protocol):
-    """Where members live, if not all on loopback: by number from 0."""
+    """A network with one location per member, such as a namespace, numbered from 0."""
 
     def address(self, number: int) -> str:
-        """Return the address of a place."""
+        """Return the IP address of a location."""
 
     def inside(self, number: int) -> list[str]:
-        """Return what goes before a command line to run it in a place."""
+        """Return the command prefix that runs a program in a location."""
 
 
 class ClusterMember(Member):
-    """A member of a cluster. `prefix` goes before its command line (a namespace's, if any)."""
+    """A member of a cluster. `prefix` is prepended to its command, e.g. to enter a namespace."""
 
     def __init__(
         self,
@@ -81,7 +80,7 @@ class ClusterMember(Member):
 
     @property
     def peer_url(self) -> str:
-        """What the other members reach this one by."""
+        """The URL at which peers reach this member."""
         secure = any(
             flag.startswith(("--peer-cert-file", "--peer-auto-tls")) for flag in self.flags
         )
@@ -89,11 +88,11 @@ class ClusterMember(Member):
 
     @property
     def running(self) -> bool:
-        """Whether its root process is there, frozen or not."""
+        """Whether the member's supervisor process exists, even if it is frozen."""
         return self.process is not None and self.process.poll() is None
 
     def command(self) -> list[str]:
-        """Return the command line, as one of `initial_cluster`."""
+        """Return the command line that starts this member as part of `initial_cluster`."""
         return [
             *self._prefix,
             self.binary,
@@ -110,7 +109,7 @@ class ClusterMember(Member):
         ]
 
     def actor(self, name: str, timeout: float = READY_SECONDS) -> int:
-        """Return an actor's pid, waiting for the heir of one that was killed."""
+        """Return an actor's pid, waiting for its restart if it is not running."""
         deadline = time.monotonic() + timeout
         while (pid := self.actors().get(name)) is None:
             if time.monotonic() > deadline:
@@ -119,19 +118,19 @@ class ClusterMember(Member):
         return pid
 
     def freeze(self) -> None:
-        """Stop every process of the member, root first."""
+        """SIGSTOP every process of the member, the supervisor first."""
         freeze_all(self.pids())
 
     def thaw(self) -> None:
-        """Let them go on, root last: it must not take its children for stuck."""
+        """Resume all processes, the supervisor last, so that it finds no child stuck."""
         signal_all(self.pids()[::-1], signal.SIGCONT)
 
 
 class Cluster(Running):
-    """`size` members, all started together. A context manager.
+    """A cluster of `size` members that start together. A context manager.
 
-    `kind` is "trouped" or "etcd" (3.5.1). With a `network` each member lives in its namespace of
-    the same number. `environ(n)` gives member n further environment.
+    `kind` is "trouped" or "etcd" (3.5.1). With a `network`, member n runs in location n.
+    `environ(n)` returns extra environment variables for member n.
     """
 
     def __init__(
@@ -172,7 +171,7 @@ class Cluster(Running):
         return [member.endpoint for member in self.members]
 
     def start(self) -> Self:
-        """Start all members of a new cluster, wait until each serves. Raises ClusterError."""
+        """Start all members of a new cluster and wait until each serves. Raises ClusterError."""
         for attempt in range(STARTS_MAX):
             self._assign_ports()
             self.spawn()
@@ -191,9 +190,9 @@ class Cluster(Running):
         return self
 
     def add(self, name: str, through: ClusterMember, *, learner: bool = False) -> ClusterMember:
-        """Have a member add another one, on loopback and with the others' flags; don't start it.
+        """Add a member by calling MemberAdd on `through`, and return it without starting it.
 
-        Raises CallError.
+        The new member uses loopback and the same flags as the others. Raises CallError.
         """
         member = ClusterMember(
             self.folder / name, name, None if self.is_trouped else through.binary, self._flags
@@ -210,14 +209,17 @@ class Cluster(Running):
         return member
 
     def remove(self, member: ClusterMember, through: ClusterMember) -> None:
-        """Have a member remove another one, which runs on until it has heard. Raises CallError."""
+        """Remove a member by calling MemberRemove on `through`. Raises CallError.
+
+        The removed member keeps running until it learns of its removal.
+        """
         listed = self.client(through).call(pb.MemberListRequest(), pb.MemberListResponse)
         (found,) = [other.ID for other in listed.members if other.name == member.name]
         self.client(through).call(pb.MemberRemoveRequest(ID=found), pb.MemberRemoveResponse)
         self.members.remove(member)
 
     def spawn(self, members: Sequence[ClusterMember] | None = None) -> None:
-        """Start processes (all that are not running) and return at once."""
+        """Start the given members (default: all) that are not running, without waiting."""
         for member in self.members if members is None else members:
             if not member.running:
                 member.spawn()
@@ -233,11 +235,11 @@ class Cluster(Running):
                     raise ClusterError(f"{error}\n{self.log_ends(10)}") from None
 
     def close(self) -> None:
-        """Stop."""
+        """Call `stop`."""
         self.stop()
 
     def stop(self) -> None:
-        """Kill whatever is left of all members; their folders stay."""
+        """Kill all remaining processes of all members. Their directories are kept."""
         for client in self._clients.values():
             client.close()
         self._clients.clear()
@@ -245,7 +247,7 @@ class Cluster(Running):
             member.stop()
 
     def client(self, member: ClusterMember) -> Client:
-        """Return a connection to a member, kept for the cluster's life."""
+        """Return a client for a member. It is cached until the cluster stops."""
         if member.endpoint not in self._clients:
             self._clients[member.endpoint] = Client(member.endpoint)
         return self._clients[member.endpoint]
@@ -260,11 +262,14 @@ class Cluster(Running):
         return [status for status in found if status is not None]
 
     def term(self) -> int:
-        """Return the greatest raft term of the members that answer."""
+        """Return the highest Raft term among the members that answer."""
         return max((status.raftTerm for status in self.statuses()), default=0)
 
     def leader(self, timeout: float = READY_SECONDS) -> ClusterMember:
-        """Wait until a majority names a leader that agrees, and return it. Raises ClusterError."""
+        """Wait until a majority agrees on a reachable leader, and return it.
+
+        Raises ClusterError.
+        """
         deadline = time.monotonic() + timeout
         while time.monotonic() < deadline:
             found = self.leader_now()
@@ -289,7 +294,7 @@ class Cluster(Running):
         return None
 
     def leads_without(self, member: ClusterMember) -> bool:
-        """Whether the members other than this one have a leader among themselves."""
+        """Return whether the members other than `member` have a leader among themselves."""
         others = self.others(member)
         return self.leader_now(others) in others
 
@@ -310,7 +315,7 @@ class Cluster(Running):
 
     @contextmanager
     def frozen(self, member: ClusterMember, actor: str | None = None) -> Iterator[None]:
-        """SIGSTOP a member, or one of its actors, for the length of the block."""
+        """SIGSTOP a member, or one of its actors, for the duration of the `with` block."""
         if actor is None:
             member.freeze()
             try:
@@ -336,7 +341,7 @@ class Cluster(Running):
         return time.monotonic() - begun
 
     def wait_applied(self, timeout: float = 60.0) -> float:
-        """Wait until all running members have applied as much as the leader has now."""
+        """Wait until all running members have applied the highest Raft index known now."""
         goal = max(status.raftIndex for status in self.statuses())
 
         def reached() -> bool:
@@ -347,10 +352,10 @@ class Cluster(Running):
         return self.wait_for(reached, f"applied index {goal} everywhere", timeout)
 
     def hashes(self, revision: int = 0) -> set[tuple[int, int]]:
-        """Return the (hash, compact revision) of all members at a revision: one if they agree.
+        """Return the distinct (hash, compact revision) pairs of the members: one if they agree.
 
-        Without a revision: at the newest that all have. A write of unknown fate may still be under
-        way, and members get it one after the other.
+        The default revision is the newest that all members have, because a write with an unknown
+        outcome may still be in flight and reach the members at different times.
         """
 
         def ask(revision: int) -> list[Any]:

@@ -1,7 +1,7 @@
-"""Breaking a running member from a test: what `troupectl fault` does, as methods.
+"""Injects faults into a running member from a test: `troupectl fault` as methods.
 
-Every fault ends by itself after `seconds`. What makes no sense, and a member that was started
-without --enable-faults, raises observe.member_view.ObserveError.
+Every fault expires after `seconds`. An invalid fault, or a member started without --enable-faults,
+raises observe.member_view.ObserveError.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ POLL_SECONDS: Final = 0.005
 
 
 class Faults:
-    """The faults of one member. Actors are named as in `troupectl tree`."""
+    """Injects faults into one member. Actors are named as in `troupectl tree`."""
 
     def __init__(self, view: MemberView) -> None:
         self._view = view
@@ -28,27 +28,27 @@ class Faults:
     # --- actors -----------------------------------------------------------------------------------
 
     def kill(self, actor: str) -> None:
-        """SIGKILL it; the supervisor starts the next incarnation."""
+        """SIGKILL an actor. The supervisor restarts it."""
         self._inject("kill", actor)
 
     def crash(self, actor: str) -> None:
-        """Raise an exception in it."""
+        """Raise an exception inside an actor."""
         self._inject("crash", actor)
 
     def crash_at_start(self, actor: str, seconds: float = STORM_SECONDS) -> None:
-        """Kill it, and have each successor raise as it starts: the supervisor gives up on it."""
+        """Kill an actor and make each restart crash, so that the supervisor gives up on it."""
         self._inject("crash", actor, seconds, at_start=True)
 
     def freeze(self, actor: str, seconds: float = SECONDS) -> None:
-        """SIGSTOP it; the supervisor may take it for stuck and replace it."""
+        """SIGSTOP an actor. The supervisor may find it stuck and replace it."""
         self._inject("freeze", actor, seconds)
 
     def suspend(self, actor: str, seconds: float = SECONDS) -> None:
-        """Have it handle nothing, and say so: the supervisor lets it be."""
+        """Pause an actor's message handling. The supervisor does not treat it as stuck."""
         self._inject("suspend", actor, seconds)
 
     def hang(self, actor: str, seconds: float = SECONDS, *, message: str = "") -> None:
-        """Have it loop in a handler, or in that of the next such message; it is found stuck."""
+        """Make an actor get stuck in a handler: that of the next `message`, if given."""
         self._inject("hang", actor, seconds, type=message)
 
     def resume(self, actor: str) -> None:
@@ -56,19 +56,20 @@ class Faults:
         self._inject("resume", actor)
 
     def slow(self, actor: str, ms: float, seconds: float = SECONDS) -> None:
-        """Have it wait so long before every message."""
+        """Make an actor wait `ms` milliseconds before every message."""
         self._inject("slow", actor, seconds, ms=ms)
 
     def slow_p99(self, actor: str, ms: float, seconds: float = SECONDS) -> None:
-        """Have one message of 50 take so long in its handler: the p99 of its work."""
+        """Make one message in 50 take `ms` milliseconds, which sets the actor's p99 latency."""
         self._inject("slow", actor, seconds, p99_ms=ms)
 
     def hog(self, actor: str, size: int, seconds: float = SECONDS) -> None:
-        """Have it take and touch so many bytes of memory."""
+        """Make an actor allocate and touch `size` bytes of memory."""
         self._inject("hog", actor, seconds, bytes=size)
 
-    # --- edges: from one actor to another, or all that it sends; all messages, or those of a name,
-    # --- or a share of them -----------------------------------------------------------------------
+    # --- messages ---------------------------------------------------------------------------------
+    # These faults apply to messages from `sender` to `to`, or to all receivers if `to` is empty.
+    # `message` limits them to one message type, and `ratio` to a fraction of the messages.
 
     def drop(
         self,
@@ -79,7 +80,7 @@ class Faults:
         ratio: float = 1.0,
         seconds: float = SECONDS,
     ) -> None:
-        """Lose messages of an edge."""
+        """Drop messages from `sender` to `to`."""
         self._inject("drop", f"{sender}:{to}", seconds, type=message, ratio=ratio)
 
     def duplicate(
@@ -91,7 +92,7 @@ class Faults:
         ratio: float = 1.0,
         seconds: float = SECONDS,
     ) -> None:
-        """Send messages of an edge twice."""
+        """Deliver messages from `sender` to `to` twice."""
         self._inject("duplicate", f"{sender}:{to}", seconds, type=message, ratio=ratio)
 
     def delay(
@@ -104,7 +105,7 @@ class Faults:
         ratio: float = 1.0,
         seconds: float = SECONDS,
     ) -> None:
-        """Hold messages of an edge back."""
+        """Delay messages from `sender` to `to` by `ms` milliseconds."""
         self._inject("delay", f"{sender}:{to}", seconds, ms=ms, type=message, ratio=ratio)
 
     def reorder(
@@ -116,50 +117,53 @@ class Faults:
         ratio: float = 1.0,
         seconds: float = SECONDS,
     ) -> None:
-        """Let messages of an edge overtake each other."""
+        """Reorder messages from `sender` to `to`."""
         self._inject("reorder", f"{sender}:{to}", seconds, type=message, ratio=ratio)
 
     def flood(self, sender: str, to: str, count: int = 1000) -> None:
-        """Send so many messages that mean nothing."""
+        """Send `count` no-op messages from `sender` to `to`."""
         self._inject("flood", f"{sender}:{to}", count=count)
 
     # --- disk and peers ---------------------------------------------------------------------------
 
     def fsync_slow(self, ms: float, seconds: float = SECONDS, *, actor: str = "") -> None:
-        """Make every sync, or those of one actor, take so much longer."""
+        """Add `ms` milliseconds to every fsync, or only to those of `actor`."""
         self._inject("fsync-slow", actor, seconds, ms=ms)
 
     def fsync_fail(self, seconds: float = SECONDS, *, actor: str = "") -> None:
-        """Fail every sync, or those of one actor, with EIO: the member ends with exit code 74.
+        """Fail every fsync, or only those of `actor`, with EIO. The member exits with code 74.
 
-        The raft node syncs in every batch, the snapshotter at a checkpoint, the applier when the
-        database's log begins anew; no other actor does, and to name it is refused.
+        The raft node syncs in every batch, the snapshotter at a checkpoint, and the applier when
+        the SQLite WAL is reset. No other actor syncs, so naming one is an error.
         """
         self._inject("fsync-fail", actor, seconds)
 
     def disk_full(self, seconds: float = SECONDS) -> None:
-        """Let no file of the log or the database grow: ENOSPC. What is allocated can be written."""
+        """Fail any growth of the Raft log or database with ENOSPC.
+
+        Allocated space stays writable.
+        """
         self._inject("disk-full", "", seconds)
 
     def cut(self, peer: str = "", seconds: float = SECONDS) -> None:
-        """Lose all that goes to and comes from a peer, or every peer."""
+        """Drop all traffic to and from `peer`, or all peers if it is empty."""
         self._inject("cut", peer, seconds)
 
     def heal(self) -> None:
-        """End every fault: also cuts, freezes and hangs.
+        """End every fault, including network cuts, freezes and hangs.
 
-        An actor that does not answer is passed over; it is dead, or about to be replaced.
+        An actor that does not answer is skipped, because it is dead or about to be replaced.
         """
         self._inject("heal", "")
 
-    # --- looking ----------------------------------------------------------------------------------
+    # --- observation ------------------------------------------------------------------------------
 
     def incarnation(self, actor: str) -> int:
-        """Return which incarnation of an actor lives; it grows with every restart."""
+        """Return an actor's incarnation number, which increases with every restart."""
         return self._view.shm.get(actor, Cell.INCARNATION)
 
     def wait_restarted(self, actor: str, after: int, timeout: float = AGAIN_SECONDS) -> float:
-        """Wait until a later incarnation than `after` runs; return the seconds it took.
+        """Wait until an incarnation later than `after` is running, and return the seconds it took.
 
         Raises TimeoutError.
         """

@@ -1,7 +1,7 @@
-"""The import names that trouped had before everything moved below `trouped`.
+"""Keeps the import names of release 0.1 working, from before the `trouped.` package prefix.
 
-Tests written then say `from actors.messages import Applied`. The finder stands at the end of
-sys.meta_path, so a module of that name that a user has himself always wins.
+Tests written for 0.1 use `from actors.messages import Applied`. The finder is last on
+sys.meta_path, so a user's own module of the same name always takes precedence.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PACKAGES: Final = {
 
 
 class OldNames(MetaPathFinder, Loader):
-    """Finds an old name and hands out the module of the new one: it is never loaded twice."""
+    """Resolves an old import name to the module under its new name, so it is loaded only once."""
 
     def find_spec(
         self,
@@ -31,7 +31,7 @@ class OldNames(MetaPathFinder, Loader):
         path: Sequence[str] | None = None,
         target: ModuleType | None = None,
     ) -> ModuleSpec | None:
-        """See MetaPathFinder."""
+        """Return a spec for an old package or module name, or None for any other name."""
         package, _, name = fullname.partition(".")
         if package not in PACKAGES:
             return None
@@ -44,7 +44,7 @@ class OldNames(MetaPathFinder, Loader):
         return None
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        """See Loader. A package is an empty module: what is below it is found by name."""
+        """Return the real module, or None for a package, which becomes an empty module."""
         if "." not in spec.name:
             return None
         module = importlib.import_module(f"trouped.{spec.name}")
@@ -52,12 +52,12 @@ class OldNames(MetaPathFinder, Loader):
         return module
 
     def exec_module(self, module: ModuleType) -> None:
-        """See Loader. The import system has put the old name's spec over the module's own."""
+        """Restore the module's own spec, which the import system replaced with the old name's."""
         if module.__spec__ is not None and "." in module.__spec__.name:
             module.__spec__ = self._spec
 
 
 def install() -> None:
-    """Make the old names importable, after everything else."""
+    """Install the finder for the old names, after all other finders."""
     if not any(isinstance(finder, OldNames) for finder in sys.meta_path):
         sys.meta_path.append(OldNames())

@@ -1,4 +1,4 @@
-"""The pytest plugin: fixtures for tests that isolate an actor, or break a member or a cluster.
+"""The pytest plugin: fixtures for tests that isolate an actor, or inject faults into members.
 
     isolated_actor   a function: `isolated_actor("applier", flags=[...], have={...}, source=...)`
                      starts that actor alone and returns an IsolatedActor of supervisor.isolate
@@ -6,12 +6,12 @@
     cluster          a running pytest_trouped.cluster.Cluster of three such members
     member_client    a client of `member` that retries nothing
 
-`@pytest.mark.trouped(flags=["--gateways=2"], size=5)` gives members further flags, and clusters
-another size. All of it lives on loopback, below the test's tmp_path, and ends with the test. When a
-test fails the ends of the logs are in its report.
+`@pytest.mark.trouped(flags=["--gateways=2"], size=5)` gives members extra flags and sets the
+cluster size. Everything runs on loopback, under the test's tmp_path, and is stopped after the test.
+If a test fails, its report includes the last lines of the logs.
 
-Whatever is heavy is imported when a fixture is used: the plugin is loaded by every pytest of the
-environment it is installed in.
+Expensive modules are imported only when a fixture is used, because every pytest run in the
+environment loads this plugin.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ old_names.install()  # before any test module is imported
 
 Logs = list[tuple[str, Callable[[], str]]]
 LOGS = pytest.StashKey[Logs]()
-"""What may be shown of a test that fails: (title, log)."""
+"""The logs to show if a test fails, each as (title, function that returns the log)."""
 
 
 class IsolatedActors(Protocol):
-    """What the fixture `isolated_actor` is."""
+    """The type of the `isolated_actor` fixture."""
 
     def __call__(
         self,
@@ -49,13 +49,13 @@ class IsolatedActors(Protocol):
         have: Mapping[str, int] | None = None,
         info: Mapping[str, list[int]] | None = None,
     ) -> IsolatedActor:
-        """Start an actor alone; see supervisor.isolate.isolated_actor.IsolatedActor."""
+        """Start an actor in isolation; see supervisor.isolate.isolated_actor.IsolatedActor."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
     """Declare the marker."""
     config.addinivalue_line(
-        "markers", "trouped(flags, size): flags of members, and how many a cluster has"
+        "markers", "trouped(flags, size): extra member flags, and the cluster size"
     )
 
 
@@ -63,7 +63,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Show the logs of a test that has failed."""
+    """Add the logs to the report of a failed test."""
     report = yield
     if report.failed:
         report.sections += [(title, log()) for title, log in item.stash.get(LOGS, [])]
@@ -72,7 +72,7 @@ def pytest_runtest_makereport(
 
 @pytest.fixture
 def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IsolatedActors]:
-    """Start single actors between scripted neighbours; all are killed after the test."""
+    """A function that starts one actor against stubs. All are killed after the test."""
     from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
     started: list[IsolatedActor] = []
@@ -81,7 +81,7 @@ def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[I
         folder = tmp_path / f"{name}-{len(started) + 1}"
         actor = IsolatedActor(name, folder, **arguments)
         started.append(actor)
-        _note(request, f"log of {folder.name}", actor.log)
+        _register_log(request, f"log of {folder.name}", actor.log)
         return actor.start()
 
     yield start
@@ -91,11 +91,11 @@ def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[I
 
 @pytest.fixture
 def member(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Member]:
-    """A running member that may be broken."""
+    """A running member with fault injection enabled."""
     from trouped.pytest_trouped.member import Member
 
     with Member(tmp_path / "member", flags=_flags(request)) as started:
-        _note(request, "log of the member", lambda: _end(started.log))
+        _register_log(request, "log of the member", lambda: _end(started.log))
         yield started
 
 
@@ -110,23 +110,23 @@ def member_client(member: Member) -> Iterator[Client]:
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """A running cluster that may be broken."""
+    """A running cluster with fault injection enabled."""
     from trouped.pytest_trouped.cluster import Cluster
 
     size = int(_marked(request).get("size", 3))
     with Cluster(tmp_path / "cluster", size, flags=_flags(request)) as started:
-        _note(request, "logs of the cluster", started.log_ends)
+        _register_log(request, "logs of the cluster", started.log_ends)
         yield started
 
 
-def _note(request: pytest.FixtureRequest, title: str, log: Callable[[], str]) -> None:
+def _register_log(request: pytest.FixtureRequest, title: str, log: Callable[[], str]) -> None:
     request.node.stash.setdefault(LOGS, []).append((title, log))
 
 
 def _marked(request: pytest.FixtureRequest) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for mark in request.node.iter_markers("trouped"):
-        found = {**mark.kwargs, **found}  # the closest one first
+        found = {**mark.kwargs, **found}  # the closest marker wins
     return found
 
 

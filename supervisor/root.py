@@ -1,14 +1,16 @@
-"""The root actor: starts the children, restarts what fails, ends what is stuck, stops in order.
+"""The supervisor: starts the actors, restarts failed ones, kills stuck ones, stops them in order.
 
-Owns      the tree, the log's outlets, the listening sockets and the lock on the data directory.
-Receives  ChildForked, ChildExited, LogWritten, StopRequested, Tick (see root_inbox).
-Sends     `stop` to children's control mailboxes; signals.
-Crashes   never on a child's fault: past a child's intensity it stops the member and ends with the
-          child's own exit code, so that whoever runs the member decides. A gateway is restarted
-          without limit, unless it cannot start (see spec.py).
+It runs as the actor named `root`, in the member's main process.
 
-Incarnation n+1 of a child starts only after waitpid of n. Root forks nothing itself (the zygote
-does) and waits in nothing but its own inbox.
+Owns      the supervision tree, the log outputs, the listening sockets and the data directory lock.
+Receives  ChildForked, ChildExited, LogWritten, StopRequested, Tick (see root_inbox.py).
+Sends     `stop` to the children's control mailboxes; signals.
+Crashes   never because of a child. If a child exceeds its restart intensity, the supervisor stops
+          the member and exits with that child's exit code, leaving the decision to the service
+          manager. A gateway is restarted without limit unless it cannot start (see spec.py).
+
+Incarnation n+1 of a child starts only after waitpid has reaped incarnation n. The supervisor does
+not fork children itself (the zygote does), and it blocks only on its own inbox.
 """
 
 from __future__ import annotations
@@ -32,7 +34,8 @@ from trouped.actors.shared.gateway_state import GatewayState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.supervisor.faults.injection import RootFaults
-from trouped.supervisor.logs.crash_report import CrashReporter, Ended, in_words
+from trouped.supervisor.logs.crash_record import Ended, in_words
+from trouped.supervisor.logs.crash_report import CrashReporter
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL
 from trouped.supervisor.root_inbox import (
@@ -48,7 +51,7 @@ from trouped.supervisor.spawn.zygote_client import ZygoteClient
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.startup.listen import stop_listening
 from trouped.supervisor.startup.sd_notify import InitDaemon
-from trouped.supervisor.strategy import Escalate, History, Restart, child_ended, next_pause
+from trouped.supervisor.strategy import Escalate, History, Restart, child_ended, next_backoff
 from trouped.supervisor.tree import MESSAGE_NAMES
 from trouped.supervisor.watchdog import StuckDetector
 from trouped.transport.local.address import mailbox_address
@@ -58,10 +61,10 @@ from trouped.transport.shm.table import Cell, SharedTable, State
 
 STOP_SECONDS: Final = 1.3
 STOP_SECONDS_MAX: Final = 8.0
-"""Even where children wait for a processor: whoever stops a container gives it ten."""
+"""Hard limit for a shutdown, even if children lack CPU time: container runtimes allow 10 s."""
 EVENTS_MAX: Final = 100
 TRACE_SECONDS: Final = 0.05
-"""Between asking a stuck child for its stack and killing it."""
+"""Delay between asking a stuck child to dump its stack and killing it."""
 ZYGOTE: Final = ChildSpec(
     name="zygote",
     module="trouped.supervisor.spawn.zygote",
@@ -72,7 +75,7 @@ ZYGOTE: Final = ChildSpec(
 
 @slotted(kw_only=True)
 class Child:
-    """What root knows of a child now."""
+    """The supervisor's current state for one child."""
 
     spec: ChildSpec
     history: History
@@ -82,7 +85,7 @@ class Child:
     last_reason: str = ""
     control: ControlClient | None = None
     stopping: RunnableClock | None = None
-    """Its own time since it was asked to stop."""
+    """Counts the child's runnable time since it was asked to stop."""
     killed: bool = False
     kill_at: float | None = None
     stuck_seconds: float = 0.0
@@ -90,7 +93,7 @@ class Child:
 
 @slotted(kw_only=True)
 class SupervisorEnvironment:
-    """What every start order says, and what root was given."""
+    """The resources and settings that the supervisor is given and passes on to its children."""
 
     run_dir: Path
     data_dir: Path
@@ -102,28 +105,28 @@ class SupervisorEnvironment:
     log_write_fd: int = -1
     stuck_detection: bool = True
     zygote_within: float = 15.0
-    """Seconds of its own time in which the zygote must have made a child."""
+    """The zygote is stuck if it forks no requested child within this much runnable time (s)."""
     notify_socket: str = ""
-    """See init_daemon."""
+    """The value of NOTIFY_SOCKET; see startup/sd_notify.py."""
     stopped_exit_code: int = 0
-    """Of a member that ends because it was told to."""
+    """The member's exit code after SIGTERM or SIGINT."""
 
 
 DIRECT_LINKS: Final = "trouped.actors.raft_node.peer_connections"
-"""What raft nodes of several members load besides: one that was killed has to be back at once."""
+"""Also preloaded in a cluster of several members, so that a killed raft node restarts quickly."""
 
 
 class RootActor(pykka.ThreadingActor):
-    """See the module docstring. Runs on the main thread of its process."""
+    """The supervisor of all actors of one member. Runs on the main thread of its process."""
 
     def __init__(
         self,
         specs: Sequence[ChildSpec],
-        around: SupervisorEnvironment,
+        environment: SupervisorEnvironment,
         shm: SharedTable,
         sink: LogSink,
     ) -> None:
-        self._around = around
+        self._environment = environment
         self._shm = shm
         self._sink = sink
         self._children = {spec.name: Child(spec=spec, history=History(spec)) for spec in specs}
@@ -131,28 +134,33 @@ class RootActor(pykka.ThreadingActor):
         self._early_exits: dict[int, int] = {}
         self._events: deque[dict[str, Any]] = deque(maxlen=EVENTS_MAX)
         self._stopping_since: float | None = None
-        self._looked_at_stop = 0.0
-        self._chance = random.SystemRandom()
-        self._zygote = History(ZYGOTE)
-        self._zygote_owes: RunnableClock | None = None
-        descriptors = {around.log_write_fd, *(fd for fds in around.sockets.values() for fd in fds)}
-        if around.lock_fd >= 0:
-            descriptors.add(around.lock_fd)
+        self._last_stop_check = 0.0
+        self._random = random.SystemRandom()
+        self._zygote_history = History(ZYGOTE)
+        self._zygote_wait: RunnableClock | None = None
+        descriptors = {
+            environment.log_write_fd,
+            *(fd for fds in environment.sockets.values() for fd in fds),
+        }
+        if environment.lock_fd >= 0:
+            descriptors.add(environment.lock_fd)
         modules = sorted({spec.module for spec in specs})
-        if len(around.config.initial_cluster) > 1:
+        if len(environment.config.initial_cluster) > 1:
             modules.append(DIRECT_LINKS)
-        self._faults = RootFaults(around.run_dir, self._pid_of, enabled=around.config.enable_faults)
-        self._nursery = ZygoteClient(
-            member_name=around.member_name,
+        self._faults = RootFaults(
+            environment.run_dir, self._pid_of, enabled=environment.config.enable_faults
+        )
+        self._zygote_client = ZygoteClient(
+            member_name=environment.member_name,
             modules=modules,
             descriptors=descriptors,
-            output=around.log_write_fd,
+            output=environment.log_write_fd,
             broken=lambda: self._faults.crashes_at_start(ZYGOTE.name),
-            failed=self._without_zygote,
+            failed=self._log_zygote_failure,
         )
-        self._stuck = StuckDetector(shm)
-        self._init_daemon = InitDaemon(around.notify_socket, shm, sink)
-        self._crashes = CrashReporter(around.run_dir, around.data_dir)
+        self._watchdog = StuckDetector(shm)
+        self._init_daemon = InitDaemon(environment.notify_socket, shm, sink)
+        self._crashes = CrashReporter(environment.run_dir, environment.data_dir)
         self.exit_code = 0
         self.failure: BaseException | None = None
         super().__init__()
@@ -160,15 +168,18 @@ class RootActor(pykka.ThreadingActor):
     actor_inbox: RootInbox
 
     def _create_actor_inbox(self) -> RootInbox:  # type: ignore[override]
-        return RootInbox(self._nursery, self._around.log_read_fd)
+        return RootInbox(self._zygote_client, self._environment.log_read_fd)
 
     def serve(self) -> None:
-        """Run on this thread until the member has stopped; then see `failure` and `exit_code`."""
+        """Run on this thread until the member has stopped.
+
+        Then `failure` and `exit_code` are set.
+        """
         self._start_actor_loop()
 
     def _start_actor_loop(self) -> None:
         control = ControlServer(
-            self._around.run_dir / "root.ctl",
+            self._environment.run_dir / "root.ctl",
             {
                 "tree": lambda _: self.tree(),
                 "events": lambda _: {"events": list(self._events)},
@@ -188,7 +199,7 @@ class RootActor(pykka.ThreadingActor):
         self._actor_loop()
 
     def on_receive(self, message: Any) -> None:
-        """Handle one message of the inbox."""
+        """Dispatch one message from the inbox."""
         if type(message) is LogWritten:
             self._sink.feed(message.data)
         elif type(message) is Tick:
@@ -205,13 +216,13 @@ class RootActor(pykka.ThreadingActor):
     # --- starting ---------------------------------------------------------------------------------
 
     def _start(self, child: Child) -> None:
-        spec, around = child.spec, self._around
+        spec, environment = child.spec, self._environment
         child.incarnation += 1
         child.start_at = None
         child.killed = False
         child.kill_at = None
         child.stuck_seconds = 0.0
-        self._stuck.started(spec.name, time.monotonic())
+        self._watchdog.started(spec.name, time.monotonic())
         for cell, value in (
             (Cell.INCARNATION, child.incarnation),
             (Cell.STATE, State.STARTING),
@@ -219,22 +230,24 @@ class RootActor(pykka.ThreadingActor):
             (Cell.TAG, 0),
         ):
             self._shm.set(spec.name, cell, value)
-        sockets = {k: list(v) for k, v in around.sockets.items() if k in spec.listens}
-        close = [fd for k, fds in around.sockets.items() if k not in spec.listens for fd in fds]
-        if around.lock_fd >= 0 and not spec.keeps_lock:
-            close.append(around.lock_fd)
-        self._nursery.order(
+        sockets = {k: list(v) for k, v in environment.sockets.items() if k in spec.listens}
+        close = [
+            fd for k, fds in environment.sockets.items() if k not in spec.listens for fd in fds
+        ]
+        if environment.lock_fd >= 0 and not spec.keeps_lock:
+            close.append(environment.lock_fd)
+        self._zygote_client.order(
             {
                 "name": spec.name,
                 "module": spec.module,
                 "incarnation": child.incarnation,
-                "run_dir": str(around.run_dir),
-                "data_dir": str(around.data_dir),
-                "member_name": around.member_name,
-                "config": around.config.to_dict(),
+                "run_dir": str(environment.run_dir),
+                "data_dir": str(environment.data_dir),
+                "member_name": environment.member_name,
+                "config": environment.config.to_dict(),
                 "sockets": sockets,
-                "lock_fd": around.lock_fd if spec.keeps_lock else -1,
-                "log_fd": around.log_write_fd,
+                "lock_fd": environment.lock_fd if spec.keeps_lock else -1,
+                "log_fd": environment.log_write_fd,
                 "root_pid": os.getpid(),
                 "close": close,
                 "oom_score_adj": spec.oom_score_adj,
@@ -245,62 +258,63 @@ class RootActor(pykka.ThreadingActor):
 
     def _forked(self, message: ChildForked) -> None:
         child = self._children[message.name]
-        self._zygote_owes = None
+        self._zygote_wait = None
         assert message.incarnation == child.incarnation, message
         child.pid = message.pid
-        self._stuck.started(message.name, time.monotonic())
+        self._watchdog.started(message.name, time.monotonic())
         self._pids[message.pid] = child
-        self._note("started", message.name, incarnation=child.incarnation)
-        self._shm.set(message.name, Cell.PID, message.pid)  # who sees it finds the event
+        self._record_event("started", message.name, incarnation=child.incarnation)
+        # Set after recording the event, so that a reader that sees the pid also finds the event.
+        self._shm.set(message.name, Cell.PID, message.pid)
         early = self._early_exits.pop(message.pid, None)
         if early is not None:
-            self._ended(child, early)
+            self._child_exited(child, early)
         elif self._stopping_since is not None:
             self._kill(child)
 
-    # --- ending -----------------------------------------------------------------------------------
+    # --- exits ------------------------------------------------------------------------------------
 
     def _exited(self, message: ChildExited) -> None:
         child = self._pids.get(message.pid)
         if child is not None:
-            self._ended(child, message.status)
-        elif message.pid in self._nursery.pids:
+            self._child_exited(child, message.status)
+        elif message.pid in self._zygote_client.pids:
             self._zygote_ended(message)
-        elif self._nursery.awaits_answers:
+        elif self._zygote_client.awaits_answers:
             self._early_exits[message.pid] = message.status
 
     def _zygote_ended(self, message: ChildExited) -> None:
-        self._nursery.pids.discard(message.pid)
+        self._zygote_client.pids.discard(message.pid)
         if self._stopping_since is not None:
             return
         now, reason = time.monotonic(), _reason(message.status)
         self._sink.log("warn", "zygote ended, starting a new one", reason=reason)
-        self._note("exited", ZYGOTE.name, pid=message.pid, reason=reason)
-        decision = child_ended(self._zygote, now, self._chance.random)
+        self._record_event("exited", ZYGOTE.name, pid=message.pid, reason=reason)
+        decision = child_ended(self._zygote_history, now, self._random.random)
         if isinstance(decision, Escalate):
-            self._escalate(self._zygote, decision, now, reason)
+            self._escalate(self._zygote_history, decision, now, reason)
 
-    def _without_zygote(self, error: OSError) -> None:
-        self._sink.log("error", "no process for a zygote, trying again", error=str(error))
+    def _log_zygote_failure(self, error: OSError) -> None:
+        self._sink.log("error", "cannot start a zygote process, retrying", error=str(error))
 
-    def _ended(self, child: Child, status: int) -> None:
+    def _child_exited(self, child: Child, status: int) -> None:
         self._pids.pop(child.pid, None)
         name, pid = child.spec.name, child.pid
         child.last_reason = _reason(status)
         child.pid = 0
         self._shm.set(name, Cell.PID, 0)
         self._shm.set(name, Cell.LAST_EXIT, status)
-        mailbox = mailbox_address(self._around.run_dir, name, child.incarnation)
-        with suppress(OSError):  # it may have ended before it had one
+        mailbox = mailbox_address(self._environment.run_dir, name, child.incarnation)
+        with suppress(OSError):  # the child may have exited before it created its mailbox
             os.unlink(mailbox.removeprefix("ipc://"))
-        self._note("exited", name, incarnation=child.incarnation, reason=child.last_reason)
+        self._record_event("exited", name, incarnation=child.incarnation, reason=child.last_reason)
         if self._stopping_since is not None:
             self._shm.set(name, Cell.STATE, State.STOPPED)
             self._stop_next()
             return
         now, failed_to_start = time.monotonic(), self._failed_to_start(child, status)
         decision = child_ended(
-            child.history, now, self._chance.random, failed_to_start=failed_to_start
+            child.history, now, self._random.random, failed_to_start=failed_to_start
         )
         if os.WIFEXITED(status) and os.WEXITSTATUS(status) in child.spec.final_exit_codes:
             decision = Escalate(os.WEXITSTATUS(status))
@@ -309,8 +323,8 @@ class RootActor(pykka.ThreadingActor):
             self._sink.log("info", "this member was removed from its cluster, stopping")
             self._begin_stop()
             return
-        shm = self._shm.copy()  # it still says what the child was doing
-        ended = self._ended_child(child, pid, decision, now)
+        shm = self._shm.copy()  # copied before a restart resets the child's slots
+        ended = self._exit_record(child, pid, decision, now)
         if isinstance(decision, Escalate):
             self._shm.set(name, Cell.STATE, State.FAILED)
             self._report(ended, shm)
@@ -336,9 +350,10 @@ class RootActor(pykka.ThreadingActor):
             self._report(ended, shm)
 
     def _failed_to_start(self, child: Child, status: int) -> bool:
-        """Tell whether a gateway ended by its own fault before any client could reach it.
+        """Return whether a gateway exited through its own fault before it accepted any clients.
 
-        A SIGKILL from outside is not its fault, unless no gateway has ever got that far.
+        An external SIGKILL is not the gateway's fault, unless no gateway has ever started
+        accepting.
         """
         accepted = {name: GatewayState(self._shm, name).accepted for name in self._children}
         if not child.spec.serves_clients or accepted[child.spec.name] == child.incarnation:
@@ -346,7 +361,7 @@ class RootActor(pykka.ThreadingActor):
         sigkill = os.WIFSIGNALED(status) and os.WTERMSIG(status) == signal.SIGKILL
         return not sigkill or child.killed or not any(accepted.values())
 
-    def _ended_child(
+    def _exit_record(
         self, child: Child, pid: int, decision: Restart | Escalate, now: float
     ) -> Ended:
         return Ended(
@@ -354,53 +369,54 @@ class RootActor(pykka.ThreadingActor):
             incarnation=child.incarnation,
             pid=pid,
             reason=child.last_reason,
-            restarts_used=_used(child.history, now),
+            restarts_used=_restarts_in_period(child.history, now),
             decision=decision,
             stuck_seconds=child.stuck_seconds,
         )
 
     def _report(self, ended: Ended, shm: SharedTable) -> None:
-        """Have it written down, now that the next incarnation is under way."""
+        """Start writing the crash report. Called after the restart, so as not to delay it."""
         report = self._crashes.report(ended, shm)
         self._events[-1] |= {"decision": in_words(ended.decision), "report": report}
 
     def _escalate(self, history: History, decision: Escalate, now: float, reason: str) -> None:
-        """Stop the member, and say why in one line."""
+        """Log why the supervisor gives up on a child, and stop the member."""
         spec = history.spec
         why: dict[str, Any]
         if decision.exit_code in spec.final_exit_codes:
-            words, why = "actor ended with what a restart cannot mend, stopping the member", {}
+            text, why = "actor failed with an unrecoverable error, stopping the member", {}
         elif spec.serves_clients:
-            words = "actor cannot start, stopping the member"
+            text = "actor cannot start, stopping the member"
             why = {"failed_starts": history.failed_starts}
         else:
-            words = "actor ended too often, stopping the member"
+            text = "actor ended too often, stopping the member"
             why = {
                 "ends": len(history.ended),
                 "in_seconds": round(now - history.ended[0], 3),
                 "allowed": f"{spec.restarts} in {spec.period:g} s",
             }
         found = {"reason": reason, **why, "exit_code": decision.exit_code}
-        self._sink.log("error", words, actor=spec.name, **found)
-        self._note("escalated", spec.name, **found)
+        self._sink.log("error", text, actor=spec.name, **found)
+        self._record_event("escalated", spec.name, **found)
         self.exit_code = decision.exit_code
         self._begin_stop()
 
-    # --- time -------------------------------------------------------------------------------------
+    # --- timers -----------------------------------------------------------------------------------
 
     def _tick(self, now: float) -> None:
         self._shm.set("root", Cell.LOOPS, self._shm.get("root", Cell.LOOPS) + 1)
         self._sink.flush()
-        self._nursery.retry()
-        if not self._nursery.awaits_answers:  # and none waits to be handled: a Tick comes last
-            self._early_exits.clear()  # orphans of somebody else's, such as a container's
+        self._zygote_client.retry()
+        # No ChildForked can be queued either, because the inbox delivers a Tick last.
+        if not self._zygote_client.awaits_answers:
+            self._early_exits.clear()  # these were adopted orphans, e.g. in a container
         if self._stopping_since is not None:
             self._stop_next()
             return
-        self._init_daemon.look()
-        self._stuck.look_begins(now)
-        if self._around.stuck_detection:
-            self._look_for_stuck_zygote(now)
+        self._init_daemon.poll()
+        self._watchdog.begin_round(now)
+        if self._environment.stuck_detection:
+            self._check_zygote_progress(now)
         for child in self._children.values():
             if child.start_at is not None:
                 if now >= child.start_at:
@@ -409,29 +425,31 @@ class RootActor(pykka.ThreadingActor):
                     self.actor_inbox.wake_at(child.start_at)
             elif child.kill_at is not None:
                 self._kill_if_due(child, now)
-            elif child.pid and self._around.stuck_detection and not child.killed:
-                self._look_for_stuck(child, now)
+            elif child.pid and self._environment.stuck_detection and not child.killed:
+                self._check_progress(child, now)
 
-    def _look_for_stuck_zygote(self, now: float) -> None:
-        """End a zygote that owes a child for too long: a new one gets its orders."""
-        owes = self._zygote_owes
-        if not (self._nursery.awaits_answers and self._nursery.pid):
-            self._zygote_owes = None
-        elif owes is None or owes.pid != self._nursery.pid or self._stuck.awake_since == now:
-            self._zygote_owes = RunnableClock(self._nursery.pid, now)
-        elif owes.look(now) > self._around.zygote_within:
-            self._zygote_owes = None
-            self._sink.log("error", "zygote is stuck, killing it", pid=self._nursery.pid)
+    def _check_zygote_progress(self, now: float) -> None:
+        """Kill a zygote that takes too long to fork. Its replacement gets the pending requests."""
+        wait = self._zygote_wait
+        if not (self._zygote_client.awaits_answers and self._zygote_client.pid):
+            self._zygote_wait = None
+        elif (
+            wait is None or wait.pid != self._zygote_client.pid or self._watchdog.awake_since == now
+        ):
+            self._zygote_wait = RunnableClock(self._zygote_client.pid, now)
+        elif wait.update(now) > self._environment.zygote_within:
+            self._zygote_wait = None
+            self._sink.log("error", "zygote is stuck, killing it", pid=self._zygote_client.pid)
             with suppress(ProcessLookupError):
-                os.kill(self._nursery.pid, signal.SIGKILL)
+                os.kill(self._zygote_client.pid, signal.SIGKILL)
 
-    def _look_for_stuck(self, child: Child, now: float) -> None:
-        stuck = self._stuck.judge(child.spec, now)
+    def _check_progress(self, child: Child, now: float) -> None:
+        stuck = self._watchdog.check(child.spec, now)
         if stuck is not None:
             doing = MESSAGE_NAMES.get(stuck.tag, f"message {stuck.tag}") if stuck.tag else "nothing"
             found = {"doing": doing, "seconds": round(stuck.seconds, 3)}
             self._sink.log("error", "actor is stuck, killing it", actor=child.spec.name, **found)
-            self._note("stuck", child.spec.name, incarnation=child.incarnation, **found)
+            self._record_event("stuck", child.spec.name, incarnation=child.incarnation, **found)
             with suppress(ProcessLookupError):
                 os.kill(child.pid, TRACE_SIGNAL)
             child.stuck_seconds = stuck.seconds
@@ -457,44 +475,45 @@ class RootActor(pykka.ThreadingActor):
             self._stop_next()
             return
         self._sink.log("info", "received signal; shutting down", signal=name)
-        self.exit_code = self._around.stopped_exit_code
+        self.exit_code = self._environment.stopped_exit_code
         self._begin_stop()
 
     def _begin_stop(self) -> None:
         if self._stopping_since is None:
-            self._stopping_since = self._looked_at_stop = time.monotonic()
+            self._stopping_since = self._last_stop_check = time.monotonic()
             self._init_daemon.stopping()
             self._refuse_clients()
             self._stop_next()
 
     def _refuse_clients(self) -> None:
-        """Listen no more: new clients would wait for nobody.
+        """Stop listening for clients, so that new ones are refused instead of left waiting.
 
-        Not at the peer URLs: the raft node has yet to hand leadership over, and libzmq aborts when
-        its listener fails.
+        The peer sockets stay open: the raft node still has to transfer leadership, and libzmq
+        aborts when its listener fails.
         """
-        for purpose, descriptors in self._around.sockets.items():
+        for purpose, descriptors in self._environment.sockets.items():
             for descriptor in descriptors if purpose != "peer" else ():
                 stop_listening(descriptor)
 
     def _stop_next(self) -> None:
-        """Ask the next step's children to stop; kill whoever is past his time."""
+        """Ask the children of the current shutdown phase to stop, and kill overdue ones."""
         assert self._stopping_since is not None
         now = time.monotonic()
-        living = [child for child in self._children.values() if child.pid]
-        if not living:
+        running = [child for child in self._children.values() if child.pid]
+        if not running:
             self._finish()
             return
-        draining = [child for child in living if child.spec.drains_first]
+        draining = [child for child in running if child.spec.drains_first]
         if any(self._is_answering(child) for child in draining):
-            self._stopping_since += now - self._looked_at_stop  # this time is its clients'
-        self._looked_at_stop = now
+            # Time spent answering clients does not count toward the shutdown deadline.
+            self._stopping_since += now - self._last_stop_check
+        self._last_stop_check = now
         elapsed = now - self._stopping_since
-        middle = [child for child in reversed(living) if not child.spec.stops_last]
-        for child in draining or middle or living:
+        middle = [child for child in reversed(running) if not child.spec.stops_last]
+        for child in draining or middle or running:
             allowed = child.spec.shutdown + (0 if child.spec.drains_first else 0.9)
             late = child.stopping is not None and elapsed > min(allowed, STOP_SECONDS)
-            if elapsed > STOP_SECONDS_MAX or (late and self._had_its_time(child, now)):
+            if elapsed > STOP_SECONDS_MAX or (late and self._grace_expired(child, now)):
                 self._kill(child)
             elif child.control is None:
                 self._ask_to_stop(child)
@@ -505,23 +524,23 @@ class RootActor(pykka.ThreadingActor):
         return time.monotonic_ns() < until
 
     @staticmethod
-    def _had_its_time(child: Child, now: float) -> bool:
-        return child.stopping is None or child.stopping.look(now) > child.spec.shutdown
+    def _grace_expired(child: Child, now: float) -> bool:
+        return child.stopping is None or child.stopping.update(now) > child.spec.shutdown
 
     def _ask_to_stop(self, child: Child) -> None:
         self._shm.set(child.spec.name, Cell.STATE, State.STOPPING)
-        # Kept: what a socket has not sent yet is lost when it is closed.
-        child.control = ControlClient(self._around.run_dir / f"{child.spec.name}.ctl")
+        # Keep the client open, because closing its socket would discard the unsent command.
+        child.control = ControlClient(self._environment.run_dir / f"{child.spec.name}.ctl")
         child.control.tell("stop")
         child.stopping = RunnableClock(child.pid, time.monotonic())
 
     def _kill(self, child: Child) -> None:
         child.killed = True
-        with suppress(ProcessLookupError):  # reaped already: its end is a message in the inbox
+        with suppress(ProcessLookupError):  # already reaped; its ChildExited is in the inbox
             os.kill(child.pid, signal.SIGKILL)
 
     def _finish(self) -> None:
-        for descriptor in self._around.sockets.get("peer", ()):
+        for descriptor in self._environment.sockets.get("peer", ()):
             stop_listening(descriptor)
         self._shm.set("root", Cell.STATE, State.STOPPED)
         self._drain_log()
@@ -531,31 +550,31 @@ class RootActor(pykka.ThreadingActor):
         self.actor_stopped.set()
 
     def _drain_log(self) -> None:
-        os.set_blocking(self._around.log_read_fd, False)
+        os.set_blocking(self._environment.log_read_fd, False)
         while True:
             try:
-                data = os.read(self._around.log_read_fd, 1 << 18)
+                data = os.read(self._environment.log_read_fd, 1 << 18)
             except BlockingIOError:
                 return
             if not data:
                 return
             self._sink.feed(data)
 
-    # --- telling ----------------------------------------------------------------------------------
+    # --- introspection ----------------------------------------------------------------------------
 
-    def _note(self, event: str, actor: str, **fields: Any) -> None:
+    def _record_event(self, event: str, actor: str, **fields: Any) -> None:
         self._events.append({"ts": time.time(), "event": event, "actor": actor, **fields})
 
     def tree(self) -> dict[str, Any]:
-        """Return the tree for troupectl; called on the control thread, reads only."""
+        """Return the supervision tree for troupectl. Read-only; called on the control thread."""
         now = time.monotonic()
         return {
-            "member": self._around.member_name,
+            "member": self._environment.member_name,
             "pid": os.getpid(),
             "zygote": {
-                "pid": self._nursery.pid,
-                "restarts": self._nursery.restarts,
-                "used": _used(self._zygote, now),
+                "pid": self._zygote_client.pid,
+                "restarts": self._zygote_client.restarts,
+                "used": _restarts_in_period(self._zygote_history, now),
                 "allowed": ZYGOTE.restarts,
                 "period": ZYGOTE.period,
             },
@@ -567,10 +586,10 @@ class RootActor(pykka.ThreadingActor):
                     "state": State(self._shm.get(child.spec.name, Cell.STATE)).name.lower(),
                     "restarts": self._shm.get(child.spec.name, Cell.RESTARTS),
                     "restart": child.spec.restart,
-                    "used": _used(child.history, now),
+                    "used": _restarts_in_period(child.history, now),
                     "allowed": child.spec.restarts,
                     "unlimited": child.spec.serves_clients,
-                    "next_backoff": round(next_pause(child.history, now), 3),
+                    "next_backoff": round(next_backoff(child.history, now), 3),
                     "period": child.spec.period,
                     "last_exit": child.last_reason,
                     "reason": child.spec.reason,
@@ -580,14 +599,14 @@ class RootActor(pykka.ThreadingActor):
         }
 
     def _pid_of(self, name: str) -> int:
-        return self._nursery.pid if name == "zygote" else self._children[name].pid
+        return self._zygote_client.pid if name == "zygote" else self._children[name].pid
 
     def stats(self) -> dict[str, Any]:
-        """Return root's own figures; called on the control thread, reads only."""
+        """Return the supervisor's own statistics. Read-only; called on the control thread."""
         return {
             "pid": os.getpid(),
             "log_lines_dropped": self._sink.dropped,
-            "zygote_restarts": self._nursery.restarts,
+            "zygote_restarts": self._zygote_client.restarts,
             "stopping": self._stopping_since is not None,
         }
 
@@ -596,12 +615,12 @@ class RootActor(pykka.ThreadingActor):
         super()._handle_failure(*failure)
 
 
-def _used(history: History, now: float) -> int:
+def _restarts_in_period(history: History, now: float) -> int:
     return sum(1 for when in history.ended if now - when <= history.spec.period)
 
 
 def _reason(status: int) -> str:
-    """Say in words how a process ended; `status` is waitpid's."""
+    """Describe how a process exited, given its waitpid status."""
     if os.WIFSIGNALED(status):
         number = os.WTERMSIG(status)
         known = number in signal.valid_signals() and number < signal.SIGRTMIN

@@ -1,4 +1,4 @@
-"""Root's mailbox: signals, children's log lines, pids from the zygote and time, as messages."""
+"""The supervisor's inbox: turns signals, log output, zygote replies and timers into messages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TICK_SECONDS: Final = 0.1
 
 @message
 class ChildExited:
-    """A process was reaped; `status` is waitpid's."""
+    """A process was reaped. `status` is its waitpid status."""
 
     pid: int
     status: int
@@ -30,7 +30,7 @@ class ChildExited:
 
 @message
 class ChildForked:
-    """The zygote has made a child."""
+    """The zygote has forked a child."""
 
     name: str
     incarnation: int
@@ -46,16 +46,16 @@ class LogWritten:
 
 @message
 class StopRequested:
-    """SIGTERM or SIGINT."""
+    """The supervisor received SIGTERM or SIGINT."""
 
     number: int
 
 
 class RootInbox:
-    """Implements pykka's ActorInbox for root. Root's own thread polls everything."""
+    """The pykka ActorInbox of the supervisor. All sources are polled on the supervisor's thread."""
 
-    def __init__(self, nursery: ZygoteClient, log_fd: int) -> None:
-        self._nursery = nursery
+    def __init__(self, zygote_client: ZygoteClient, log_fd: int) -> None:
+        self._zygote_client = zygote_client
         self._log_fd = log_fd
         self._messages: deque[Any] = deque()
         self._local: deque[Envelope[Any]] = deque()
@@ -66,20 +66,20 @@ class RootInbox:
             signal.signal(number, lambda *_: None)
 
     def put(self, envelope: Envelope[Any], /) -> None:
-        """Queue a local message; any thread may."""
+        """Queue a message from within this process. Thread-safe."""
         self._local.append(envelope)
         os.write(self._wake_write, b"\0")
 
     def empty(self) -> bool:
-        """Tell whether local messages are left."""
+        """Return whether no messages from within this process are queued."""
         return not self._local
 
     def wake_at(self, when: float) -> None:
-        """Hand out the next Tick at `when` (CLOCK_MONOTONIC) if that is sooner than planned."""
+        """Deliver the next Tick at `when` (CLOCK_MONOTONIC), if that is earlier than scheduled."""
         self._next_tick = min(self._next_tick, when)
 
     def get(self) -> Envelope[Any]:
-        """Return the next message."""
+        """Block until a message is available, and return it."""
         while True:
             if self._local:
                 return self._local.popleft()
@@ -92,15 +92,15 @@ class RootInbox:
             self._wait(self._next_tick - now)
 
     def _wait(self, seconds: float) -> None:
-        poll, zygote = select.poll(), self._nursery.fileno()
+        poll, zygote = select.poll(), self._zygote_client.fileno()
         for descriptor in (self._wake_read, self._log_fd, zygote):
-            if descriptor >= 0:  # there may be no zygote just now
+            if descriptor >= 0:  # the zygote's socket is -1 while no zygote runs
                 poll.register(descriptor, select.POLLIN)
         ready = {descriptor for descriptor, _ in poll.poll(math.ceil(seconds * 1000))}
         if self._log_fd in ready:
             self._messages.append(LogWritten(os.read(self._log_fd, LOG_BYTES)))
         if zygote in ready:
-            self._messages += [ChildForked(*answer) for answer in self._nursery.answers()]
+            self._messages += [ChildForked(*answer) for answer in self._zygote_client.answers()]
         if self._wake_read in ready:
             for number in os.read(self._wake_read, 4096):
                 if number in (signal.SIGTERM, signal.SIGINT):

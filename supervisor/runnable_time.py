@@ -1,9 +1,9 @@
-"""The time a process could have used: that in which it ran or slept, not that in which it waited.
+"""Measures a process's runnable time: elapsed time minus the time it spent waiting for a CPU.
 
-Where others take the processors, or a container's quota is used up, a clock says nothing about a
-process that is slow to start or to answer. One that sleeps, or is stopped, has all the time there
-is; one that can run and is not let has none. So what is stuck is found as soon as ever, and nobody
-is killed because the machine is slow.
+When the machine is overloaded or a container's CPU quota is used up, wall-clock time says nothing
+about a process that is slow to start or respond. So time counts while the process runs, sleeps or
+is stopped, but not while it is ready to run and gets no CPU. A stuck process is then detected as
+quickly as with a wall clock, and no process is killed merely because the machine is slow.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ NANOSECONDS: Final = 1_000_000_000
 
 @frozen
 class Thread:
-    """What Linux tells of a thread: its state, and for how long it has run and waited to run."""
+    """A thread's scheduler state, and its total seconds spent running and waiting for a CPU."""
 
     state: str
     ran: float
@@ -28,22 +28,22 @@ class Thread:
 
 
 def threads(pid: int) -> dict[str, Thread]:
-    """Return the threads of a process by their ids; none if there is no such process."""
+    """Return the threads of a process by thread ID, or {} if the process does not exist."""
     found = {}
-    folder = f"/proc/{pid}/task"
+    directory = f"/proc/{pid}/task"
     with suppress(OSError):
-        for name in os.listdir(folder):
-            with suppress(OSError):  # it has just ended
-                found[name] = _thread(f"{folder}/{name}")
+        for name in os.listdir(directory):
+            with suppress(OSError):  # the thread has just exited
+                found[name] = _thread(f"{directory}/{name}")
     return found
 
 
-def _thread(folder: str) -> Thread:
-    stat = _read(f"{folder}/stat")
+def _thread(directory: str) -> Thread:
+    stat = _read(f"{directory}/stat")
     fields = stat[stat.rindex(")") + 2 :].split()
     try:
-        ran, waited, _ = _read(f"{folder}/schedstat").split()
-    except OSError:  # a kernel without them; the state tells most of it
+        ran, waited, _ = _read(f"{directory}/schedstat").split()
+    except OSError:  # a kernel without schedstat: use CPU time and rely on the state
         return Thread(fields[0], (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), 0)
     return Thread(fields[0], int(ran) / NANOSECONDS, int(waited) / NANOSECONDS)
 
@@ -57,33 +57,33 @@ def _read(path: str) -> str:
 
 
 class RunnableClock:
-    """Adds up one process's own time, from look to look. Times are CLOCK_MONOTONIC, and given."""
+    """Accumulates the runnable time of one process. The caller supplies CLOCK_MONOTONIC times."""
 
     def __init__(
-        self, pid: int, now: float, look: Callable[[int], Mapping[str, Thread]] = threads
+        self, pid: int, now: float, read_threads: Callable[[int], Mapping[str, Thread]] = threads
     ) -> None:
         self.pid = pid
-        self._look = look
-        self._before = look(pid)
-        self.looked = now
+        self._read_threads = read_threads
+        self._before = read_threads(pid)
+        self.updated_at = now
         self.seconds = 0.0
         self.ran_at = now
-        """When it was last seen to have run since the look before."""
+        """The time of the last update that found the process had run."""
 
     @property
     def stopped(self) -> bool:
-        """Whether it was stopped, by a signal or a debugger, at the last look."""
+        """Whether the process was stopped, by a signal or a debugger, at the last update."""
         return bool(self._before) and all(one.state in "Tt" for one in self._before.values())
 
-    def look(self, now: float) -> float:
-        """Look again; return the seconds since the first look that it could have used."""
-        passed, self.looked = now - self.looked, now
-        before, self._before = self._before, self._look(self.pid)
+    def update(self, now: float) -> float:
+        """Sample the process again, and return its runnable seconds since the clock was created."""
+        passed, self.updated_at = now - self.updated_at, now
+        before, self._before = self._before, self._read_threads(self.pid)
         ran = waited = 0.0
         for name, thread in self._before.items():
             old = before.get(name, thread)
             ran += thread.ran - old.ran
-            # What it waits now is added to its figures only when it gets to run.
+            # The kernel adds a thread's current wait to schedstat only once the thread runs.
             waits = thread.state == "R" and thread.ran == old.ran
             waited += passed if waits else thread.waited - old.waited
         if ran > 0.0:

@@ -1,4 +1,4 @@
-"""What root knows of a child before it starts it."""
+"""ChildSpec: how the supervisor starts, restarts and stops one child."""
 
 from __future__ import annotations
 
@@ -11,18 +11,22 @@ from trouped.base.records import frozen
 
 @frozen(kw_only=True)
 class ChildSpec:
-    """One child. Times in seconds.
+    """The supervision policy for one child. Times are in seconds.
 
-    A child that ends with one of `final_exit_codes` is not restarted: the member ends with that
-    code. At most `restarts` restarts within `period`; past that the member ends with `exit_code`.
-    The first restart is immediate, further ones within the period wait, doubling, between
-    `backoff_min` and `backoff_max`. A child that shows no progress for `stuck_after` is killed;
-    `allowances` (wire tag -> seconds) give single types of messages more. A stop asks children
-    that drain first before all others, and those that stop last after all others have ended.
+    Restarts: the first is immediate. Further restarts within `period` back off exponentially from
+    `backoff_min` to `backoff_max`. After more than `restarts` restarts within `period`, the member
+    exits with `exit_code`. A child that exits with one of `final_exit_codes` is not restarted, and
+    the member exits with that code.
 
-    Clients may be able to crash a child that `serves_clients`, and must not stop the member that
-    way. Past the limit such a child is still restarted, after up to `backoff_past_limit`. It ends
-    the member only by failing to start more than `restarts` times in a row.
+    Clients may be able to crash a child that `serves_clients`, and that must not stop the member.
+    Such a child is therefore restarted even past the limit, after up to `backoff_past_limit`. It
+    stops the member only by failing to start more than `restarts` times in a row.
+
+    Watchdog: a child that makes no progress for `stuck_after` is killed. `allowances` (wire tag ->
+    seconds) grants more time to particular message types.
+
+    Shutdown: children with `drains_first` are stopped before all others, and children with
+    `stops_last` after all others have exited.
     """
 
     name: str

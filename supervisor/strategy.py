@@ -1,6 +1,7 @@
-"""What to do when a child ends: a pure function of its spec and its past.
+"""Decides what to do when a child exits, as a pure function of its spec and restart history.
 
-Children are permanent and restarted one for one: a fault stays in its room.
+In OTP's terms, all children are permanent and the strategy is one-for-one: only the failed child is
+restarted.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ class Restart:
 
 @frozen
 class Escalate:
-    """The child can't be kept alive: stop the member and exit with this code."""
+    """Give up on the child: stop the member and exit with this code."""
 
     exit_code: int
 
 
 @slotted
 class History:
-    """The past of one child, as far as it counts."""
+    """One child's recent exits, which determine its backoff and its restart limit."""
 
     spec: ChildSpec
     intensity: RestartIntensity = field(init=False)
@@ -44,7 +45,7 @@ class History:
 def child_ended(
     history: History, now: float, chance: Callable[[], float], *, failed_to_start: bool = False
 ) -> Restart | Escalate:
-    """Decide what follows; `chance` returns a number in [0, 1) for the jitter of back-offs."""
+    """Record an exit and decide what to do. `chance` returns a number in [0, 1) for jitter."""
     spec = history.spec
     history.ended = [when for when in history.ended if now - when <= spec.period]
     earlier = len(history.ended)
@@ -57,16 +58,16 @@ def child_ended(
         return Escalate(spec.exit_code)
     if earlier == 0:
         return Restart(0.0)
-    return Restart(_pause(spec, earlier) * (0.5 + chance() / 2))
+    return Restart(_backoff(spec, earlier) * (0.5 + chance() / 2))
 
 
-def next_pause(history: History, now: float) -> float:
-    """Return the most seconds that a restart would wait if the child ended now."""
+def next_backoff(history: History, now: float) -> float:
+    """Return the longest delay, in seconds, that a restart would get if the child exited now."""
     earlier = sum(1 for when in history.ended if now - when <= history.spec.period)
-    return _pause(history.spec, earlier) if earlier else 0.0
+    return _backoff(history.spec, earlier) if earlier else 0.0
 
 
-def _pause(spec: ChildSpec, earlier: int) -> float:
+def _backoff(spec: ChildSpec, earlier: int) -> float:
     if spec.serves_clients and earlier >= spec.restarts:
         return spec.backoff_past_limit
     return min(spec.backoff_max, spec.backoff_min * 2.0 ** (earlier - 1))

@@ -1,12 +1,13 @@
-"""The supervision tree as data: who runs, how he is restarted, and why he stands here.
+"""The supervision tree as data: which actors run, how each is restarted, and why.
 
-Start order is the order of the list, stop order its reverse, in three steps: the gateways, which
-drain their clients; the rest, of whom the raft node hands leadership over; then the transport,
-which it needs for that. All children are started at once: whoever comes up
-first repeats its Hello until the others answer.
+Children start in list order, without waiting for each other: an actor that is up first repeats its
+Hello until the others answer. They stop in reverse order, in three phases. First the gateways drain
+their clients. Then the other actors stop, and the raft node transfers leadership. The transport
+stops last, because that transfer needs it.
 
-What may take long without being stuck is a table here too (seconds by wire tag; FLUSH_TAG is the
-end of a batch, where disks are waited for). Whatever isn't named has the child's `stuck_after`.
+The allowance tables list the messages that may take long without the actor being stuck, in seconds
+by wire tag. FLUSH_TAG is the end of a batch, where an actor waits for the disk. All other messages
+get the child's `stuck_after`.
 """
 
 from __future__ import annotations
@@ -22,32 +23,34 @@ from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.supervisor.spec import ChildSpec
 
 _TAGS: Final = {cls: tag for tag, cls in WIRE.items()}
-# One request may delete a million keys (20 s here), and would take as long again after a restart:
-# killing the applier for it would never end. A *stopped* process is found after `stuck_after`.
+# One request may delete a million keys (measured at 20 s) and would take as long again after a
+# restart, so killing the applier for it would loop forever. A process that is stopped by a signal
+# is still detected after `stuck_after`.
 APPLIER_ALLOWANCES: Final = {
     FLUSH_TAG: 300.0,
     TICK_TAG: 15.0,
     _TAGS[Checkpointed]: 15.0,
     _TAGS[InstallSnapshot]: 300.0,
 }
-# A new leader's lessor reads all leases at once: some 3 s for each million.
+# A new leader's lessor reads all leases at once, which takes about 3 s per million.
 LESSOR_ALLOWANCES: Final = {FLUSH_TAG: 60.0}
 RAFT_NODE_ALLOWANCES: Final = {FLUSH_TAG: 10.0, TICK_TAG: 10.0, _TAGS[Durable]: 10.0}
 
-# Clients wait while one of these is away, and others elect a new leader if it takes long.
-SOON: Final = 0.1
+# The maximum backoff of actors on the request path. Clients wait while one is down, and peers elect
+# a new leader if that takes long.
+SHORT_BACKOFF_SECONDS: Final = 0.1
 STORAGE_FAILED: Final = frozenset({STORAGE_EXIT_CODE})
 REMOVED: Final = frozenset({REMOVED_EXIT_CODE})
 
 
-STAGE: Final = (
+CORE_ACTORS: Final = (
     ChildSpec(
         name="transport",
         module="trouped.actors.transport.actor",
-        backoff_max=SOON,
+        backoff_max=SHORT_BACKOFF_SECONDS,
         exit_code=86,
         final_exit_codes=STORAGE_FAILED,
-        reason="first up, last down: raft must be able to speak while the others come and go",
+        reason="starts first, stops last: Raft needs its peers while other actors restart",
         listens=("peer",),
         stops_last=True,
         oom_score_adj=100,
@@ -55,7 +58,7 @@ STAGE: Final = (
     ChildSpec(
         name="applier",
         module="trouped.actors.applier.actor",
-        backoff_max=SOON,
+        backoff_max=SHORT_BACKOFF_SECONDS,
         exit_code=82,
         final_exit_codes=STORAGE_FAILED,
         reason="the only writer of the database; one transaction may be long",
@@ -65,19 +68,19 @@ STAGE: Final = (
     ChildSpec(
         name="raft-node",
         module="trouped.actors.raft_node.actor",
-        backoff_max=SOON,
+        backoff_max=SHORT_BACKOFF_SECONDS,
         exit_code=81,
         final_exit_codes=STORAGE_FAILED | REMOVED,
-        reason="owns the log; a slow disk may hold up one fdatasync",
+        reason="owns the Raft log; a slow disk may block it in fdatasync",
         allowances=RAFT_NODE_ALLOWANCES,
         keeps_lock=True,
     ),
     ChildSpec(
         name="lessor",
         module="trouped.actors.lessor.actor",
-        backoff_max=SOON,
+        backoff_max=SHORT_BACKOFF_SECONDS,
         exit_code=83,
-        reason="lease clocks only; state is in the database",
+        reason="holds only lease timers; the leases are in the database",
         allowances=LESSOR_ALLOWANCES,
         oom_score_adj=100,
     ),
@@ -85,7 +88,7 @@ STAGE: Final = (
         name="compactor",
         module="trouped.actors.compactor.actor",
         exit_code=84,
-        reason="paces background work; a half-done job is taken up again",
+        reason="paces background work; an interrupted job is resumed",
         oom_score_adj=200,
     ),
     ChildSpec(
@@ -93,7 +96,7 @@ STAGE: Final = (
         module="trouped.actors.snapshotter.actor",
         exit_code=85,
         final_exit_codes=STORAGE_FAILED,
-        reason="background disk work: it yields to all others, and one checkpoint may be long",
+        reason="background disk work at low priority; one checkpoint may be long",
         allowances={TICK_TAG: 120.0, _TAGS[PeerReceived]: 120.0},
         oom_score_adj=300,
         nice=10,
@@ -101,8 +104,8 @@ STAGE: Final = (
 )
 
 
-GATEWAY_REASON: Final = "holds clients' memory: the first to go when there is none left"
-STANDBY_REASON: Final = "takes clients while no other lives, its share of many, pages at any time"
+GATEWAY_REASON: Final = "holds client buffers, so the OOM killer takes it first"
+STANDBY_REASON: Final = "standby: serves HTTP endpoints, and clients during failover or high load"
 
 
 def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
@@ -110,7 +113,7 @@ def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
     return ChildSpec(
         name=f"gateway-{slot}",
         module="trouped.actors.gateway.actor",
-        backoff_max=SOON,
+        backoff_max=SHORT_BACKOFF_SECONDS,
         exit_code=87,
         reason=reason,
         oom_score_adj=500,
@@ -122,7 +125,7 @@ def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
 
 
 def children(gateways: int, standbys: int = 0) -> tuple[ChildSpec, ...]:
-    """Return the children of a member with so many gateways, standbys last, in start order."""
+    """Return a member's children in start order, with the standby gateways last."""
     slots = range(gateways, gateways + standbys)
     waiting = (gateway(slot, STANDBY_REASON) for slot in slots)
-    return (*STAGE, *map(gateway, range(gateways)), *waiting)
+    return (*CORE_ACTORS, *map(gateway, range(gateways)), *waiting)

@@ -1,16 +1,17 @@
-"""Telling a stuck actor from a busy one, by what it stamps into its block of the board.
+"""Distinguishes a stuck actor from a busy one, by the progress it records in shared memory.
 
-Two signs: one message has been running for longer than its type may (`Cell.TAG` and
-`Cell.SINCE_NS`; a table in the spec), or no turn of the loop and no message handled for
-`stuck_after` seconds (every actor turns its loop ten times a second, with or without work). Pings
-would tell nothing: the control thread answers for an actor that loops for ever.
+An actor is stuck if one message has been running longer than its type allows (`Cell.TAG` and
+`Cell.SINCE_NS`, against the spec's `allowances`). It is also stuck if it has neither completed an
+event-loop iteration nor handled a message for `stuck_after` seconds; even an idle actor iterates
+ten times a second. Pings would not work, because the control thread answers them even while the
+actor's own thread spins forever.
 
-What counts is the time that the process could have used (runnable_time.py): who waits for a processor is
-not stuck. And what a message is allowed is time to work: a process that has been stopped (SIGSTOP,
-a debugger) does none, and is found after `stuck_after` whatever it was doing.
+Only runnable time counts (runnable_time.py), so an actor that waits for a CPU is not stuck. An
+allowance is time for doing work: a process that is stopped (SIGSTOP, a debugger) does none, and is
+detected after `stuck_after` whatever it was doing.
 
-A machine that was suspended must not have its whole troupe killed: when root itself has not run for
-a while, everybody's time starts again.
+Suspending the machine must not get every actor killed, so all timers restart when the supervisor
+itself has not run for a while.
 """
 
 from __future__ import annotations
@@ -24,17 +25,17 @@ from trouped.supervisor.runnable_time import RunnableClock, Thread, threads
 from trouped.supervisor.spec import ChildSpec
 from trouped.transport.shm.table import SharedTable, State
 
-ROOT_PAUSE_SECONDS: Final = 1.0
+SUPERVISOR_PAUSE_SECONDS: Final = 1.0
 NANOSECONDS: Final = 1_000_000_000
-DOUBTFUL: Final = 1 / 4
-"""Of `stuck_after`: for so long a child may show nothing before its own time is counted."""
-LOOKS: Final = 1 / 16
-"""Of `stuck_after`: so often that is read."""
+SUSPECT_FRACTION: Final = 1 / 4
+"""The fraction of `stuck_after` without progress after which runnable time is measured."""
+SAMPLE_FRACTION: Final = 1 / 16
+"""The interval between samples of runnable time, as a fraction of `stuck_after`."""
 
 
 @frozen
 class Stuck:
-    """A child that must be replaced: for how long it has stood, in which message (0: in none)."""
+    """A stuck child: how long it has made no progress, and its current message's tag (0: none)."""
 
     seconds: float
     tag: int
@@ -44,41 +45,41 @@ class Stuck:
 class _Watched:
     progress: int
     since: float
-    doubted: float = 0.0
-    """Since when it has shown nothing, if its own time is being counted."""
+    stalled_since: float = 0.0
+    """When the stall that `clock` is measuring began."""
     credit: float = 0.0
-    """What had passed of that when the counting began."""
-    own: RunnableClock | None = None
+    """The wall-clock length of that stall when the measurement started."""
+    clock: RunnableClock | None = None
     tag: int = 0
     tag_after: float = 0.0  # the last poll that saw another tag
     polled: float = 0.0
 
 
 class StuckDetector:
-    """Judges children by the board. Times are CLOCK_MONOTONIC in seconds, and given."""
+    """Finds stuck children by polling shared memory. The caller supplies CLOCK_MONOTONIC times."""
 
     def __init__(
-        self, shm: SharedTable, look: Callable[[int], Mapping[str, Thread]] = threads
+        self, shm: SharedTable, read_threads: Callable[[int], Mapping[str, Thread]] = threads
     ) -> None:
         self._shm = shm
-        self._look = look
+        self._read_threads = read_threads
         self._watched: dict[str, _Watched] = {}
-        self._looked = 0.0
+        self._last_round = 0.0
         self.awake_since = 0.0
-        """Since when root has been running without a pause."""
+        """The time since which the supervisor has been running without a pause."""
 
-    def look_begins(self, now: float) -> None:
-        """Begin a round of `judge`; notices when root itself did not run."""
-        if now - self._looked > ROOT_PAUSE_SECONDS:
+    def begin_round(self, now: float) -> None:
+        """Start a round of `check` calls, and detect whether the supervisor itself was paused."""
+        if now - self._last_round > SUPERVISOR_PAUSE_SECONDS:
             self.awake_since = now
-        self._looked = now
+        self._last_round = now
 
     def started(self, name: str, now: float) -> None:
-        """Forget the incarnation before."""
+        """Reset a child's state when a new incarnation starts."""
         self._watched[name] = _Watched(-1, now)
 
-    def judge(self, spec: ChildSpec, now: float) -> Stuck | None:
-        """Return what is wrong with a living child; None as long as it gets on."""
+    def check(self, spec: ChildSpec, now: float) -> Stuck | None:
+        """Return Stuck if a running child has exceeded its time limit, or else None."""
         process, watched = ProcessState(self._shm, spec.name), self._watched[spec.name]
         progress = process.loops + process.handled + process.batches
         if progress != watched.progress:
@@ -97,24 +98,27 @@ class StuckDetector:
         else:
             since, allowed = watched.since, spec.stuck_after
         since = max(since, self.awake_since)
-        if now - since <= spec.stuck_after * DOUBTFUL:
+        if now - since <= spec.stuck_after * SUSPECT_FRACTION:
             return None
-        own = self._own_time(watched, spec, since, now)
-        unread = now - own.looked
-        if unread >= spec.stuck_after * LOOKS or watched.credit + own.seconds + unread > allowed:
-            own.look(now)
-        seconds = watched.credit + own.seconds
-        stands = own.stopped and now - own.ran_at > spec.stuck_after
-        return Stuck(seconds, tag) if seconds > allowed or stands else None
+        clock = self._stall_clock(watched, spec, since, now)
+        unsampled = now - clock.updated_at
+        if (
+            unsampled >= spec.stuck_after * SAMPLE_FRACTION
+            or watched.credit + clock.seconds + unsampled > allowed
+        ):
+            clock.update(now)
+        seconds = watched.credit + clock.seconds
+        frozen_too_long = clock.stopped and now - clock.ran_at > spec.stuck_after
+        return Stuck(seconds, tag) if seconds > allowed or frozen_too_long else None
 
-    def _own_time(
+    def _stall_clock(
         self, watched: _Watched, spec: ChildSpec, since: float, now: float
     ) -> RunnableClock:
-        """Return the clock of the time it could have used since it was first doubted."""
-        own = watched.own
-        if own is None or since != watched.doubted:
+        """Return the clock for the stall that began at `since`, starting it if necessary."""
+        clock = watched.clock
+        if clock is None or since != watched.stalled_since:
             pid = ProcessState(self._shm, spec.name).pid
-            own = watched.own = RunnableClock(pid, now, self._look)
-            own.ran_at = since
-            watched.doubted, watched.credit = since, now - since
-        return own
+            clock = watched.clock = RunnableClock(pid, now, self._read_threads)
+            clock.ran_at = since
+            watched.stalled_since, watched.credit = since, now - since
+        return clock

@@ -1,5 +1,5 @@
-# A backup every night, in a file for each day of the week: kubectl apply -f backup.yaml
-# Restore one: docs/backup.md.
+# A nightly backup, with one file per day of the week: kubectl apply -f backup.yaml
+# To restore one, see docs/backup.md.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -1,6 +1,6 @@
 # Three members for Kubernetes: kubectl apply -f trouped.yaml
-# `image` is yours: build it from the Dockerfile and push it where your nodes find it. Other settings
-# are flags in `args`: a variable that begins with ETCD_ is one, too, and must not be given twice.
+# Build the image from the Dockerfile, push it to your registry, and set `image` below. Configure
+# members with flags in `args` or with ETCD_ variables, but never set the same option both ways.
 # Clients use http://trouped-client:2379. Backups: backup.yaml.
 apiVersion: v1
 kind: Service
@@ -8,7 +8,7 @@ metadata:
   name: trouped
   labels: {app.kubernetes.io/name: trouped}
 spec:
-  # Gives each member a name; they have to find each other before they are ready.
+  # Gives each member a DNS name, even before it is ready: members need each other to become ready.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: trouped}
@@ -35,7 +35,7 @@ metadata:
 spec:
   serviceName: trouped
   replicas: 3
-  # None is ready before a quorum is up, so none may wait for the one before.
+  # No pod is ready until a quorum is up, so the pods must start in parallel.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: trouped}
@@ -43,7 +43,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: trouped}
     spec:
-      # Answers under way may take 7 s.
+      # Finishing the responses in flight may take up to 7 s.
       terminationGracePeriodSeconds: 15
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -85,7 +85,7 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # A member that waits for the others is alive. What gets stuck in it, it restarts itself.
+          # A member that is waiting for its peers counts as alive. It restarts stuck actors itself.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5
@@ -100,7 +100,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
-          # The same request and limit, so that it is not the first to go when a node is full.
+          # Equal requests and limits (Guaranteed QoS), so that the pod is evicted last.
           resources:
             requests: {cpu: "1", memory: 512Mi}
             limits: {cpu: "1", memory: 512Mi}
@@ -132,7 +132,7 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: trouped}
 ---
-# Whoever reaches a peer port can speak as a member.
+# Without peer TLS, any host that can reach a peer port can act as a member.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,8 +1,8 @@
-# What each alert needs to fire: promtool test rules alerts.test.yaml
+# Unit tests for the alerts. Run them with: promtool test rules alerts.test.yaml
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
-  - name: one of three members goes after 10 minutes, a second one after 20
+  - name: one of three members goes down after 10 minutes, a second after 20
     interval: 1m
     input_series:
       - {series: 'up{job="trouped", instance="m1"}', values: 1x60}
@@ -15,7 +15,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: trouped, instance: m2}
             exp_annotations:
-              summary: A member can't be scraped.
+              summary: A member cannot be scraped.
               description: m2 of trouped has not answered for 5 minutes.
       - {alertname: TroupedQuorumLost, eval_time: 19m}
       - alertname: TroupedQuorumLost
@@ -23,10 +23,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: trouped}
             exp_annotations:
-              summary: Less than a majority of the members answers, so nothing can be written.
+              summary: A majority of the members is not reachable, so the cluster cannot accept writes.
               description: 1 members of trouped are left.
 
-  - name: a healthy member that works hard
+  - name: a healthy member under heavy load
     interval: 1m
     input_series:
       - {series: 'up{job="trouped", instance="m1"}', values: 1x120}
@@ -53,7 +53,7 @@ tests:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 70m}
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 120m}
 
-  - name: members that lose each other
+  - name: members that cannot reach each other
     interval: 1m
     input_series:
       - {series: 'etcd_server_has_leader{job="trouped", instance="m1"}', values: 0x60}
@@ -80,7 +80,7 @@ tests:
           - {labels: '{alertname="TroupedRequestsFail", severity="critical"}', value: 1}
           - {labels: '{alertname="TroupedRequestsSlow", severity="warning"}', value: 1}
 
-  - name: a disk that is slow and gets full
+  - name: a disk that is slow and filling up
     interval: 1m
     input_series:
       - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="trouped", instance="m1", le="0.512"}', values: 0+1x120}
@@ -108,7 +108,7 @@ tests:
           - {labels: '{alertname="TroupedDatabaseNearQuota", severity="warning"}', value: 1}
           - {labels: '{alertname="TroupedDatabaseFull", severity="critical"}', value: 1}
 
-  - name: actors that fail, stand still or have too much to do
+  - name: actors that crash, are stuck or are overloaded
     interval: 1m
     input_series:
       - {series: 'trouped_actor_restarts_total{instance="m1", actor="lessor"}', values: 0+1x60}

@@ -1,5 +1,5 @@
-# Alerts for Prometheus on members whose scrape job has "trouped" in its name. `instance` and `pod`
-# tell the members of a cluster apart; all other labels are the cluster's. After a change:
+# Prometheus alerts for members whose scrape job has "trouped" in its name. The labels `instance` and
+# `pod` identify a member; all other labels identify its cluster. After a change, run:
 # promtool test rules alerts.test.yaml
 groups:
   - name: trouped-cluster
@@ -9,7 +9,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A member can't be scraped.
+          summary: A member cannot be scraped.
           description: "{{ $labels.instance }} of {{ $labels.job }} has not answered for 5 minutes."
 
       - alert: TroupedQuorumLost
@@ -19,7 +19,7 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: Less than a majority of the members answers, so nothing can be written.
+          summary: A majority of the members is not reachable, so the cluster cannot accept writes.
           description: "{{ $value }} members of {{ $labels.job }} are left."
 
       - alert: TroupedNoLeader
@@ -27,8 +27,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: A member knows no leader, so it answers serializable reads alone.
-          description: "{{ $labels.instance }} of {{ $labels.job }} has been without one for a minute."
+          summary: A member has no leader, so it can serve only serializable reads.
+          description: "{{ $labels.instance }} of {{ $labels.job }} has had no leader for a minute."
 
       - alert: TroupedLeaderChanges
         expr: >-
@@ -38,7 +38,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Leaders come and go, which is mostly a slow disk, network or machine.
+          summary: The leader changes frequently, usually because of a slow disk, network or machine.
           description: "{{ $labels.job }}: {{ $value | humanize }} changes in 15 minutes."
 
       - alert: TroupedPeerUnreachable
@@ -46,8 +46,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A member gets no answer from another one.
-          description: "{{ $labels.instance }} of {{ $labels.job }} can't reach {{ $labels.Remote }}."
+          summary: A member cannot reach one of its peers.
+          description: "{{ $labels.instance }} of {{ $labels.job }} cannot reach {{ $labels.Remote }}."
 
       - alert: TroupedPeerSlow
         expr: >-
@@ -57,7 +57,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Members wait long for each other's answers.
+          summary: Round trips between members are slow.
           description: "{{ $labels.instance }} to {{ $labels.To }}: {{ $value | humanizeDuration }} (p99)."
 
       - alert: TroupedProposalsFail
@@ -65,8 +65,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Proposals fail, mostly for want of a leader.
-          description: "{{ $labels.instance }} of {{ $labels.job }}: {{ $value | humanize }} a second."
+          summary: Raft proposals are failing, usually because there is no leader.
+          description: "{{ $labels.instance }} of {{ $labels.job }}: {{ $value | humanize }} per second."
 
       - alert: TroupedRequestsFail
         expr: >-
@@ -78,7 +78,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Many requests fail by no fault of the clients.
+          summary: Many requests are failing with server-side errors.
           description: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of {{ $labels.grpc_method }}."
 
       - alert: TroupedRequestsSlow
@@ -89,7 +89,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Requests take long; `troupectl explain` says where.
+          summary: Requests are slow; `troupectl explain` shows where the time goes.
           description: "{{ $labels.instance }}: {{ $labels.type }} takes {{ $value | humanizeDuration }} (p99)."
 
   - name: trouped-disk
@@ -102,7 +102,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The disk is slow to sync the log, which every write waits for.
+          summary: Syncing the Raft log to disk is slow, which delays every write.
           description: "{{ $labels.instance }} of {{ $labels.job }}: {{ $value | humanizeDuration }} (p99)."
 
       - alert: TroupedCommitSlow
@@ -113,10 +113,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Transactions of the database take long to commit.
+          summary: Database commits are slow.
           description: "{{ $labels.instance }} of {{ $labels.job }}: {{ $value | humanizeDuration }} (p99)."
 
-      # The quota counts what is in use: space that a compaction has freed is used again.
+      # The quota applies to the bytes in use, because space freed by compaction is reused.
       - alert: TroupedDatabaseNearQuota
         expr: >-
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*trouped.*"}
@@ -124,7 +124,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The database nears its quota. Compact, or raise --quota-backend-bytes.
+          summary: The database is close to its quota. Compact, or raise --quota-backend-bytes.
           description: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }}."
 
       - alert: TroupedDatabaseFull
@@ -144,7 +144,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The database reaches its quota within four hours if it goes on to grow like this.
+          summary: The database will reach its quota within four hours at its current growth rate.
           description: "{{ $labels.instance }} of {{ $labels.job }} would have {{ $value | humanize1024 }}B then."
 
       - alert: TroupedFileDescriptors
@@ -152,7 +152,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: A member runs out of file descriptors, and will refuse clients then.
+          summary: A member is running out of file descriptors and will soon refuse clients.
           description: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }}."
 
   - name: trouped-actors
@@ -161,7 +161,7 @@ groups:
         expr: increase(trouped_actor_restarts_total[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: An actor ends again and again; `troupectl crash list` says why.
+          summary: An actor keeps restarting; `troupectl crash list` shows why.
           description: "{{ $labels.actor }} of {{ $labels.instance }}: {{ $value | humanize }} restarts in 15 minutes."
 
       - alert: TroupedActorDown
@@ -169,31 +169,31 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: An actor does not run; `troupectl tree` says why.
+          summary: An actor is not running; `troupectl tree` shows why.
           description: "{{ $labels.actor }} of {{ $labels.instance }} is in state {{ $value }}."
 
-      # The supervisor replaces an actor that is stuck. These are the ones it lets be: a long
-      # operation, or a process that somebody has stopped.
+      # The supervisor restarts stuck actors. This alert covers the cases that it tolerates: a long
+      # operation, or a process that was stopped on purpose.
       - alert: TroupedActorStuck
         expr: trouped_actor_current_message_seconds > 30 or trouped_actor_frozen == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: An actor is at one message, or stopped; `troupectl peek` shows at what.
-          description: "{{ $labels.actor }} of {{ $labels.instance }} has not moved on for a minute."
+          summary: An actor is frozen or busy with a single message; `troupectl peek` shows which.
+          description: "{{ $labels.actor }} of {{ $labels.instance }} has made no progress for a minute."
 
       - alert: TroupedMailboxWaits
         expr: trouped_actor_oldest_message_seconds > 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: Messages wait in a mailbox; `troupectl peek` shows which, and behind what.
-          description: "{{ $labels.actor }} of {{ $labels.instance }}: the oldest waits for {{ $value | humanizeDuration }}."
+          summary: An actor's mailbox has a backlog; `troupectl peek` shows the queued messages.
+          description: "{{ $labels.actor }} of {{ $labels.instance }}: the oldest message has waited {{ $value | humanizeDuration }}."
 
       - alert: TroupedMailboxSlow
         expr: histogram_quantile(0.99, rate(trouped_actor_wait_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: An actor has more to do than it can.
+          summary: An actor is overloaded.
           description: "{{ $labels.actor }} of {{ $labels.instance }}: messages wait {{ $value | humanizeDuration }} (p99)."

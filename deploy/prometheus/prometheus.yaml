@@ -1,5 +1,5 @@
-# A Prometheus of its own for three members. In one that is there already, add the job and the file
-# of alerts. Members that serve clients by TLS: docs/security.md#tls-for-clients.
+# A standalone Prometheus configuration for three members. For an existing Prometheus, add the job and
+# the rule file. If members serve clients over TLS, see docs/security.md#tls-for-clients.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -1,7 +1,8 @@
-"""The feature gate InitialCorruptCheck: before a member with data serves, it asks its peers.
+"""The InitialCorruptCheck feature gate: compares a member's data with its peers' before serving.
 
-As with etcd it ends where the same history has another hash, whoever of the two is right. Who does
-not answer is passed over, also a peer that is just doing the same.
+As in etcd, the member exits if a peer has a different hash for the same history, regardless of
+which one is correct. A peer that does not answer is skipped, and so is a peer that is running this
+check itself.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from trouped.base.records import replaced
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.storage.db.database import exists
 from trouped.storage.read.reader import Reader
-from trouped.supervisor.bootstrap.join import RootLog, peer_settings
+from trouped.supervisor.bootstrap.join import SupervisorLogger, peer_settings
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.logs.sink import LogSink
@@ -38,11 +39,11 @@ from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import PeerMember, Peers
 from trouped.transport.peers.poll_loop import PollLoop
 
-TURN_SECONDS: Final = 0.02
+POLL_SECONDS: Final = 0.02
 
 
 def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: LogSink) -> None:
-    """Compare this member's history with its peers'; `listeners` are at its peer URLs.
+    """Compare this member's history hash with its peers', using the peer sockets `listeners`.
 
     Raises ConfigError if they differ.
     """
@@ -51,17 +52,17 @@ def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: Log
         return
     member, cluster = identity(config.wal_directory)
     local = {"local-member-id": f"{member:x}"}
-    patience = config.for_actors().request_timeout_seconds
-    timeout = format_duration(round(patience * SECOND))
+    timeout_seconds = config.for_actors().request_timeout_seconds
+    timeout = format_duration(round(timeout_seconds * SECOND))
     sink.log("info", "starting initial corruption check", **local, timeout=timeout)
     own = _own_hash(database)
-    loop, log = PollLoop(), RootLog(sink)
+    loop, log = PollLoop(), SupervisorLogger(sink)
     with peer_settings(config, listeners, log, member, cluster) as settings:
         kept_open = tuple(map(os.dup, settings.descriptors))
         with closing(Peers(replaced(settings, descriptors=kept_open), loop, log)) as peers:
             _set_members(peers, database)
             urls = {link.member.id: link.member.urls for link in peers.links.values()}
-            answers = _ask(peers, loop, own, patience)
+            answers = _request_hashes(peers, loop, own, timeout_seconds)
     findings, good = judge_at_start(member, own, answers, urls)
     for finding in findings:
         sink.log(finding.level, finding.msg, **finding.fields)
@@ -100,18 +101,18 @@ def _set_members(peers: Peers, database: Path) -> None:
     reader.close()
 
 
-def _ask(
-    peers: Peers, loop: PollLoop, own: PeerHashResponse, patience: float
+def _request_hashes(
+    peers: Peers, loop: PollLoop, own: PeerHashResponse, timeout_seconds: float
 ) -> dict[int, PeerHashResponse | None]:
-    """Return what peers answer; those whose port refuses are not waited for."""
+    """Request each peer's hash. Peers that refuse the connection are not waited for."""
 
     def send(to: int, payload: bytes) -> None:
         peers.send([to], [Lane.HASH], [payload])
 
-    question = PeerHashRequest(time.time_ns(), own.hash_revision)
-    asking = Round(peers.links, question, send, patience, time.monotonic())
-    while not asking.look(time.monotonic()):
-        loop.turn(TURN_SECONDS)
+    request = PeerHashRequest(time.time_ns(), own.hash_revision)
+    exchange = Round(peers.links, request, send, timeout_seconds, time.monotonic())
+    while not exchange.look(time.monotonic()):
+        loop.turn(POLL_SECONDS)
         now = time.monotonic()
         peers.tick(now)
         received = peers.take()
@@ -119,21 +120,23 @@ def _ask(
             received.senders, received.lanes, received.payloads, strict=True
         ):
             if lane == Lane.HASH:
-                _hear(asking, send, sender, payload)
-        for peer in asking.waits_for:
+                _handle_hash_message(exchange, send, sender, payload)
+        for peer in exchange.waits_for:
             link = peers.links[peer]
             refuses = link.active_since is None and link.failures
-            if refuses or (link.version and not link.release):  # the latter is the first release's
-                asking.pass_over(peer)
-    return asking.answers
+            if refuses or (link.version and not link.release):  # a peer without `release` runs 0.1
+                exchange.pass_over(peer)
+    return exchange.answers
 
 
-def _hear(asking: Round, send: Callable[[int, bytes], None], sender: int, payload: bytes) -> None:
+def _handle_hash_message(
+    exchange: Round, send: Callable[[int, bytes], None], sender: int, payload: bytes
+) -> None:
     try:
-        word = decode(payload)
+        message = decode(payload)
     except HashWordError:
         return
-    if isinstance(word, PeerHashRequest):
-        send(sender, PeerHashResponse(word.number, Outcome.AWAY).encode())
+    if isinstance(message, PeerHashRequest):
+        send(sender, PeerHashResponse(message.number, Outcome.AWAY).encode())
     else:
-        asking.hear(sender, word, time.monotonic())
+        exchange.hear(sender, message, time.monotonic())

@@ -1,8 +1,8 @@
-"""The members that found a cluster, by a discovery service (`--discovery-endpoints`, v3).
+"""Finds the initial cluster through a v3 discovery service (`--discovery-endpoints`).
 
-The service is another trouped or etcd. Below /_etcd/registry/TOKEN are the cluster's size, which
-somebody has put there, and its members: each puts itself there, and waits until there are as many
-as the size says. The first ones are in; who comes later is refused.
+The service is another trouped or etcd cluster. An operator stores the expected cluster size under
+/_etcd/registry/TOKEN. Each new member registers itself under the same prefix and waits until that
+many members have registered. The first ones form the cluster, and later ones are rejected.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 REGISTRY: Final = "/_etcd/registry"
 BACKOFF_MAX: Final = 8
-"""The pause before another try grows up to two to the power of this, in seconds."""
+"""The retry delay grows to at most 2**BACKOFF_MAX seconds."""
 SIZE_NOT_FOUND: Final = "discovery: size key not found"
 BAD_SIZE: Final = "discovery: size key is bad"
 FULL: Final = "discovery: cluster is full"
@@ -43,17 +43,17 @@ T = TypeVar("T")
 
 
 class DiscoveryError(Exception):
-    """The service does not let this member in; the text is etcd's."""
+    """Discovery failed permanently, for example because the cluster is full. The text is etcd's."""
 
 
 class CallFailedError(Exception):
-    """A call came back with another code than OK."""
+    """A gRPC call to the discovery service ended with an error status."""
 
 
 def join(config: Config, sink: LogSink) -> Config:
-    """Return the configuration with the initial cluster that the service tells.
+    """Register with the discovery service and return `config` with the initial cluster filled in.
 
-    Waits until it is complete. Raises ConfigError with etcd's text.
+    Blocks until all members have registered. Raises ConfigError with etcd's text.
     """
     log = partial(
         _log,
@@ -89,12 +89,12 @@ def join(config: Config, sink: LogSink) -> Config:
     )
 
 
-def _log(sink: LogSink, told: dict[str, object], level: str, msg: str, **fields: object) -> None:
-    sink.log(level, msg, **told, **fields)
+def _log(sink: LogSink, context: dict[str, object], level: str, msg: str, **fields: object) -> None:
+    sink.log(level, msg, **context, **fields)
 
 
 class Registration:
-    """One member at the service."""
+    """One member's registration with the discovery service."""
 
     def __init__(self, config: Config, log: Callable[..., None]) -> None:
         urls = sorted(map(str, config.initial_advertise_peer_urls))
@@ -122,15 +122,15 @@ class Registration:
         )
 
     async def join(self) -> str:
-        """Register, wait for the others and return them as --initial-cluster has them."""
-        await self._look()
-        await self._patiently("register member itself", self._register)
-        size, members, revision = await self._look()
+        """Register, wait for the other members, and return them in --initial-cluster format."""
+        await self._status_with_retry()
+        await self._retry("register member itself", self._register)
+        size, members, revision = await self._status_with_retry()
         while len(members) < size:
             found = {"clusterSize": size, "found-peers": len(members)}
             self._log("info", "waiting for peers from discovery service", **found)
-            await self._changed(revision)
-            size, members, revision = await self._look()
+            await self._wait_for_registration(revision)
+            size, members, revision = await self._status_with_retry()
         text = ",".join(members[:size])
         try:
             parse_initial_cluster(text)
@@ -138,12 +138,12 @@ class Registration:
             raise DiscoveryError(INVALID_URL) from None
         return text
 
-    async def _look(self) -> tuple[int, list[str], int]:
-        """Return size, members in the order they came, and as of which revision.
+    async def _status_with_retry(self) -> tuple[int, list[str], int]:
+        """Return the cluster size, the members in registration order, and the current revision.
 
-        Raises DiscoveryError if there is no such cluster, or no place in it.
+        Raises DiscoveryError if the cluster does not exist or is full.
         """
-        return await self._patiently("cluster status check", self._status)
+        return await self._retry("cluster status check", self._status)
 
     async def _status(self) -> tuple[int, list[str], int]:
         size = await self._get(pb.RangeRequest(key=self._size_key))
@@ -167,14 +167,14 @@ class Registration:
 
     async def _register(self) -> None:
         request = pb.PutRequest(key=self._own_key, value=self._own)
-        await self._ask(b"/etcdserverpb.KV/Put", request, pb.PutResponse)
+        await self._authenticated_call(b"/etcdserverpb.KV/Put", request, pb.PutResponse)
         member = posixpath.basename(self._own_key.decode())
         key = f"{REGISTRY}/{HIDDEN}/members/{member}"  # the real key holds the token
-        told = {"memberKey": key, "memberInfo": self._own.decode()}
-        self._log("info", "register member itself successfully", **told)
+        context = {"memberKey": key, "memberInfo": self._own.decode()}
+        self._log("info", "register member itself successfully", **context)
 
-    async def _patiently(self, step: str, work: Callable[[], Awaitable[T]]) -> T:
-        """Do something until the service answers, with growing pauses."""
+    async def _retry(self, step: str, work: Callable[[], Awaitable[T]]) -> T:
+        """Retry `work` with exponential backoff until the service answers."""
         while True:
             try:
                 done = await work()
@@ -183,7 +183,7 @@ class Registration:
                 pause = 1 << min(self._tries, BACKOFF_MAX)
                 why = {"reason": step, "backoff": f"{pause}s", "error": str(error) or "timeout"}
                 self._log("warn", "retry connecting to discovery service", **why)
-                self._token = ()  # it may be what was wrong
+                self._token = ()  # the auth token may have caused the failure
                 await asyncio.sleep(pause)
             else:
                 self._tries = 0
@@ -192,10 +192,10 @@ class Registration:
     # --- calls --------------------------------------------------------------------------------
 
     async def _get(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        return await self._ask(b"/etcdserverpb.KV/Range", request, pb.RangeResponse)
+        return await self._authenticated_call(b"/etcdserverpb.KV/Range", request, pb.RangeResponse)
 
-    async def _ask(self, path: bytes, request: Message, kind: type[R]) -> R:
-        """Make a call as the user of the service, if there is one."""
+    async def _authenticated_call(self, path: bytes, request: Message, kind: type[R]) -> R:
+        """Make a unary call, authenticating first if --discovery-user is set."""
         if self._user and not self._token:
             await self._log_in()
         return await self._call(path, request, kind)
@@ -211,17 +211,17 @@ class Registration:
         except CallFailedError as error:
             if not str(error).endswith(AUTH_NOT_ENABLED.text):
                 raise
-            self._user = ""  # the service has no users
+            self._user = ""  # the service has authentication disabled
         else:
             self._token = ((b"token", answer.token.encode()),)
 
     async def _call(self, path: bytes, request: Message, kind: type[R]) -> R:
         waiter = Waiter(self._service, path, request, self._token)
         async with asyncio.timeout(self._config.discovery_request_timeout_seconds):
-            return kind.FromString(await waiter.first())
+            return kind.FromString(await waiter.next_response())
 
-    async def _changed(self, revision: int) -> None:
-        """Return when somebody has registered after a revision, or the service has gone."""
+    async def _wait_for_registration(self, revision: int) -> None:
+        """Wait until a member registers after `revision`, or until the watch fails."""
         prefix = self._members_prefix
         create = pb.WatchCreateRequest(
             key=prefix,
@@ -231,16 +231,16 @@ class Registration:
         request = pb.WatchRequest(create_request=create)
         waiter = Waiter(self._service, b"/etcdserverpb.Watch/Watch", request, self._token)
         try:
-            while not pb.WatchResponse.FromString(await waiter.first()).events:
+            while not pb.WatchResponse.FromString(await waiter.next_response()).events:
                 continue
         except CallFailedError:
-            return  # the next look waits for it
+            return  # the next status check retries until the service is back
         finally:
             waiter.cancel()
 
 
 class Waiter:
-    """A call, and its messages one by one; a receiver of net.grpc.client."""
+    """One gRPC call whose responses can be awaited one by one. A net.grpc.client.Receiver."""
 
     def __init__(
         self, service: Upstream, path: bytes, request: Message, headers: tuple[Header, ...]
@@ -250,40 +250,40 @@ class Waiter:
         self._request = request
         self._headers = headers
         self._call: ClientCall | None = None
-        self._came: asyncio.Queue[bytes | CallFailedError] = asyncio.Queue()
+        self._responses: asyncio.Queue[bytes | CallFailedError] = asyncio.Queue()
         service.connected(self._begin)
 
     def _begin(self, connection: GrpcClientConnection | None) -> None:
         if connection is None:
-            self._came.put_nowait(CallFailedError(self._service.error))
+            self._responses.put_nowait(CallFailedError(self._service.error))
             return
         self._call = connection.call(self._path, self, self._headers)
         is_watch = isinstance(self._request, pb.WatchRequest)
         self._call.send(self._request.SerializeToString(), last=not is_watch)
 
-    async def first(self) -> bytes:
-        """Return the next message. Raises CallFailedError when there is none any more."""
-        came = await self._came.get()
-        if isinstance(came, CallFailedError):
-            raise came
-        return came
+    async def next_response(self) -> bytes:
+        """Return the next response. Raises CallFailedError once the call has ended."""
+        response_or_error = await self._responses.get()
+        if isinstance(response_or_error, CallFailedError):
+            raise response_or_error
+        return response_or_error
 
     def cancel(self) -> None:
-        """End the call."""
+        """Cancel the call."""
         if self._call is not None:
             self._call.cancel()
 
     def on_message(self, message: bytes) -> None:
-        """See net.grpc.client.Receiver."""
-        self._came.put_nowait(message)
+        """Queue a response message."""
+        self._responses.put_nowait(message)
 
     def on_end(self, code: int, text: str) -> None:
-        """See net.grpc.client.Receiver."""
-        self._came.put_nowait(CallFailedError(f"{Code(code).name}: {text}"))
+        """Queue the call's final status."""
+        self._responses.put_nowait(CallFailedError(f"{Code(code).name}: {text}"))
 
 
 def _tls(config: Config) -> ssl.SSLContext | None:
-    """Return how the service is spoken to by TLS, None if it isn't. Raises CertificateError."""
+    """Return the TLS context for the service, or None for plaintext. Raises CertificateError."""
     cert, key = config.discovery_cert, config.discovery_key
     authority, trusting = config.discovery_cacert, config.discovery_insecure_skip_tls_verify
     if config.discovery_insecure_transport and not (cert or key or authority or trusting):

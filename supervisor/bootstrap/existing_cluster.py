@@ -1,4 +1,4 @@
-"""Whether a new member's flags fit the cluster that it is to join, with etcd's checks and texts."""
+"""Checks a joining member's flags against the existing cluster, with etcd's rules and texts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trouped.transport.peers.frame import pack_version
 from trouped.transport.peers.membership.query import Heard
 from trouped.transport.peers.peer import PeerMember
 
-NOBODY: Final = (
+NO_PEER_ANSWERED: Final = (
     "cannot fetch cluster info from peer urls: "
     "could not retrieve cluster information from the given URLs"
 )
@@ -23,9 +23,10 @@ _NEWEST: Final = pack_version(VERSION) | 0xFF
 
 
 def identify(config: Config, heard: Heard, resolve: Callable[[str], str]) -> PeerMember:
-    """Return who of the members this one is. Raises ConfigError if its flags don't fit them.
+    """Return this member's entry in the cluster's member list.
 
-    `resolve` turns a host name into its address, "" if it has none.
+    Raises ConfigError if the flags do not match that list. `resolve` returns the address of a host
+    name, or "" if it has none.
     """
     members = sorted(heard.introduction.members, key=lambda member: member.id)
     try:
@@ -33,7 +34,7 @@ def identify(config: Config, heard: Heard, resolve: Callable[[str], str]) -> Pee
     except ValueError as error:
         shown = describe(heard.cluster_id, members)
         raise ConfigError.at_start(f"error validating peerURLs {shown}: {error}") from None
-    version = heard.introduction.cluster_version  # 0 in the first moments of a cluster
+    version = heard.introduction.cluster_version  # 0 until a new cluster has set its version
     if version and not _OLDEST <= version <= _NEWEST:
         raise ConfigError.at_start("incompatible with current running cluster")
     if sum(member.is_learner for member in members) > config.max_learners:
@@ -44,10 +45,10 @@ def identify(config: Config, heard: Heard, resolve: Callable[[str], str]) -> Pee
 def _match(
     config: Config, members: Iterable[PeerMember], resolve: Callable[[str], str]
 ) -> PeerMember:
-    """Find each member in --initial-cluster by its URLs. Raises ValueError.
+    """Match each member to an --initial-cluster entry by URL, and return this member.
 
-    Names are looked up only for who is not found as it is written: a member that is down may have
-    no address just now.
+    Host names are resolved only if the URLs do not match literally, because a member that is down
+    may have no address at the moment. Raises ValueError.
     """
     token, members = config.initial_cluster_token, list(members)
     named = sorted(config.initial_cluster.items(), key=lambda item: member_id(item[1], token))
@@ -80,7 +81,7 @@ def _no_address(host: str) -> str:
 
 
 def describe(cluster_id: int, members: Iterable[PeerMember]) -> str:
-    """Return a cluster as etcd prints it."""
+    """Format a cluster as etcd prints it."""
     shown = " ".join(
         f"&{{ID:{member.id:x} RaftAttributes:{{PeerURLs:[{' '.join(member.urls)}] "
         f"IsLearner:{str(member.is_learner).lower()}}} "

@@ -1,13 +1,16 @@
-"""A member without data asks the cluster before it begins, as etcd does, and is refused by it.
+"""Before a member without data starts, it checks with its peers that it may, as etcd does.
 
-Who is to join (`--initial-cluster-state=existing`) learns from the answer who it is; that is
-written down as its invitation (actors/peering/joining.py). Who founds a cluster asks whether there is one
-already in which it has been up: then it has lost its data. Founders don't wait long for each other
-here: who is not heard in time is asked again by the raft node (actors/peering/admission.py). Nothing
-else is changed before all is checked.
+A joining member (`--initial-cluster-state=existing`) learns its ID and the member list from a peer,
+and saves them as its JoinInfo (actors/peering/joining.py).
 
-etcd lets a member that has lost its data join again under its old id, and what it had acknowledged
-may be lost with it. Here it is refused in both ways: removed and added again it is safe.
+An initial member asks whether the cluster already exists and knows it as having started before. If
+so, the member has lost its data. Initial members wait only briefly for each other here; the raft
+node later queries the peers that did not answer in time (actors/peering/admission.py). Nothing is
+changed until all checks have passed.
+
+etcd lets a member that has lost its data rejoin under its old ID, which can lose writes that it had
+acknowledged. trouped rejects such a member in both cases. Removing the member and adding it again
+is safe.
 """
 
 from __future__ import annotations
@@ -21,13 +24,13 @@ from typing import Any, Final
 from trouped.actors.peering.joining import invite
 from trouped.base.records import replaced
 from trouped.kv.identity import member_id
-from trouped.supervisor.bootstrap.existing_cluster import NOBODY, identify
+from trouped.supervisor.bootstrap.existing_cluster import NO_PEER_ANSWERED, identify
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
-from trouped.supervisor.config.resolver import patient
+from trouped.supervisor.config.resolver import retrying_resolver
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.listen import BoundSocket
-from trouped.supervisor.startup.run_directory import temporary_folder
+from trouped.supervisor.startup.run_directory import temporary_socket_directory
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.membership.announce import JoinInfo
 from trouped.transport.peers.membership.query import Outcome, Patience, ask
@@ -37,9 +40,9 @@ from trouped.transport.peers.zeromq.curve import Keys
 from trouped.transport.peers.zeromq.listener import PeerSettings
 
 ANSWER_SECONDS: Final = 10.0
-FOUNDER_SECONDS: Final = 1.0
-TAKEN_HEARTBEATS: Final = 2
-"""Within these a member that runs takes a connection; one that is only just starting does not."""
+INITIAL_MEMBER_SECONDS: Final = 1.0
+ACCEPT_HEARTBEATS: Final = 2
+"""A running peer accepts a connection within this many heartbeats; a starting peer does not."""
 
 
 def bootstrap(
@@ -48,26 +51,26 @@ def bootstrap(
     sink: LogSink,
     resolve: Callable[[str], str] | None = None,
 ) -> None:
-    """Make sure that a member may begin; `listeners` are at its peer URLs.
+    """Check that a member without data may start. `listeners` are its peer sockets.
 
     Raises ConfigError with etcd's text if it may not.
     """
     others = {name: urls for name, urls in config.initial_cluster.items() if name != config.name}
     if config.is_new_cluster:
         if others and not config.unsafe_rejoin:
-            _found(config, others, listeners, sink)
+            _check_initial_member(config, others, listeners, sink)
         return
     dial = 1.0 + config.election_timeout_ms / 1000
-    patience = Patience(connection=ANSWER_SECONDS, answer=ANSWER_SECONDS, dial=dial)
-    outcome = _ask(config, others, listeners, sink, patience)
-    for url, trouble in outcome.troubles.items():
-        sink.log("warn", "failed to get cluster response", address=url, error=trouble)
+    timeouts = Patience(connection=ANSWER_SECONDS, answer=ANSWER_SECONDS, dial=dial)
+    outcome = _query_peers(config, others, listeners, sink, timeouts)
+    for url, error in outcome.troubles.items():
+        sink.log("warn", "failed to get cluster response", address=url, error=error)
     if outcome.heard is None:
-        raise ConfigError.at_start(NOBODY)
+        raise ConfigError.at_start(NO_PEER_ANSWERED)
     members, cluster_id = outcome.heard.introduction.members, outcome.heard.cluster_id
-    own = identify(config, outcome.heard, resolve or patient(sink.log))
+    own = identify(config, outcome.heard, resolve or retrying_resolver(sink.log))
     if not config.unsafe_rejoin:
-        _check_lost(own, sink)
+        _reject_if_data_lost(own, sink)
     invite(Path(config.data_dir), JoinInfo(own.id, cluster_id, members))
     sink.log(
         "info",
@@ -77,51 +80,53 @@ def bootstrap(
     )
 
 
-def _found(
+def _check_initial_member(
     config: Config,
     others: Mapping[str, Sequence[str]],
     listeners: Sequence[BoundSocket],
     sink: LogSink,
 ) -> None:
-    taken = TAKEN_HEARTBEATS * config.heartbeat_interval_ms / 1000
-    patience = Patience(connection=taken, answer=FOUNDER_SECONDS, dial=taken)
-    heard = _ask(config, others, listeners, sink, patience).heard
+    accept_seconds = ACCEPT_HEARTBEATS * config.heartbeat_interval_ms / 1000
+    timeouts = Patience(
+        connection=accept_seconds, answer=INITIAL_MEMBER_SECONDS, dial=accept_seconds
+    )
+    heard = _query_peers(config, others, listeners, sink, timeouts).heard
     if heard is None:
         return
     own = member_id(config.initial_cluster[config.name], config.initial_cluster_token)
     known = heard.introduction.find(own)
-    _check_lost(known, sink)
+    _reject_if_data_lost(known, sink)
     if known is None:
         sink.log(
             "warn",
-            "a cluster that does not know this member runs at these URLs already: "
-            "--initial-cluster-state=existing joins it, once the member was added",
+            "a cluster that does not know this member already runs at these URLs: "
+            "add the member to it, then start with --initial-cluster-state=existing",
             **{"cluster-id": f"{heard.cluster_id:x}"},
         )
 
 
-def _check_lost(known: PeerMember | None, sink: LogSink) -> None:
-    """Raise ConfigError if the cluster knows this member as one that has been up."""
+def _reject_if_data_lost(known: PeerMember | None, sink: LogSink) -> None:
+    """Raise ConfigError if the cluster knows this member as one that has started before."""
     if known is not None and known.bootstrapped:
         sink.log(
             "warn",
-            "the cluster knows this member as one that has data, and here is none. Remove that "
-            "member and add it again. With --unsafe-rejoin it takes part all the same, and what "
-            "was acknowledged with its help may be lost",
+            "this member has started before, but its data is missing. Remove that "
+            "member and add it again. --unsafe-rejoin lets it rejoin anyway, but writes that "
+            "it had acknowledged may be lost",
         )
         raise ConfigError.at_start(f"member {known.id:x} has already been bootstrapped")
 
 
-def _ask(
+def _query_peers(
     config: Config,
     others: Mapping[str, Sequence[str]],
     listeners: Sequence[BoundSocket],
     sink: LogSink,
-    patience: Patience,
+    timeouts: Patience,
 ) -> Outcome:
-    log = RootLog(sink)
+    log = SupervisorLogger(sink)
     with peer_settings(config, listeners, log) as settings:
-        return ask(settings, others, config.initial_cluster[config.name], patience, log)
+        return ask(settings, others, config.initial_cluster[config.name], timeouts, log)
 
 
 @contextmanager
@@ -132,7 +137,7 @@ def peer_settings(
     member_id: int = 0,
     cluster_id: int = 0,
 ) -> Iterator[PeerSettings]:
-    """Return how root speaks to other members, as a member or as none yet."""
+    """Yield the settings with which the supervisor contacts peers. The IDs are 0 if not known."""
     secret, allowed = config.peer_curve_secret_file, config.peer_curve_allow_dir
     settings = PeerSettings(
         member_id=member_id,
@@ -147,15 +152,17 @@ def peer_settings(
         return
     from trouped.actors.peering.tls import PeerTls, sort_listeners, tunnel_settings
 
-    with temporary_folder(config.run_dir, os.environ) as folder:
+    with temporary_socket_directory(config.run_dir, os.environ) as directory:
         plain, secure = sort_listeners(settings.descriptors, [one.speaks for one in listeners])
-        told = config.for_actors()
-        door = tunnel_settings(PeerTls(told, log), told, Path(config.data_dir), folder, secure)
-        yield replaced(settings, descriptors=plain, tls=door)
+        actor_config = config.for_actors()
+        tunnel = tunnel_settings(
+            PeerTls(actor_config, log), actor_config, Path(config.data_dir), directory, secure
+        )
+        yield replaced(settings, descriptors=plain, tls=tunnel)
 
 
-class RootLog(Logger):
-    """Root's own log, for who writes lines as actors do."""
+class SupervisorLogger(Logger):
+    """Adapts the supervisor's LogSink to the Logger interface that actor code expects."""
 
     def __init__(self, sink: LogSink) -> None:
         super().__init__(-1, "root")

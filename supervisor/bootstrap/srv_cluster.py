@@ -1,7 +1,7 @@
-"""The members that found a cluster, by DNS (`--discovery-srv`): all that its SRV records name.
+"""Finds the initial cluster in DNS SRV records (`--discovery-srv`).
 
-A member finds itself among them by its advertised peer URL. The others have no names there; they
-tell them when they are up.
+A member identifies its own record by its advertised peer URL. SRV records carry no member names, so
+the peers publish theirs once they are running.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ def found_in_dns(
     resolve: Callable[[str], str],
     lookup: Lookup = lookup_srv,
 ) -> Config:
-    """Return the configuration with the initial cluster that DNS tells. Raises ConfigError."""
+    """Return `config` with the initial cluster from DNS filled in. Raises ConfigError."""
     found: list[str] = []
     errors: list[str] = []
     for scheme in ("https", "http"):
         service = service_name("etcd-server", config.discovery_srv_name, secure=scheme == "https")
-        told: dict[str, object] = {"service-name": service, "discovery-srv": config.discovery_srv}
+        fields: dict[str, object] = {"service-name": service, "discovery-srv": config.discovery_srv}
         try:
             records = lookup(service, config.discovery_srv)
         except LookupFailedError as error:
             errors.append(f"error querying DNS SRV records for _{service} {error}")
-            told["error"] = errors[-1]
+            fields["error"] = errors[-1]
         else:
             found += _members(config, scheme, records, resolve, len(found))
-        log("info", f"get cluster for {service} SRV", **told, **{"found-cluster": list(found)})
+        log("info", f"get cluster for {service} SRV", **fields, **{"found-cluster": list(found)})
     if not found:
         raise _failed("\n".join(errors))
     text = ",".join(found)
@@ -62,7 +62,7 @@ def _members(
     resolve: Callable[[str], str],
     number: int,
 ) -> list[str]:
-    """Return name=url of each record; who is not this member is called by a number."""
+    """Return name=url for each record. Peers get consecutive numbers as placeholder names."""
     own = [str(url) for url in config.initial_advertise_peer_urls]
     found = []
     for record in records:

@@ -1,6 +1,6 @@
-"""Clusters in DNS: who serves `_etcd-client._tcp.DOMAIN` and its like, by SRV records.
+"""Looks up DNS SRV records such as `_etcd-client._tcp.DOMAIN`.
 
-Records that say `-ssl` are of who speaks TLS. Errors are in Go's words.
+Service names with `-ssl` list servers that use TLS. Error texts match Go's.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from typing import Final, NamedTuple
 
 from trouped.supervisor.config.errors import StartError
 
-PATIENCE_SECONDS: Final = 10.0
-"""For the servers that /etc/resolv.conf names, all together: two tries of Go's."""
+LOOKUP_TIMEOUT_SECONDS: Final = 10.0
+"""Total timeout across all name servers in /etc/resolv.conf; equal to two of Go's attempts."""
 
 
 class SrvRecord(NamedTuple):
-    """Who serves something. `target` is a host name with its last dot."""
+    """One SRV record. `target` is a host name with a trailing dot."""
 
     target: str
     port: int
@@ -24,21 +24,21 @@ class SrvRecord(NamedTuple):
 
     @property
     def host(self) -> str:
-        """The host as URLs have it, without the last dot."""
+        """The host name without the trailing dot, as used in URLs."""
         return self.target.removesuffix(".")
 
 
 class LookupFailedError(Exception):
-    """There are no such records, or nobody could be asked."""
+    """The records do not exist, or no name server answered."""
 
 
 Lookup = Callable[[str, str], Sequence[SrvRecord]]
-"""Service and domain -> its records."""
+"""A function that takes (service, domain) and returns the SRV records."""
 
 
 def lookup_srv(service: str, domain: str) -> list[SrvRecord]:
-    """Ask DNS for `_service._tcp.domain`; who is to be asked first comes first."""
-    import dns.exception  # as much as all that a member loads: only who looks for records needs it
+    """Return the SRV records of `_service._tcp.domain`, most preferred first."""
+    import dns.exception  # imported late: it costs as much as all other imports together
     import dns.resolver
 
     name = f"_{service}._tcp.{domain}"
@@ -46,7 +46,7 @@ def lookup_srv(service: str, domain: str) -> list[SrvRecord]:
     try:
         resolver = dns.resolver.Resolver()
         server = f" on {resolver.nameservers[0]}:{resolver.port}" if resolver.nameservers else ""
-        found = resolver.resolve(name, "SRV", search=True, lifetime=PATIENCE_SECONDS)
+        found = resolver.resolve(name, "SRV", search=True, lifetime=LOOKUP_TIMEOUT_SECONDS)
     except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
         reason = "no such host"
     except dns.resolver.NoNameservers:
@@ -65,14 +65,14 @@ def lookup_srv(service: str, domain: str) -> list[SrvRecord]:
 
 
 def service_name(service: str, suffix: str, *, secure: bool) -> str:
-    """Return `etcd-client-ssl-suffix` and its like, as --discovery-srv-name makes them."""
+    """Return a service name like `etcd-client-ssl-SUFFIX`, for --discovery-srv-name=SUFFIX."""
     return service + ("-ssl" if secure else "") + (f"-{suffix}" if suffix else "")
 
 
 def client_records(
     domain: str, suffix: str, lookup: Lookup = lookup_srv
 ) -> list[tuple[str, SrvRecord]]:
-    """Return URL and record of each who serves clients. Raises StartError with etcd's text."""
+    """Return (URL, record) for each client endpoint. Raises StartError with etcd's text."""
     found: list[tuple[str, SrvRecord]] = []
     errors = []
     for scheme in ("https", "http"):

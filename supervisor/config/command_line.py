@@ -1,9 +1,10 @@
-"""The command line and the environment, read as Go's flag package and etcd's pkg/flags do.
+"""Parses the command line and the environment as Go's flag package and etcd's pkg/flags do.
 
-1. `-x` and `--x` are the same; `--x=v` or `--x v`; a boolean takes its value behind "=" only.
-2. A flag given twice counts the last time. The first word that is no flag ends the flags.
-3. An environment variable counts if its flag is not given; an empty one is as good as none.
-4. A variable whose flag is given as well is fatal: nobody should guess which one wins.
+1. `-x` and `--x` are equivalent. A value is given as `--x=v` or `--x v`; a boolean flag accepts
+   only the first form.
+2. If a flag is repeated, the last value wins. Parsing stops at the first non-flag argument.
+3. An environment variable is used if its flag is absent. An empty variable counts as unset.
+4. Setting both a flag and its variable is a fatal error, because the precedence would be unclear.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from trouped.supervisor.config.flags import FLAGS, Flag, Kind, Value
 from trouped.supervisor.config.usage import help_text, version_text
 
 SUBCOMMANDS: Final = ("gateway", "grpc-proxy")
-"""Their own arguments follow: they are no member (supervisor/proxy/)."""
+"""Subcommands that run a proxy (see proxy/) instead of a member. They parse their own flags."""
 CONFLICT: Final = (
     "conflicting environment variable is shadowed by corresponding command-line flag "
     "(either unset environment variable or disable flag))"
@@ -29,21 +30,21 @@ CONFLICT: Final = (
 
 @slotted
 class Settings:
-    """What flags, variables or a file say, by flag name, and what is to be logged about it."""
+    """Flag values from the command line, environment or file, and messages to log about them."""
 
     values: dict[str, Value] = field(
         default_factory=lambda: {name: flag.default_value() for name, flag in FLAGS.items()}
     )
     explicit: set[str] = field(default_factory=set)
-    """Names of the flags that somebody set."""
+    """Names of the flags that were set explicitly."""
     arguments: tuple[str, ...] = ()
-    """What follows the flags on the command line."""
+    """The positional arguments that follow the flags."""
     warnings: list[tuple[str, dict[str, object]]] = field(default_factory=list)
     notes: list[tuple[str, dict[str, object]]] = field(default_factory=list)
-    """As warnings, for the log at level info."""
+    """Like `warnings`, but logged at level info."""
 
     def set(self, flag: Flag, text: str) -> None:
-        """Set a flag from the text of its value; raises ValueError with the reason."""
+        """Parse `text` and store it as the flag's value. Raises ValueError if it is invalid."""
         if flag.kind is Kind.IGNORED:
             fields: dict[str, object] = {"flag-name": flag.name}
             self.warnings.append(("flag is no longer supported - ignoring", fields))
@@ -53,9 +54,10 @@ class Settings:
 
 
 def read_arguments(argv: Sequence[str]) -> Settings:
-    """Read the arguments behind the program's name, and find out whether they ask for a member.
+    """Parse the arguments (without the program name) of a command that starts a member.
 
-    Raises HelpRequested, VersionRequested, and ConfigError for what is wrong with them by itself.
+    Raises HelpRequested or VersionRequested if that is all the user wants, and ConfigError if the
+    arguments are malformed.
     """
     settings = read_command_line(argv)
     if settings.arguments:
@@ -66,9 +68,9 @@ def read_arguments(argv: Sequence[str]) -> Settings:
 
 
 def read_command_line(argv: Sequence[str]) -> Settings:
-    """Read the arguments behind the program's name.
+    """Parse the flags in `argv` (without the program name) and keep the remaining arguments.
 
-    Raises HelpRequested, and ConfigError with exit code 2 for what Go's flag package refuses.
+    Raises HelpRequested, or ConfigError with exit code 2 for input that Go's flag package rejects.
     """
     settings = Settings()
     rest = list(argv)
@@ -82,44 +84,44 @@ def read_command_line(argv: Sequence[str]) -> Settings:
 
 
 def _read_flag(settings: Settings, argument: str, rest: list[str]) -> None:
-    """Set the flag in `argument`; its value may be the first of `rest`, which is then taken."""
+    """Set the flag named in `argument`. If its value is the next argument, pop it from `rest`."""
     name = argument[2:] if argument.startswith("--") else argument[1:]
     if name[0] in "-=":
-        raise _refusal(f"bad flag syntax: {argument}", "")
+        raise _usage_error(f"bad flag syntax: {argument}", "")
     name, equals, value = name.partition("=")
     flag = FLAGS.get(name)
     if flag is None:
         if name in ("h", "help"):
             raise HelpRequested(help_text())
-        raise _refusal(f"flag provided but not defined: -{name}", name)
+        raise _usage_error(f"flag provided but not defined: -{name}", name)
     if not equals:
         if flag.takes_no_argument:
             value = "true"
         elif rest:
             value = rest.pop(0)
         else:
-            raise _refusal(f"flag needs an argument: -{name}", name)
+            raise _usage_error(f"flag needs an argument: -{name}", name)
     try:
         settings.set(flag, value)
     except ValueError as error:
         kind = "boolean value" if flag.kind is Kind.BOOL else "value"
-        place = f"-{name}" if flag.kind is Kind.BOOL else f"flag -{name}"
-        text = f"invalid {kind} {quote(value)} for {place}: {error}"
-        raise _refusal(text, name) from None
+        subject = f"-{name}" if flag.kind is Kind.BOOL else f"flag -{name}"
+        text = f"invalid {kind} {quote(value)} for {subject}: {error}"
+        raise _usage_error(text, name) from None
 
 
-def _refusal(text: str, name: str) -> ConfigError:
-    """Say what is wrong in etcd's words; below them, what is known of the flag, not all usage."""
+def _usage_error(text: str, name: str) -> ConfigError:
+    """Build a usage error: etcd's text, then help for this one flag instead of the full usage."""
     from trouped.supervisor.config.hints import about_flag
 
     return ConfigError.plain(f"{text}\n\n{about_flag(name)}", 2)
 
 
 def read_environment(settings: Settings, environ: Mapping[str, str]) -> None:
-    """Add what the environment says about flags that are not on the command line.
+    """Apply ETCD_* variables to the flags that are not on the command line.
 
-    Raises ConfigError (exit 1) for a value that can't be read and for a variable in conflict
-    with the command line. Variables that nobody knows are warned of.
+    Raises ConfigError (exit code 1) for an invalid value, or for a variable whose flag is also on
+    the command line. Unknown variables produce a warning.
     """
     given = {FLAGS[name].variable for name in settings.explicit}
     used: set[str] = set()
@@ -143,7 +145,7 @@ def read_environment(settings: Settings, environ: Mapping[str, str]) -> None:
         except ValueError as error:
             failure = ConfigError(f"invalid value {quote(text)} for {flag.variable}: {error}")
             continue
-        shown = _shown(flag.variable, text)
+        shown = _loggable(flag.variable, text)
         fields: dict[str, object] = {"variable-name": flag.variable, "variable-value": shown}
         settings.notes.append(("recognized and used environment variable", fields))
     _check_environment(settings, environ, given, used)
@@ -165,13 +167,13 @@ def _check_environment(
                 fields={"environment-variable": variable},
             )
         if variable.startswith("ETCD_"):
-            entry = f"{variable}={_shown(variable, text)}"
+            entry = f"{variable}={_loggable(variable, text)}"
             fields: dict[str, object] = {"environment-variable": entry}
             settings.warnings.append(("unrecognized environment variable", fields))
 
 
-def _shown(variable: str, text: str) -> str:
-    """Return the value as it may appear in a log; etcd logs passwords too, we don't."""
+def _loggable(variable: str, text: str) -> str:
+    """Return a variable's value for logging. Unlike etcd, trouped hides secrets."""
     if ("PASSWORD" in variable or "SECRET" in variable) and not variable.endswith("_FILE"):
         return HIDDEN
     name = variable.removeprefix("ETCD_").lower().replace("_", "-")

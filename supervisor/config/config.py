@@ -1,7 +1,7 @@
-"""The configuration of a member: one frozen value, made once, sent to every actor.
+"""A member's configuration: one immutable value, built once at startup.
 
-`parse` reads the command line, then either the configuration file or the environment, checks
-everything etcd checks before it opens a file, and fills in what follows from other settings.
+`parse` reads the command line and then either the configuration file or the environment. It runs
+every check that etcd runs before opening a file, and fills in the derived settings.
 """
 
 from __future__ import annotations
@@ -23,15 +23,16 @@ from trouped.supervisor.config.flags import DEPRECATED, FLAGS, SETTINGS, Kind
 from trouped.supervisor.config.validation import validate
 
 Entries = tuple[tuple[str, dict[str, object]], ...]
-"""Lines for the log: (msg, fields)."""
+"""Log entries, each as (message, fields)."""
 
 
 @frozen(kw_only=True)
 class Config:
-    """Every setting of a member. Durations are seconds (`_seconds`) but for two in ms (`_ms`).
+    """Every setting of a member. Durations are in seconds (`_seconds`) or milliseconds (`_ms`).
 
-    Values that mean "the default" in a flag are already replaced: `data_dir` is never empty,
-    `quota_backend_bytes` is 2 GiB for 0 and -1 for no limit, counts and intervals are positive.
+    Flag values that mean "use the default" have already been replaced: `data_dir` is never empty,
+    `quota_backend_bytes` is 2 GiB if the flag was 0 and -1 for no limit, and counts and intervals
+    are positive.
     """
 
     # Member
@@ -166,39 +167,39 @@ class Config:
     peer_curve_allow_dir: str
     unsafe_peer_plaintext: bool
     # Derived
-    standby_gateways: int  # beside `gateways`; see actors/gateway/balance.py
-    cores: int  # that this member may keep busy; see supervisor/config/host_limits.py
-    initial_cluster_text: str  # the flag as given, or as made from the name
-    auto_compaction_seconds: float  # history to keep in mode periodic, 0: all
-    auto_compaction_revisions: int  # history to keep in mode revision, 0: all
+    standby_gateways: int  # in addition to `gateways`; see actors/gateway/balance.py
+    cores: int  # CPU cores available to this member; see host_limits.py
+    initial_cluster_text: str  # the flag as given, or the default derived from --name
+    auto_compaction_seconds: float  # history to keep in periodic mode; 0 keeps all
+    auto_compaction_revisions: int  # history to keep in revision mode; 0 keeps all
     config_file: str  # path of the file that was read, or ""
-    explicit: tuple[str, ...]  # names of the flags that somebody set, sorted
+    explicit: tuple[str, ...]  # sorted names of the flags that were set explicitly
     warnings: Entries
-    notes: Entries  # for the log at level info
+    notes: Entries  # logged at level info
 
     @property
     def election_ticks(self) -> int:
-        """Heartbeat intervals in an election timeout."""
+        """The election timeout, counted in heartbeat intervals."""
         return self.election_timeout_ms // self.heartbeat_interval_ms
 
     @property
     def member_dir(self) -> Path:
-        """Folder of everything this member keeps."""
+        """The directory that holds this member's persistent state."""
         return Path(self.data_dir, "member")
 
     @property
     def wal_directory(self) -> Path:
-        """Folder of the write-ahead log: `--wal-dir` or `<data-dir>/member/wal`."""
+        """The directory of the Raft log: `--wal-dir`, or else `<data-dir>/member/wal`."""
         return Path(self.wal_dir) if self.wal_dir else self.member_dir / "wal"
 
     @property
     def is_new_cluster(self) -> bool:
-        """Whether an empty data directory founds a cluster instead of joining one."""
+        """Whether a member without data bootstraps a new cluster instead of joining one."""
         return self.initial_cluster_state == "new"
 
     @property
     def speaks_tls(self) -> bool:
-        """Whether any client or scraper is served by TLS."""
+        """Whether any client or metrics listener uses TLS."""
         urls = self.listen_client_urls + self.listen_client_http_urls + self.listen_metrics_urls
         return any(url.is_secure for url in urls)
 
@@ -209,13 +210,13 @@ class Config:
 
     @property
     def speaks_peer_tls(self) -> bool:
-        """Whether TLS is spoken with other members, at least with those that listen by it."""
+        """Whether this member uses TLS with peers, at least with those that have https URLs."""
         given = self.peer_cert_file or self.peer_key_file or self.peer_trusted_ca_file
         listens = any(url.scheme == "https" for url in self.listen_peer_urls)
         return listens or bool(given) or self.peer_auto_tls
 
     def for_actors(self, speaks: Mapping[str, Sequence[str]] | None = None) -> ActorConfig:
-        """Return what actors receive; `speaks` is what each listening socket speaks."""
+        """Return the configuration for actors. `speaks` lists each listening socket's protocols."""
         derived = {
             "speaks": speaks or {},
             "speaks_peer_tls": self.speaks_peer_tls,
@@ -224,7 +225,7 @@ class Config:
         return ActorConfig.from_dict(self.to_dict() | derived)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return all settings in JSON's types."""
+        """Return all settings as JSON-compatible values."""
         return {name: _plain(getattr(self, name)) for name in field_names(type(self))}
 
 
@@ -239,15 +240,15 @@ def _plain(value: Any) -> Any:
 
 
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
-    """Return the configuration from the arguments behind the program's name.
+    """Build the configuration from the arguments (without the program name) and the environment.
 
-    Raises ConfigError, HelpRequested or VersionRequested; nothing is printed or changed.
+    Raises ConfigError, HelpRequested or VersionRequested. Prints nothing and changes nothing.
     """
     return configured(read_arguments(argv), environ)
 
 
 def configured(settings: Settings, environ: Mapping[str, str]) -> Config:
-    """Return the configuration from what the arguments say. Raises ConfigError."""
+    """Build the configuration from parsed arguments and the environment. Raises ConfigError."""
     path = settings.values["config-file"] or environ.get(FLAGS["config-file"].variable, "")
     if path:
         settings = _from_file(str(path))
@@ -284,7 +285,7 @@ def _from_file(path: str) -> Settings:
 
 
 def _prepare_flags(settings: Settings) -> None:
-    """Drop the defaults that another flag makes wrong, and raise what is too small."""
+    """Clear defaults that conflict with other flags, and raise timeouts to their minimum."""
     values, explicit = settings.values, settings.explicit
     if values["discovery-fallback"] == "proxy":
         raise ConfigError(
@@ -304,7 +305,7 @@ def _prepare_flags(settings: Settings) -> None:
 
 
 def _raw_config(settings: Settings, path: str) -> Config:
-    """Return the settings as they were given, with the derived fields still empty."""
+    """Return a Config with the values as given and the derived fields still empty."""
     values: dict[str, Any] = {}
     for flag in SETTINGS:
         value = settings.values[flag.name]

@@ -1,9 +1,11 @@
-"""The configuration file: YAML or JSON with etcd's keys, read as etcd reads it.
+"""Reads the configuration file (YAML or JSON) with etcd's keys and etcd's rules.
 
-Values have the types of etcd's structs: durations are whole nanoseconds, URL lists, `cors`,
-`host-whitelist` and `feature-gates` are strings, `cipher-suites`, `log-outputs`, `allowed-cn`
-and the discovery endpoints are lists. A key that nobody knows changes nothing, as in etcd, but
-the log names it. A refusal is etcd's text and, behind it, what stands in the file.
+Values have the types of etcd's structs. Durations are integer nanoseconds. URL lists, `cors`,
+`host-whitelist` and `feature-gates` are strings. `cipher-suites`, `log-outputs`, `allowed-cn` and
+the discovery endpoints are lists.
+
+Unknown keys are ignored, as in etcd, but are also logged. An error message is etcd's text followed
+by the offending line of the file.
 """
 
 from __future__ import annotations
@@ -28,12 +30,13 @@ _SECRET: Final = "password|secret"
 
 
 def read_config_file(path: str) -> Settings:
-    """Read a file; command line and environment play no part in it.
+    """Read the settings from a file, ignoring the command line and the environment.
 
-    Raises ConfigError (exit 1) if the file can't be read, isn't YAML or has a wrong type.
+    Raises ConfigError (exit code 1) if the file is unreadable, is not valid YAML, or has a value of
+    the wrong type.
     """
     data = _read(path)
-    # Here, because most members have no file to read.
+    # Imported late to save start-up time: most members have no configuration file.
     from trouped.supervisor.config.file_keys import FILE, FLAGS_BY_KEY
     from trouped.supervisor.config.go_json import MismatchError, decode
     from trouped.supervisor.config.go_yaml import YamlError, read_yaml
@@ -46,7 +49,7 @@ def read_config_file(path: str) -> Settings:
         raise ConfigError(f"error converting YAML to JSON: {error}{place}") from None
     except MismatchError as error:
         reason = "error unmarshaling JSON: while decoding JSON"
-        raise ConfigError(f"{reason}: {error}{_explained(error)}") from None
+        raise ConfigError(f"{reason}: {error}{_explain_mismatch(error)}") from None
     settings = Settings()
     for key, node in found.values.items():
         if key in FLAGS_BY_KEY:
@@ -79,15 +82,15 @@ def _read(path: str) -> bytes:
 
 
 def _convert(flag: Flag, node: Node) -> Value:
-    """Return what a flag holds for a value of the right type."""
+    """Convert a type-checked value from the file to the flag's own representation."""
     value = node.value
     if isinstance(value, list):
         return tuple(str(item.value or "") for item in value)
     if isinstance(value, float):
-        return int(value)  # 2e3
+        return int(value)  # a number such as 2e3
     assert isinstance(value, (bool, int, str))
     if flag.kind in (Kind.STRING, Kind.CHOICE, Kind.CHOICES) or not isinstance(value, str):
-        return value  # a wrong choice has its own error among those of validation
+        return value  # validation reports an invalid choice later
     if not value:
         return flag.default_value()
     try:
@@ -100,7 +103,7 @@ def _convert(flag: Flag, node: Node) -> Value:
         if flag.kind is Kind.ORIGINS:  # etcd panics
             text = f"panic: new UniqueURLs should never fail: {error}"
             raise ConfigError.plain(f"{text} (line {node.line}: {flag.name})\n", 2) from None
-        # etcd gives the name of another setting for advertise-client-urls
+        # For advertise-client-urls, etcd's message names the wrong setting.
         named = flag.name.replace("advertise-client", "advertise-peer")
         place = "" if named == flag.name else f" (line {node.line}: {flag.name})"
         text = f"unexpected error setting up {named}: {error}{place}\n"
@@ -108,27 +111,27 @@ def _convert(flag: Flag, node: Node) -> Value:
 
 
 def _line(data: bytes, number: int) -> str:
-    """Return a line of the file as a log may have it."""
+    """Return a line of the file for logging: truncated, and hidden if it may hold a secret."""
     wide = data[:2] in (b"\xff\xfe", b"\xfe\xff")
     lines = data.decode("utf-16" if wide else "utf-8-sig", "replace").splitlines()
     text = lines[number - 1].strip() if number <= len(lines) else "the end of the file"
-    return _shown(text)
+    return _loggable(text)
 
 
-def _shown(text: str) -> str:
+def _loggable(text: str) -> str:
     if re.search(_SECRET, text, re.IGNORECASE):
         return HIDDEN
     return text if len(text) <= SHOWN_LENGTH_MAX else f"{text[:SHOWN_LENGTH_MAX]}..."
 
 
-def _explained(error: MismatchError) -> str:
-    """Return what stands in the file and, where it is likely, what was meant."""
+def _explain_mismatch(error: MismatchError) -> str:
+    """Describe the offending key and value for an error message, with the likely fix if known."""
     from trouped.supervisor.config.file_keys import MEANT
 
     node, value, key = error.node, error.node.value, error.key
     if not key:
         what = "a key, a colon and a space are wanted"
-        place = f"{_shown(quote(value))}; {what}" if isinstance(value, str) else what
+        place = f"{_loggable(quote(value))}; {what}" if isinstance(value, str) else what
         return f" (line {node.line}: {place})"
     hint = ""
     if isinstance(value, (list, dict)):
@@ -147,7 +150,7 @@ def _explained(error: MismatchError) -> str:
             hint = "; it is wanted without quotes"
     if key.casefold() in MEANT:
         hint = f"; the key is {MEANT[key.casefold()]}"
-    shown = _shown(f"{key}: {text}")
+    shown = _loggable(f"{key}: {text}")
     return f" (line {node.line}: {shown}{'' if shown == HIDDEN else hint})"
 
 

@@ -1,4 +1,4 @@
-"""What follows from other settings: names, addresses, and the values that 0 and "" stand for."""
+"""Fills in derived settings: names, addresses, and the defaults that 0 and "" stand for."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from trouped.net.urls import Url, parse_initial_cluster, parse_url, split_host_p
 from trouped.supervisor.config import host_limits
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.feature_gates import resolve_gates
+from trouped.supervisor.config.flags import WITHOUT_EFFECT
 
 if TYPE_CHECKING:
     from trouped.supervisor.config.config import Config, Entries
@@ -21,27 +22,13 @@ DEFAULT_PEER_URL: Final = "http://localhost:2380"
 DEFAULT_CLIENT_URL: Final = "http://localhost:2379"
 DEFAULT_CLUSTER: Final = f"{DEFAULT_NAME}={DEFAULT_PEER_URL}"
 QUOTA_BYTES: Final = 2 * 1024 * 1024 * 1024
-WITHOUT_EFFECT: Final = {
-    "backend-batch-interval",
-    "backend-batch-limit",
-    "backend-bbolt-freelist-type",
-    "discovery-fallback",
-    "downgrade-check-time",
-    "enable-pprof",
-    "memory-mlock",
-    "raft-read-timeout",
-    "raft-write-timeout",
-    "unsafe-no-fsync",
-}
-"""Flags that are read and checked, and change nothing: what they are about is not built, or is
-otherwise here."""
 GATES_WITH_EFFECT: Final = frozenset(
     {"CompactHashCheck", "InitialCorruptCheck", "LeaseCheckpoint", "StopGRPCServiceOnDefrag"}
 )
 
 
 def complete(config: Config) -> Config:
-    """Fill in what follows from other settings; `config` is valid."""
+    """Return a validated `config` with its derived settings filled in."""
     config = _with_default_host(config)
     text = config.initial_cluster_text
     if config.name != DEFAULT_NAME and text == DEFAULT_CLUSTER:
@@ -50,7 +37,7 @@ def complete(config: Config) -> Config:
     try:
         cluster = parse_initial_cluster(text, config.name)
     except ValueError:
-        cluster = {}  # a member with data has no use for it; `check_bootstrap` complains
+        cluster = {}  # only needed without data, and then `check_bootstrap` reports it
     seconds, revisions = _retention(config.auto_compaction_mode, config.auto_compaction_retention)
     warnings = config.warnings + _warnings(config)
     data_dir = config.data_dir
@@ -87,20 +74,22 @@ def complete(config: Config) -> Config:
 
 
 def _gateways(given: int, cores: int) -> tuple[int, int]:
-    """Return how many gateways share the clients, and how many stand by.
+    """Return the number of active gateway actors and the number of standbys.
 
-    Who asks for a number gets so many. Else two or more stand in for each other, and a lone one
-    gets a standby: pages and new clients are served while it is stuck.
+    An explicit --gateways is used as is. By default, two or more gateways cover for each other, and
+    a single gateway gets a standby, so that HTTP endpoints and new clients are still served while
+    it is stuck.
     """
     gateways = given or host_limits.default_gateways(cores, host_limits.usable_memory_bytes())
     return gateways, int(not given and gateways == 1)
 
 
 def _retention(mode: str, text: str) -> tuple[float, int]:
-    """Return (seconds, revisions) of history to keep; one of them is 0 (etcd's rules).
+    """Parse --auto-compaction-retention by etcd's rules into (seconds, revisions); one is 0.
 
-    A plain number is hours or revisions by the mode. A duration in mode revision counts its
-    nanoseconds, as etcd does: senseless, but it starts.
+    A plain number means hours in periodic mode and revisions in revision mode. A duration in
+    revision mode is taken as its number of nanoseconds. That makes little sense, but etcd starts
+    with it, so trouped does too.
     """
     text = text or "0"
     try:
@@ -117,7 +106,7 @@ def _retention(mode: str, text: str) -> tuple[float, int]:
 
 
 def _with_default_host(config: Config) -> Config:
-    """Advertise the machine's own address where it listens on 0.0.0.0 and advertises localhost."""
+    """Advertise the machine's address instead of the default localhost if listening on 0.0.0.0."""
     peers, clients = config.initial_advertise_peer_urls, config.advertise_client_urls
     found: list[str] = []
 
@@ -145,17 +134,17 @@ def _with_default_host(config: Config) -> Config:
 
 
 def _default_host() -> str:
-    """Return the address the default route leaves from, "" without one. Nothing is sent."""
+    """Return the source address of the default route, or "" if there is none. Sends no packet."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect(("192.0.2.1", 9))  # TEST-NET-1: never a neighbour
+            probe.connect(("192.0.2.1", 9))  # TEST-NET-1 is never on the local network
             return str(probe.getsockname()[0])
         except OSError:
             return ""
 
 
 def _warnings(config: Config) -> Entries:
-    """Return what etcd warns of although it starts."""
+    """Return warnings about settings that are accepted but probably not what the user wants."""
     found: list[tuple[str, dict[str, object]]] = []
     if not config.listen_client_http_urls:
         text = "Running http and grpc server on single port."
@@ -193,7 +182,7 @@ def _warnings(config: Config) -> Entries:
 
 
 def _peer_warnings(config: Config) -> list[tuple[str, dict[str, object]]]:
-    """Say what protects no peers although it seems to, and that faults are open."""
+    """Return warnings about peer TLS settings that are ignored, and about --enable-faults."""
     found: list[tuple[str, dict[str, object]]] = []
     for url in config.listen_peer_urls:
         text = "scheme is HTTP while"

@@ -1,4 +1,4 @@
-"""Why a member doesn't start: raised by the code that reads and checks the configuration."""
+"""The exceptions that stop a member from starting."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import Mapping
 
 
 class ConfigError(Exception):
-    """The configuration is wrong. `str(error)` is etcd's text, `exit_code` is etcd's too.
+    """An invalid configuration. `str(error)` and `exit_code` are the same as etcd's.
 
-    With `msg` the error belongs into the log, at `level`, with `fields`; without, its text goes
-    to stderr as it is (a flag that can't be parsed: Go prints that with the usage, exit 2).
+    If `msg` is set, the error is logged at `level` with `fields`. Otherwise its text is printed to
+    stderr as is, as Go does for a flag that cannot be parsed (exit code 2).
     """
 
     def __init__(
@@ -29,27 +29,27 @@ class ConfigError(Exception):
 
     @classmethod
     def plain(cls, text: str, exit_code: int) -> ConfigError:
-        """Make an error that is printed, not logged."""
+        """Create an error that is printed to stderr instead of being logged."""
         return cls(text, exit_code, level="", msg="")
 
     @classmethod
     def at_start(cls, text: str) -> ConfigError:
-        """Make an error etcd finds after its flags were good (in StartEtcd): fatal, exit 1."""
+        """Create an error that etcd detects after flag validation, in StartEtcd: fatal, exit 1."""
         return cls(text, level="fatal", msg="discovery failed")
 
 
 class HelpRequested(Exception):  # noqa: N818 - a request, not an error
-    """`-h` or `--help`: print `str(request)` on stdout and exit 0."""
+    """Raised for `-h` or `--help`. The caller prints the text to stdout and exits with 0."""
 
 
 class VersionRequested(Exception):  # noqa: N818 - a request, not an error
-    """`--version`: print `str(request)` on stdout and exit 0."""
+    """Raised for `--version`. The caller prints the text to stdout and exits with 0."""
 
 
 class StartError(Exception):
-    """The machine doesn't let the member start: a port, a folder or a lock can't be had.
+    """The member cannot start because a resource (a port, directory or lock) is unavailable.
 
-    `msg` is for the log; what etcd can't have either is told by etcd's own.
+    `msg` is the log message. For failures that etcd also has, it is the message that etcd uses.
     """
 
     def __init__(self, text: str, msg: str = "cannot start") -> None:
@@ -58,5 +58,5 @@ class StartError(Exception):
 
     @classmethod
     def as_etcd(cls, text: str) -> StartError:
-        """Make an error that etcd logs in the same words."""
+        """Create an error that is logged with the same message as in etcd."""
         return cls(text, "discovery failed")

@@ -1,4 +1,4 @@
-"""What needs packages that not everybody installs: refused at start, in one line, without them."""
+"""Checks at startup that the optional packages which the configuration needs are installed."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 
 TRACING: Final = ("opentelemetry.sdk.trace", "opentelemetry.exporter.otlp.proto.grpc")
-"""What the extra `tracing` installs."""
+"""Modules that `pip install trouped[tracing]` provides."""
 
 
 def check_extras(config: Config) -> None:
@@ -23,5 +23,5 @@ def _has_tracing() -> bool:
 
     try:
         return all(find_spec(name) is not None for name in TRACING)
-    except ModuleNotFoundError:  # a package around one of them
+    except ModuleNotFoundError:  # a parent package is missing
         return False

@@ -1,4 +1,4 @@
-"""Feature gates: which exist, and how `--feature-gates A=true,B=false` sets them."""
+"""etcd's feature gates, and the parser for `--feature-gates A=true,B=false`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trouped.net.go_syntax import parse_bool, quote
 
 
 class Stage(StrEnum):
-    """How far a feature has come; `AllAlpha` and `AllBeta` set all gates of a stage."""
+    """The maturity of a feature. `AllAlpha` and `AllBeta` set all gates of one stage."""
 
     ALPHA = "ALPHA"
     BETA = "BETA"
@@ -33,9 +33,9 @@ SPECIAL: Final = {"AllAlpha": Stage.ALPHA, "AllBeta": Stage.BETA}
 
 
 def parse_gates(text: str) -> dict[str, bool]:
-    """Read `key=value,...`; the result holds only what the text names.
+    """Parse `key=value,...`. The result contains only the gates named in the text.
 
-    Raises ValueError with etcd's text for an unknown gate or a value that is no boolean.
+    Raises ValueError with etcd's text for an unknown gate or a non-boolean value.
     """
     chosen: dict[str, bool] = {}
     for pair in filter(None, text.split(",")):
@@ -55,7 +55,7 @@ def parse_gates(text: str) -> dict[str, bool]:
 
 
 def resolve_gates(chosen: Mapping[str, bool]) -> dict[str, bool]:
-    """Return every gate with its value: named itself, else through its stage, else default."""
+    """Return the value of every gate: its own setting, else its stage's, else its default."""
     resolved: dict[str, bool] = {}
     for name, (default, stage) in GATES.items():
         value = default

@@ -1,4 +1,4 @@
-"""What the configuration file may hold: the structs etcd decodes it into, made of the flags."""
+"""The schema of the configuration file: etcd's Go structs, derived from the flag table."""
 
 from __future__ import annotations
 
@@ -70,15 +70,15 @@ _WITHOUT_FLAG: Final = {
     "discovery-config.client.secure.server-name": ("string", ""),
     "grpc-additional-server-options": ("[]grpc.ServerOption", ""),
 }
-"""What etcd decodes as well, and no flag sets: its type, and the key to write instead.
+"""Keys that etcd decodes but no flag sets, as key -> (Go type, the key to use instead).
 
-The names without dashes are not meant for files, but a key in camel case meets them, whatever its
-case, and what people write there does not fit.
+The names without dashes are Go field names that are not meant for files. Go matches keys
+case-insensitively, though, so a camelCase key hits them, usually with a value of the wrong type.
 """
 
 
 def _file_struct() -> tuple[Struct, dict[str, Flag]]:
-    """Return the struct of the whole file, and its keys with the flags they stand for."""
+    """Return the struct that describes the whole file, and a map from file key to flag."""
     settings = (*SETTINGS, *(FLAGS[name] for name in DEPRECATED))
     flags = {flag.file_key: flag for flag in settings if flag.file_key}
     keys: dict[str, dict[str, str | Struct]] = {name: {} for name in ("", *_STRUCTS)}
@@ -90,7 +90,7 @@ def _file_struct() -> tuple[Struct, dict[str, Flag]]:
     for key, wanted in types.items():
         parent, _, name = key.rpartition(".")
         keys[parent][name] = wanted
-    for key in sorted(_STRUCTS, reverse=True):  # inner ones first
+    for key in sorted(_STRUCTS, reverse=True):  # inner structs first
         parent, _, name = key.rpartition(".")
         keys[parent][name] = Struct(_STRUCTS[key], keys[key])
     owners = {name: "configJSON" if name in _IN_CONFIG_JSON else "Config" for name in keys[""]}

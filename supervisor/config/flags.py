@@ -1,8 +1,8 @@
-"""Every flag as data: etcd's 113, its 15 ignored legacy ones and trouped's own.
+"""The table of all flags: etcd's 113, its 15 ignored legacy flags, and trouped's own.
 
-A flag has a kind (how its value is read), a default, the key it has in the configuration file
-(its own name unless said otherwise, "" for none) and the unit its value is in. The environment
-variable of a flag is `ETCD_` and its name in upper case with underscores.
+Each flag has a kind (how its value is parsed), a default, a unit, and a key in the configuration
+file. The key is the flag's name unless stated otherwise; "" means that the file cannot set it. A
+flag's environment variable is `ETCD_` plus its name in upper case, with underscores.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from trouped.net.urls import Url, parse_urls
 from trouped.supervisor.config.feature_gates import parse_gates
 
 Value = bool | int | str | tuple[str, ...] | tuple[Url, ...] | dict[str, bool]
-"""What a flag holds. Durations are whole nanoseconds here (Config has seconds)."""
+"""The parsed value of a flag. Durations are integer nanoseconds here, but seconds in Config."""
 
 
 class Kind(Enum):
-    """How the text of a value is read."""
+    """The type of a flag, which determines how its value is parsed."""
 
     STRING = auto()
     CHOICE = auto()
@@ -37,17 +37,17 @@ class Kind(Enum):
     UINT = auto()
     UINT32 = auto()
     DURATION = auto()
-    URLS = auto()  # sorted, without doubles
-    ORIGINS = auto()  # as URLS, or "*": texts
+    URLS = auto()  # sorted, without duplicates
+    ORIGINS = auto()  # like URLS, or "*"; kept as strings
     STRINGS = auto()  # in the order given
-    UNIQUE_STRINGS = auto()  # sorted, without doubles
+    UNIQUE_STRINGS = auto()  # sorted, without duplicates
     GATES = auto()
     IGNORED = auto()
 
 
 @frozen
 class Flag:
-    """One flag; `default` is the text of its default value."""
+    """The definition of one flag. `default` is the default value as it would be typed."""
 
     name: str
     kind: Kind
@@ -59,44 +59,44 @@ class Flag:
 
     @property
     def variable(self) -> str:
-        """Name of its environment variable."""
+        """The name of the flag's environment variable."""
         return "ETCD_" + self.name.upper().replace("-", "_")
 
     @property
     def field(self) -> str:
-        """Name of its field in Config: with the unit at the end."""
+        """The name of the flag's field in Config, which ends with the unit."""
         unit = "seconds" if self.kind is Kind.DURATION else self.unit
         return self.name.replace("-", "_") + (f"_{unit}" if unit else "")
 
     @property
     def file_key(self) -> str:
-        """Its key in the configuration file, "" for none."""
+        """The flag's key in the configuration file, or "" if the file cannot set it."""
         return self.name if self.key is None else self.key
 
     @property
     def takes_no_argument(self) -> bool:
-        """Whether the flag stands alone or carries its value behind "=" only."""
+        """Whether the flag never consumes the next argument; a value must then follow "="."""
         return self.kind in (Kind.BOOL, Kind.IGNORED)
 
     def default_value(self) -> Value:
-        """Return the value it has when nobody sets it."""
+        """Return the parsed default value."""
         if not self.default and self.kind in _EMPTY:
             return _EMPTY[self.kind]
         return _READERS[self.kind](self.default)
 
     def read(self, text: str, present: Value) -> Value:
-        """Return the new value after `present` was set to `text`.
+        """Parse `text` and return the flag's new value; `present` is its current value.
 
-        Raises ValueError with the reason etcd prints behind "invalid value ...: ".
+        Raises ValueError with the reason that etcd prints after "invalid value ...: ".
         """
         if self.kind is Kind.CHOICE and text not in self.choices:
             raise ValueError("invalid value")
         if self.kind is Kind.CHOICES:
-            for word in text.split(","):
-                if word not in self.choices:
-                    raise ValueError(f"invalid value {quote(word)}")
+            for choice in text.split(","):
+                if choice not in self.choices:
+                    raise ValueError(f"invalid value {quote(choice)}")
         if self.kind is Kind.URLS and not text:
-            return present  # as etcd's flag: an empty list leaves what was there
+            return present  # as in etcd, an empty list keeps the current value
         if self.kind is Kind.GATES:
             assert isinstance(present, dict)
             return {**present, **parse_gates(text)}
@@ -145,24 +145,30 @@ _DISCOVERY = "discovery-config.client."
 
 SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
     "Member": (
-        Flag("name", _S, "default", "Name of this member for people to read."),
+        Flag("name", _S, "default", "Human-readable name of this member."),
         Flag("data-dir", _S, "", "Data directory; ${name}.etcd when empty."),
-        Flag("wal-dir", _S, "", "Own directory for the write-ahead log."),
-        Flag("snapshot-count", _U, "10000", "Committed entries between two snapshots."),
+        Flag("wal-dir", _S, "", "Dedicated directory for the Raft log (WAL)."),
+        Flag("snapshot-count", _U, "10000", "Number of committed entries between snapshots."),
         Flag(
             "snapshot-catchup-entries",
             _U,
             "5000",
-            "Entries kept behind a snapshot for slow followers.",
+            "Raft log entries to keep after a snapshot, so that slow followers can catch up.",
         ),
-        Flag("max-wals", _U, "5", "Write-ahead log files to keep (0: all)."),
+        Flag("max-wals", _U, "5", "Maximum number of Raft log files to keep (0: unlimited)."),
         Flag("heartbeat-interval", _U, "100", "Time between heartbeats, in ms.", unit="ms"),
-        Flag("election-timeout", _U, "1000", "Time until an election, in ms.", unit="ms"),
+        Flag(
+            "election-timeout",
+            _U,
+            "1000",
+            "Time without a heartbeat before a follower starts an election, in ms.",
+            unit="ms",
+        ),
         Flag(
             "initial-election-tick-advance",
             _B,
             "true",
-            "Shorten the wait for the first election after a start.",
+            "Shorten the first election timeout after startup.",
         ),
         Flag("listen-peer-urls", Kind.URLS, _PEER_URL, "URLs to listen on for peers."),
         Flag("listen-client-urls", Kind.URLS, _CLIENT_URL, "URLs to listen on for clients."),
@@ -170,29 +176,44 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "listen-client-http-urls",
             Kind.URLS,
             "",
-            "URLs for HTTP alone; HTTP then leaves --listen-client-urls.",
+            "URLs to listen on for HTTP clients. If set, --listen-client-urls serves only gRPC.",
         ),
-        Flag("listen-metrics-urls", Kind.URLS, "", "URLs for metrics and health, without the API."),
+        Flag(
+            "listen-metrics-urls",
+            Kind.URLS,
+            "",
+            "Additional URLs that serve metrics and health checks but not the API.",
+        ),
         Flag(
             "quota-backend-bytes",
             _I,
             "0",
-            "Size of the database above which writes are refused (0: 2 GiB, below: no limit).",
+            "Database size above which writes are rejected (0: 2 GiB; negative: no limit).",
         ),
         Flag("backend-bbolt-freelist-type", _S, "", "Accepted without effect."),
         Flag("backend-batch-interval", _D, "0s", "Accepted without effect."),
         Flag("backend-batch-limit", _I, "0", "Accepted without effect."),
-        Flag("max-txn-ops", _U, "128", "Operations allowed in a transaction."),
-        Flag("max-request-bytes", _U, "1572864", "Size of the largest request accepted."),
+        Flag("max-txn-ops", _U, "128", "Maximum number of operations in a transaction."),
+        Flag("max-request-bytes", _U, "1572864", "Maximum size of a client request, in bytes."),
         Flag(
             "max-concurrent-streams",
             Kind.UINT32,
             "4294967295",
-            "Streams a client may have open on a connection.",
+            "Maximum number of concurrent streams on one client connection.",
         ),
-        Flag("grpc-keepalive-min-time", _D, "5s", "Shortest time between a client's pings."),
-        Flag("grpc-keepalive-interval", _D, "2h0m0s", "Time between pings to clients (0: none)."),
-        Flag("grpc-keepalive-timeout", _D, "20s", "Wait for the answer to a ping (0: for ever)."),
+        Flag("grpc-keepalive-min-time", _D, "5s", "Minimum interval between a client's pings."),
+        Flag(
+            "grpc-keepalive-interval",
+            _D,
+            "2h0m0s",
+            "Interval between keepalive pings to clients (0: disabled).",
+        ),
+        Flag(
+            "grpc-keepalive-timeout",
+            _D,
+            "20s",
+            "Time to wait for a ping response before closing the connection (0: no limit).",
+        ),
         Flag(
             "socket-reuse-port",
             _B,
@@ -204,129 +225,169 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "socket-reuse-address",
             _B,
             "false",
-            "Set SO_REUSEADDR on listening sockets (it always is).",
+            "Set SO_REUSEADDR on listening sockets (trouped always sets it).",
             "socket-options.reuse-address",
         ),
         Flag("raft-read-timeout", _D, "5s", "Read timeout between peers, at least 5s.", ""),
         Flag("raft-write-timeout", _D, "5s", "Write timeout between peers, at least 5s.", ""),
-        Flag("memory-mlock", _B, "false", "Keep memory from being swapped."),
+        Flag("memory-mlock", _B, "false", "Lock memory to prevent swapping."),
         Flag("enable-grpc-gateway", _B, "true", "Serve the JSON gateway."),
-        Flag("feature-gates", Kind.GATES, "", "Features to switch: Name=true,Name=false."),
+        Flag(
+            "feature-gates", Kind.GATES, "", "Features to enable or disable: Name=true,Name=false."
+        ),
     ),
     "Clustering": (
         Flag(
             "initial-advertise-peer-urls",
             Kind.URLS,
             _PEER_URL,
-            "URLs under which the other members reach this one.",
+            "URLs at which peers reach this member.",
         ),
         Flag(
             "advertise-client-urls",
             Kind.URLS,
             _CLIENT_URL,
-            "URLs under which clients reach this member.",
+            "URLs at which clients reach this member.",
         ),
-        Flag("initial-cluster", _S, f"default={_PEER_URL}", "Founding members: name=url,name=url."),
+        Flag("initial-cluster", _S, f"default={_PEER_URL}", "Initial members: name=url,name=url."),
         Flag(
             "initial-cluster-state",
             Kind.CHOICE,
             "new",
-            "Found a cluster (new) or join one (existing); ignored at a restart.",
+            "Bootstrap a cluster (new) or join one (existing). Ignored on restart.",
             choices=("existing", "new"),
         ),
-        Flag("initial-cluster-token", _S, "etcd-cluster", "Keeps clusters of equal URLs apart."),
-        Flag("strict-reconfig-check", _B, "true", "Refuse changes that would lose the quorum."),
-        Flag("pre-vote", _B, "true", "Ask before an election whether it could be won."),
-        Flag("auto-compaction-mode", _S, "periodic", "Unit of the retention: periodic|revision."),
+        Flag(
+            "initial-cluster-token",
+            _S,
+            "etcd-cluster",
+            "Token that distinguishes this cluster from others with the same URLs.",
+        ),
+        Flag(
+            "strict-reconfig-check",
+            _B,
+            "true",
+            "Reject membership changes that would cause a loss of quorum.",
+        ),
+        Flag(
+            "pre-vote",
+            _B,
+            "true",
+            "Use Raft's pre-vote phase, so that a rejoining member does not disrupt the leader.",
+        ),
+        Flag(
+            "auto-compaction-mode",
+            _S,
+            "periodic",
+            "How to interpret --auto-compaction-retention: periodic|revision.",
+        ),
         Flag(
             "auto-compaction-retention",
             _S,
             "0",
-            "History to keep: hours or a duration, or revisions (0: all).",
+            "History to keep: hours or a duration in periodic mode, else revisions (0: all).",
         ),
         Flag(
             "discovery-endpoints",
             Kind.UNIQUE_STRINGS,
             "",
-            "Discovery: endpoints of the service.",
+            "Endpoints of the discovery service.",
             _DISCOVERY + "endpoints",
         ),
         Flag(
             "discovery-token",
             _S,
             "",
-            "Discovery: token of the cluster to found.",
+            "Discovery token of the cluster to bootstrap.",
             "discovery-config.token",
         ),
         Flag(
             "discovery-dial-timeout",
             _D,
             "2s",
-            "Discovery: time to connect.",
+            "Timeout for connecting to the discovery service.",
             _DISCOVERY + "dial-timeout",
         ),
         Flag(
             "discovery-request-timeout",
             _D,
             "5s",
-            "Discovery: time for a request.",
+            "Timeout for a request to the discovery service.",
             _DISCOVERY + "request-timeout",
         ),
         Flag(
             "discovery-keepalive-time",
             _D,
             "2s",
-            "Discovery: time between pings.",
+            "Interval between keepalive pings to the discovery service.",
             _DISCOVERY + "keepalive-time",
         ),
         Flag(
             "discovery-keepalive-timeout",
             _D,
             "6s",
-            "Discovery: wait for the answer to a ping.",
+            "Time to wait for a ping response from the discovery service.",
             _DISCOVERY + "keepalive-timeout",
         ),
         Flag(
             "discovery-insecure-transport",
             _B,
             "true",
-            "Discovery: speak without TLS.",
+            "Connect to the discovery service without TLS.",
             _DISCOVERY + "secure.insecure-transport",
         ),
         Flag(
             "discovery-insecure-skip-tls-verify",
             _B,
             "false",
-            "Discovery: trust any certificate.",
+            "Do not verify the discovery service's certificate.",
             _DISCOVERY + "secure.insecure-skip-tls-verify",
         ),
         Flag(
             "discovery-cert",
             _S,
             "",
-            "Discovery: client certificate file.",
+            "Client certificate file for the discovery service.",
             _DISCOVERY + "secure.cert",
         ),
-        Flag("discovery-key", _S, "", "Discovery: client key file.", _DISCOVERY + "secure.key"),
+        Flag(
+            "discovery-key",
+            _S,
+            "",
+            "Client key file for the discovery service.",
+            _DISCOVERY + "secure.key",
+        ),
         Flag(
             "discovery-cacert",
             _S,
             "",
-            "Discovery: file of trusted authorities.",
+            "CA file for verifying the discovery service's certificate.",
             _DISCOVERY + "secure.cacert",
         ),
-        Flag("discovery-user", _S, "", "Discovery: user name.", _DISCOVERY + "auth.username"),
-        Flag("discovery-password", _S, "", "Discovery: password.", _DISCOVERY + "auth.password"),
+        Flag(
+            "discovery-user",
+            _S,
+            "",
+            "User name for the discovery service.",
+            _DISCOVERY + "auth.username",
+        ),
+        Flag(
+            "discovery-password",
+            _S,
+            "",
+            "Password for the discovery service.",
+            _DISCOVERY + "auth.password",
+        ),
         Flag(
             "discovery-fallback",
             Kind.CHOICE,
             "exit",
-            "What to do when discovery fails; only exit is left.",
+            "What to do when discovery fails; only exit is still supported.",
             "",
             choices=("exit", "proxy"),
         ),
-        Flag("discovery-srv", _S, "", "DNS domain that names the founding members."),
-        Flag("discovery-srv-name", _S, "", "Suffix of the DNS service name."),
+        Flag("discovery-srv", _S, "", "DNS domain whose SRV records list the initial members."),
+        Flag("discovery-srv-name", _S, "", "Suffix of the service name in the SRV query."),
     ),
     "Security": (
         Flag("cert-file", _S, "", "Server certificate file.", _CLIENT + "cert-file"),
@@ -335,15 +396,21 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "client-cert-file",
             _S,
             "",
-            "Certificate to show as a client of its own.",
+            "Certificate file to present when this member acts as a client.",
             _CLIENT + "client-cert-file",
         ),
-        Flag("client-key-file", _S, "", "Key that belongs to it.", _CLIENT + "client-key-file"),
+        Flag(
+            "client-key-file",
+            _S,
+            "",
+            "Key file for --client-cert-file.",
+            _CLIENT + "client-key-file",
+        ),
         Flag(
             "client-cert-auth",
             _B,
             "false",
-            "Ask clients for a certificate.",
+            "Require clients to present a trusted certificate (mTLS).",
             _CLIENT + "client-cert-auth",
         ),
         Flag("client-crl-file", _S, "", "Revocation list for client certificates.", ""),
@@ -351,58 +418,60 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "client-cert-allowed-hostname",
             Kind.STRINGS,
             "",
-            "Host names client certificates may carry.",
+            "Host names allowed in client certificates.",
             _CLIENT + "allowed-hostname",
         ),
         Flag(
             "trusted-ca-file",
             _S,
             "",
-            "Authorities whose client certificates are trusted.",
+            "CA file for verifying client certificates.",
             _CLIENT + "trusted-ca-file",
         ),
         Flag(
             "auto-tls",
             _B,
             "false",
-            "Client TLS with a self-made certificate.",
+            "Serve clients over TLS with a generated, self-signed certificate.",
             _CLIENT + "auto-tls",
         ),
-        Flag("peer-cert-file", _S, "", "Certificate file between peers.", _PEER + "cert-file"),
-        Flag("peer-key-file", _S, "", "Key file between peers.", _PEER + "key-file"),
+        Flag(
+            "peer-cert-file", _S, "", "Certificate file for peer connections.", _PEER + "cert-file"
+        ),
+        Flag("peer-key-file", _S, "", "Key file for peer connections.", _PEER + "key-file"),
         Flag(
             "peer-client-cert-file",
             _S,
             "",
-            "Certificate to show when dialling a peer.",
+            "Certificate file to present when connecting to a peer.",
             _PEER + "client-cert-file",
         ),
         Flag(
             "peer-client-key-file",
             _S,
             "",
-            "Key that belongs to it.",
+            "Key file for --peer-client-cert-file.",
             _PEER + "client-key-file",
         ),
         Flag(
             "peer-client-cert-auth",
             _B,
             "false",
-            "Ask peers for a certificate.",
+            "Require peers to present a trusted certificate (mTLS).",
             _PEER + "client-cert-auth",
         ),
         Flag(
             "peer-trusted-ca-file",
             _S,
             "",
-            "Authorities whose peer certificates are trusted.",
+            "CA file for verifying peer certificates.",
             _PEER + "trusted-ca-file",
         ),
         Flag(
             "peer-auto-tls",
             _B,
             "false",
-            "Peer TLS with a self-made certificate.",
+            "Use TLS between peers with a generated, self-signed certificate.",
             _PEER + "auto-tls",
         ),
         Flag("peer-crl-file", _S, "", "Revocation list for peer certificates.", ""),
@@ -410,112 +479,160 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "peer-cert-allowed-cn",
             Kind.STRINGS,
             "",
-            "Common names peer certificates may carry.",
+            "Common Names allowed in peer certificates.",
             _PEER + "allowed-cn",
         ),
         Flag(
             "peer-cert-allowed-hostname",
             Kind.STRINGS,
             "",
-            "Host names peer certificates may carry.",
+            "Host names allowed in peer certificates.",
             _PEER + "allowed-hostname",
         ),
         Flag(
             "peer-skip-client-san-verification",
             _B,
             "false",
-            "Don't check the names in a dialling peer's certificate.",
+            "Do not verify the SAN field in the certificate of a connecting peer.",
             _PEER + "skip-client-san-verification",
         ),
         Flag(
             "self-signed-cert-validity",
             _U,
             "1",
-            "Life of self-made certificates, in years.",
+            "Validity of generated self-signed certificates, in years.",
             unit="years",
         ),
-        Flag("cipher-suites", Kind.STRINGS, "", "TLS 1.2 cipher suites, by Go's names."),
-        Flag("tls-min-version", _S, "TLS1.2", "Oldest TLS version: TLS1.2 or TLS1.3."),
-        Flag("tls-max-version", _S, "", "Newest TLS version (empty: the library's)."),
-        Flag("cors", Kind.ORIGINS, "*", "Origins allowed to call from a browser (* : all)."),
+        Flag("cipher-suites", Kind.STRINGS, "", "Allowed TLS 1.2 cipher suites, named as in Go."),
+        Flag("tls-min-version", _S, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3."),
+        Flag("tls-max-version", _S, "", "Maximum TLS version (empty: the newest supported)."),
+        Flag("cors", Kind.ORIGINS, "*", "Origins allowed to make CORS requests (* : all)."),
         Flag(
             "host-whitelist",
             Kind.UNIQUE_STRINGS,
             "*",
-            "Host names plain HTTP is answered for (* : all).",
+            "Host names accepted in HTTP requests without TLS (* : all).",
         ),
     ),
     "Auth": (
-        Flag("auth-token", _S, "simple", "Kind of token: simple, or jwt with its options."),
-        Flag("bcrypt-cost", _U, "10", "Cost of hashing a password."),
-        Flag("auth-token-ttl", _U, "300", "Life of a simple token, in seconds.", unit="seconds"),
+        Flag("auth-token", _S, "simple", "Token type: simple, or jwt with its options."),
+        Flag("bcrypt-cost", _U, "10", "bcrypt cost factor for hashing passwords."),
+        Flag(
+            "auth-token-ttl", _U, "300", "Lifetime of a simple token, in seconds.", unit="seconds"
+        ),
     ),
     "Profiling and monitoring": (
-        Flag("enable-pprof", _B, "false", "Go profiles; /debug/pprof/ says what there is instead."),
+        Flag(
+            "enable-pprof",
+            _B,
+            "false",
+            "Serve Go profiles; /debug/pprof/ lists trouped's alternatives.",
+        ),
         Flag(
             "metrics",
             _S,
             "basic",
-            "Which metrics: basic, or extensive (how long each method takes).",
+            "Level of detail: basic, or extensive (adds latency histograms per gRPC method).",
         ),
-        Flag("enable-distributed-tracing", _B, "false", "Send traces by OpenTelemetry."),
-        Flag("distributed-tracing-address", _S, "localhost:4317", "Address of the collector."),
+        Flag("enable-distributed-tracing", _B, "false", "Export traces with OpenTelemetry."),
+        Flag(
+            "distributed-tracing-address", _S, "localhost:4317", "Address of the trace collector."
+        ),
         Flag("distributed-tracing-service-name", _S, "etcd", "Service name of the traces."),
         Flag("distributed-tracing-instance-id", _S, "", "Instance ID of the traces."),
-        Flag("distributed-tracing-sampling-rate", _I, "0", "Samples in a million spans."),
+        Flag(
+            "distributed-tracing-sampling-rate", _I, "0", "Number of spans to sample per million."
+        ),
     ),
     "Logging": (
-        Flag("logger", _S, "zap", "Kind of logger; zap is the only one."),
+        Flag("logger", _S, "zap", "Logger type; only zap is supported."),
         Flag(
             "log-outputs",
             Kind.UNIQUE_STRINGS,
             "default",
-            "Where logs go: default, stderr, stdout, systemd/journal or files.",
+            "Log destinations: default, stderr, stdout, systemd/journal or file paths.",
         ),
-        Flag("log-level", _S, "info", "debug, info, warn, error, panic or fatal."),
-        Flag("log-format", _S, "json", "json or console."),
-        Flag("enable-log-rotation", _B, "false", "Rotate the one file of --log-outputs."),
-        Flag("log-rotation-config-json", _S, _ROTATION, "How to rotate, as JSON."),
-        Flag("warning-unary-request-duration", _D, "300ms", "Slower requests are logged."),
-        Flag("warning-apply-duration", _D, "100ms", "Slower applies are logged."),
+        Flag("log-level", _S, "info", "Log level: debug, info, warn, error, panic or fatal."),
+        Flag("log-format", _S, "json", "Log format: json or console."),
+        Flag(
+            "enable-log-rotation",
+            _B,
+            "false",
+            "Rotate the log file; --log-outputs must name exactly one.",
+        ),
+        Flag("log-rotation-config-json", _S, _ROTATION, "Log rotation settings, as JSON."),
+        Flag(
+            "warning-unary-request-duration",
+            _D,
+            "300ms",
+            "Log a warning for unary requests that take longer than this.",
+        ),
+        Flag(
+            "warning-apply-duration",
+            _D,
+            "100ms",
+            "Log a warning if applying a request takes longer than this.",
+        ),
     ),
     "Maintenance": (
-        Flag("corrupt-check-time", _D, "0s", "Time between checks for corruption (0: none)."),
-        Flag("compact-hash-check-time", _D, "1m0s", "Time between checks of compaction hashes."),
-        Flag("compaction-batch-limit", _I, "0", "Revisions deleted in one step (0: 1000)."),
-        Flag("compaction-sleep-interval", _D, "0s", "Pause between two steps (0: 10ms)."),
+        Flag("corrupt-check-time", _D, "0s", "Interval between corruption checks (0: disabled)."),
+        Flag(
+            "compact-hash-check-time",
+            _D,
+            "1m0s",
+            "Interval between comparisons of the members' compaction hashes.",
+        ),
+        Flag(
+            "compaction-batch-limit",
+            _I,
+            "0",
+            "Maximum revisions deleted per compaction batch (0: 1000).",
+        ),
+        Flag("compaction-sleep-interval", _D, "0s", "Pause between compaction batches (0: 10ms)."),
         Flag(
             "watch-progress-notify-interval",
             _D,
             "0s",
-            "Time between progress notices of watches (0: 10m).",
+            "Interval between watch progress notifications (0: 10m).",
         ),
-        Flag("downgrade-check-time", _D, "5s", "Time between checks for a downgrade."),
+        Flag("downgrade-check-time", _D, "5s", "Interval between downgrade status checks."),
         Flag(
             "bootstrap-defrag-threshold-megabytes",
             _U,
             "0",
-            "Defragment at start if that frees so much (0: never).",
+            "Defragment at startup if that frees at least this many megabytes (0: never).",
         ),
-        Flag("max-learners", _I, "1", "Learners the cluster may have."),
+        Flag("max-learners", _I, "1", "Maximum number of learners in the cluster."),
     ),
     "Unsafe": (
-        Flag("force-new-cluster", _B, "false", "Found a cluster of one from this member's data."),
-        Flag("unsafe-no-fsync", _B, "false", "Never sync to disk: a power cut loses data."),
+        Flag(
+            "force-new-cluster",
+            _B,
+            "false",
+            "Start a new single-member cluster from this member's data.",
+        ),
+        Flag("unsafe-no-fsync", _B, "false", "Disable fsync, which loses data on power failure."),
     ),
     "Troupe": (
-        Flag("run-dir", _S, "", "Folder for sockets and counters; chosen when empty."),
+        Flag(
+            "run-dir",
+            _S,
+            "",
+            "Directory for sockets and shared memory (empty: chosen automatically).",
+        ),
         Flag(
             "gateways",
             _U,
             "0",
-            "Gateway processes (0: by cores and memory, 8 at most; a lone one has a standby).",
+            "Number of gateway actors, the processes that serve clients (0: up to 8, depending "
+            "on cores and memory, plus a standby if there is only one).",
         ),
         Flag(
             "stopped-exit-code",
             _U,
             "0",
-            "Exit code after SIGTERM or SIGINT, for who starts again what has not ended with 0.",
+            "Exit code after SIGTERM or SIGINT. Set it to non-zero if your service manager "
+            "restarts only failed processes.",
         ),
         Flag("stuck-detection", _B, "true", "Restart actors that have stopped making progress."),
         Flag("unsafe-rejoin", _B, "false", "Let a member that has lost its data vote again."),
@@ -523,32 +640,42 @@ SECTIONS: Final[dict[str, tuple[Flag, ...]]] = {
             "experimental-direct-peer-links",
             _B,
             "true",
-            "Let raft nodes of members speak with each other directly, without the transport.",
+            "Connect the members' raft node actors directly, bypassing the transport actor.",
         ),
-        Flag("enable-v2", _B, "false", "Serve the v2 API too."),
+        Flag("enable-v2", _B, "false", "Also serve the v2 API."),
         Flag(
             "unsafe-v2-without-users",
             _B,
             "false",
-            "Serve the v2 API to everybody also while authentication is on: it knows no users.",
+            "Serve the v2 API, which has no access control, even while authentication is enabled.",
         ),
         Flag(
             "unsafe-debug-on-metrics-urls",
             _B,
             "false",
-            "Serve /debug/* on --listen-metrics-urls without asking for a user, even when "
+            "Serve /debug/* on --listen-metrics-urls to unauthenticated clients, even when "
             "authentication or client certificates are required. Exposes the command line "
             "(without secrets), member addresses, lease IDs, message metadata and crash reports "
             "to every client of those URLs; never keys or values.",
         ),
-        Flag("enable-faults", _B, "false", "Let troupectl inject faults; for tests alone."),
-        Flag("peer-curve-secret-file", _S, "", "This member's CURVE key; protects peer traffic."),
-        Flag("peer-curve-allow-dir", _S, "", "Folder of all members' public keys, NAME.pub."),
+        Flag("enable-faults", _B, "false", "Allow troupectl to inject faults; for testing only."),
+        Flag(
+            "peer-curve-secret-file",
+            _S,
+            "",
+            "This member's secret CURVE key, for encrypting peer traffic.",
+        ),
+        Flag(
+            "peer-curve-allow-dir",
+            _S,
+            "",
+            "Directory with every member's public CURVE key, as NAME.pub.",
+        ),
         Flag(
             "unsafe-peer-plaintext",
             _B,
             "false",
-            "Speak plaintext with peers without TLS; for the way back to the first release.",
+            "Allow plaintext with peers that do not support TLS; for rolling back to 0.1.",
         ),
     ),
     "Deprecated": (
@@ -606,4 +733,18 @@ DEPRECATED: Final = {
         "The default value is enforced, ignoring user input."
     ),
 }
-"""Flag that changes nothing -> etcd's warning to who sets it."""
+"""Deprecated flags, which have no effect, with the warning that etcd logs when one is set."""
+
+WITHOUT_EFFECT: Final = {
+    "backend-batch-interval",
+    "backend-batch-limit",
+    "backend-bbolt-freelist-type",
+    "discovery-fallback",
+    "downgrade-check-time",
+    "enable-pprof",
+    "memory-mlock",
+    "raft-read-timeout",
+    "raft-write-timeout",
+    "unsafe-no-fsync",
+}
+"""Flags that are validated but have no effect: trouped lacks the feature or does it differently."""

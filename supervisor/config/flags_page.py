@@ -1,4 +1,4 @@
-"""docs/flags.md from the flags themselves: `make flags-page`."""
+"""Generates docs/flags.md from the flag table. Run it with `make flags-page`."""
 
 from __future__ import annotations
 
@@ -6,37 +6,40 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from trouped.supervisor.config.defaults import GATES_WITH_EFFECT, WITHOUT_EFFECT
+from trouped.supervisor.config.defaults import GATES_WITH_EFFECT
 from trouped.supervisor.config.feature_gates import GATES
-from trouped.supervisor.config.flags import SECTIONS, Flag, Kind
+from trouped.supervisor.config.flags import SECTIONS, WITHOUT_EFFECT, Flag, Kind
 
 HEAD: Final = """\
 # Flags
 
-All of etcd's, and some of trouped's own (*Troupe*). `make flags-page` writes this page from
-`supervisor/config/flags.py`.
+trouped accepts all of etcd's flags and adds its own, listed under *Troupe*. This page is generated
+from `supervisor/config/flags.py` by `make flags-page`. A flag can be set in three ways:
 
-- On the command line: `--name value` or `--name=value`, with one dash or two. A boolean stands
-  alone or has its value behind `=`. Durations are Go's: `1h30m`, `100ms`.
-- As a variable: `ETCD_` and the name, as in `ETCD_DATA_DIR`. A flag that is given both ways ends
-  the start.
-- In the file of `--config-file`, YAML or JSON: the key is the flag's name, unless said otherwise
-  below. Durations are whole nanoseconds there, and lists of URLs are texts with commas. A text that
-  looks like a number or a boolean needs quotes: `auto-compaction-retention: "24"`. Keys that nobody
-  knows are named in the log. All other flags and variables are then ignored.
+- **Command line:** `--name value` or `--name=value`, with one dash or two. A boolean flag stands
+  alone or takes its value after `=`. Durations use Go's syntax: `1h30m`, `100ms`.
+- **Environment variable:** `ETCD_` plus the name, as in `ETCD_DATA_DIR`. Setting both a flag and
+  its variable is an error.
+- **Configuration file** (`--config-file`, YAML or JSON): the key is the flag's name unless noted
+  below. Durations are integer nanoseconds, and URL lists are comma-separated strings. Quote a
+  string that looks like a number or a boolean: `auto-compaction-retention: "24"`. Unknown keys are
+  logged. When a file is given, all other flags and variables are ignored.
 
-*No effect* means accepted and checked: what the flag is about is not built, or does not exist here.
+*No effect* marks a flag that is accepted and validated, but whose feature is not implemented or
+does not apply to trouped.
 """
 
 
 def page() -> str:
-    """Return the whole page."""
+    """Return the Markdown text of docs/flags.md."""
     parts = [HEAD]
     for section, flags in SECTIONS.items():
-        parts.append(f"## {section}\n\n| flag | default | |\n|---|---|---|")
-        parts += [f"| `--{flag.name}` | {_default(flag)} | {_about(flag)} |" for flag in flags]
+        parts.append(f"## {section}\n\n| flag | default | description |\n|---|---|---|")
+        parts += [
+            f"| `--{flag.name}` | {_default(flag)} | {_description(flag)} |" for flag in flags
+        ]
         parts.append("")
-    parts.append("## Feature gates\n\n| gate | default | |\n|---|---|---|")
+    parts.append("## Feature gates\n\n| gate | default | description |\n|---|---|---|")
     for name, (default, stage) in GATES.items():
         effect = "" if name in GATES_WITH_EFFECT else " *No effect.*"
         parts.append(f"| `{name}` | `{str(default).lower()}` | {stage.capitalize()}.{effect} |")
@@ -48,8 +51,8 @@ def _default(flag: Flag) -> str:
     return f"`{text}`" if text else ""
 
 
-def _about(flag: Flag) -> str:
-    text = flag.usage.replace("|", " or ")  # what stands in a table
+def _description(flag: Flag) -> str:
+    text = flag.usage.replace("|", " or ")  # "|" would end the table cell
     if flag.name in WITHOUT_EFFECT and "without effect" not in text:
         text += " *No effect.*"
     if flag.kind is Kind.CHOICE:

@@ -1,11 +1,11 @@
-"""Values into the fields of a struct, by the rules and with the complaints of Go's encoding/json.
+"""Decodes values into a Go struct with the rules and error texts of Go's encoding/json.
 
-1. A key is found by its name, else without regard to case. Keys come in the order of their bytes,
-   and the last value for a field counts.
-2. null leaves a field as it is. Keys nobody knows are ignored: `Decoded.unknown` names them.
-3. A value has the type of its field: no text becomes a number, no truth value a text. But at the
-   top, where Go refuses `name: 7`, a whole number written as it is printed is taken for the text it
-   can only mean: `Decoded.unquoted` names them.
+1. A key matches a field exactly, or else case-insensitively. Keys are processed in byte order, and
+   the last value for a field wins.
+2. null leaves a field unchanged. Unknown keys are ignored and listed in `Decoded.unknown`.
+3. A value must have its field's type: a string is not converted to a number, nor a boolean to a
+   string. There is one exception. Go rejects `name: 7`, but at the top level we accept an integer
+   in canonical form as a string, and list its key in `Decoded.unquoted`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _BOUNDS: Final = {
     "uint32": (0, (1 << 32) - 1),
     "time.Duration": (-(1 << 63), (1 << 63) - 1),
 }
-_FITTING: Final = {
+_JSON_TYPES: Final = {
     "bool": "bool",
     "string": "string",
     "config.V2DeprecationEnum": "string",
@@ -36,18 +36,18 @@ _FITTING: Final = {
 
 @frozen
 class Struct:
-    """A struct of Go: its name with the package, and what its keys hold."""
+    """The description of a Go struct: its package-qualified name and the type of each key."""
 
     name: str
     keys: Mapping[str, str | Struct]
-    """Key -> Go's name of the type, in the order of the fields."""
+    """Key -> Go type name or nested struct, in field order."""
     embedded: Mapping[str, str] = field(default_factory=dict)
-    """Key -> the embedded struct it is a field of, which complaints name."""
+    """Key -> name of the embedded struct that declares it; Go's error texts include that name."""
 
 
 @slotted
 class Decoded:
-    """What was found, by the names that the fields have: "client.secure.cert"."""
+    """The result of decoding. Values are keyed by dotted field path, like "client.secure.cert"."""
 
     values: dict[str, Node] = field(default_factory=dict)
     unknown: list[str] = field(default_factory=list)
@@ -55,17 +55,17 @@ class Decoded:
 
 
 class MismatchError(ValueError):
-    """A value of the wrong type. The text is Go's; `key` and `node` say what it is about."""
+    """A value has the wrong type. The text is Go's; `key` and `node` identify the value."""
 
-    def __init__(self, found: str, place: str, wanted: str, key: str, node: Node) -> None:
-        super().__init__(f"json: cannot unmarshal {found} into Go {place} of type {wanted}")
+    def __init__(self, found: str, go_path: str, wanted: str, key: str, node: Node) -> None:
+        super().__init__(f"json: cannot unmarshal {found} into Go {go_path} of type {wanted}")
         self.wanted = wanted
         self.key = key
         self.node = node
 
 
 def to_node(value: Any) -> Node:
-    """Return what `json.loads` made as if it had been read from a file."""
+    """Convert a result of `json.loads` to the Node tree that `read_yaml` would produce."""
     if isinstance(value, dict):
         return Node({key: to_node(item) for key, item in value.items()}, 1)
     if isinstance(value, list):
@@ -74,7 +74,7 @@ def to_node(value: Any) -> Node:
 
 
 def decode(node: Node, struct: Struct) -> Decoded:
-    """Return the values for a struct. Raises MismatchError for the first that does not fit."""
+    """Decode `node` into `struct`. Raises MismatchError for the first value of a wrong type."""
     decoded = Decoded()
     if node.value is None:
         return decoded
@@ -85,9 +85,9 @@ def decode(node: Node, struct: Struct) -> Decoded:
 
 
 def _decode_struct(
-    found: Mapping[str, Node], struct: Struct, prefix: str, place: str, decoded: Decoded
+    found: Mapping[str, Node], struct: Struct, prefix: str, go_path: str, decoded: Decoded
 ) -> None:
-    """Add what a struct holds; `prefix` is its key, `place` the same as complaints have it."""
+    """Decode one struct into `decoded`. `prefix` is its key path; `go_path` is that in errors."""
     folded: dict[str, str] = {}
     for name in struct.keys:
         folded.setdefault(name.casefold(), name)
@@ -98,21 +98,21 @@ def _decode_struct(
             decoded.unknown.append(prefix + given)
             continue
         wanted, node = struct.keys[name], found[given]
-        inner = place + (f"{struct.embedded[name]}." if name in struct.embedded else "") + name
+        inner = go_path + (f"{struct.embedded[name]}." if name in struct.embedded else "") + name
         if isinstance(wanted, Struct) and isinstance(node.value, dict):
             _decode_struct(node.value, wanted, f"{prefix}{name}.", f"{inner}.", decoded)
         elif not prefix and wanted == "string" and _is_plain(node):
             decoded.values[name] = node._replace(value=node.text)
             decoded.unquoted.append(name)
         elif node.value is not None:
-            for word, fitting, culprit in _complaints(node, wanted):
+            for actual, expected, culprit in _mismatches(node, wanted):
                 where = f"struct field {short}.{inner}"
-                raise MismatchError(word, where, fitting, prefix + given, culprit)
+                raise MismatchError(actual, where, expected, prefix + given, culprit)
             decoded.values[prefix + name] = node
 
 
-def _complaints(node: Node, wanted: str | Struct) -> Iterator[tuple[str, str, Node]]:
-    """Yield what was found, what is wanted and where, for each value that doesn't fit."""
+def _mismatches(node: Node, wanted: str | Struct) -> Iterator[tuple[str, str, Node]]:
+    """Yield (actual type, expected type, node) for each value that has the wrong type."""
     value = node.value
     if isinstance(wanted, Struct):
         yield _kind(node), wanted.name, node
@@ -123,8 +123,8 @@ def _complaints(node: Node, wanted: str | Struct) -> Iterator[tuple[str, str, No
     elif wanted.startswith("[]") and isinstance(value, list):
         for item in value:
             if item.value is not None:
-                yield from _complaints(item, wanted[2:])
-    elif _kind(node) != _FITTING.get(wanted, "array" if wanted.startswith("[]") else "object"):
+                yield from _mismatches(item, wanted[2:])
+    elif _kind(node) != _JSON_TYPES.get(wanted, "array" if wanted.startswith("[]") else "object"):
         yield _kind(node), wanted, node
 
 
@@ -133,7 +133,7 @@ def _is_plain(node: Node) -> bool:
 
 
 def _kind(node: Node) -> str:
-    """Return the word for what a value is in JSON."""
+    """Return the name of a value's JSON type."""
     value = node.value
     if isinstance(value, bool):
         return "bool"
@@ -143,7 +143,7 @@ def _kind(node: Node) -> str:
 
 
 def _number(value: float) -> str:
-    """Print a number as Go's encoding/json does."""
+    """Format a number as Go's encoding/json does."""
     if isinstance(value, int):
         return str(value)
     if value and not 1e-6 <= abs(value) < 1e21:

@@ -1,8 +1,9 @@
-"""YAML as Go's yaml.v2 reads it: that is how etcd reads its configuration file.
+"""Reads YAML as Go's yaml.v2 does, which is how etcd reads its configuration file.
 
-The library scans and parses; what a plain scalar means is decided here, because Go's rules are
-neither YAML 1.1 nor 1.2: `yes`, `on` and `y` are booleans, `017`, `0o17` and `1_000` are numbers,
-`10:20` and dates are text. Only the first document counts, and of a key given twice the last.
+PyYAML scans and parses the text. This module resolves plain scalars itself, because Go follows
+neither YAML 1.1 nor 1.2: `yes`, `on` and `y` are booleans; `017`, `0o17` and `1_000` are numbers;
+`10:20` and dates are strings. Only the first document is read. If a key is repeated, the last value
+wins.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from trouped.net.go_syntax import parse_int, parse_uint, quote
 
 Scalar = None | bool | int | float | str
 _TAG: Final = "tag:yaml.org,2002:"
-_WORDS: Final[dict[str, Scalar]] = {
+_KEYWORDS: Final[dict[str, Scalar]] = {
     **dict.fromkeys((".nan", ".NaN", ".NAN"), math.nan),
     **{
         form: value
@@ -42,7 +43,7 @@ Value = Union[Scalar, "list[Node]", "dict[str, Node]"]
 
 
 class Node(NamedTuple):
-    """A value with its place: `line` counts from 1, `text` is how a scalar was written."""
+    """A YAML value with its line number (from 1) and, for a scalar, its source text."""
 
     value: Value
     line: int
@@ -50,7 +51,7 @@ class Node(NamedTuple):
 
 
 class YamlError(ValueError):
-    """The file is no YAML; the text is Go's, `line` the place in the file, from 1."""
+    """The file is not valid YAML. The text is Go's, and `line` counts from 1."""
 
     def __init__(self, text: str, line: int) -> None:
         super().__init__(text)
@@ -58,16 +59,17 @@ class YamlError(ValueError):
 
 
 def read_yaml(data: bytes) -> Node:
-    """Return the first document. Raises YamlError."""
-    # The parser in C is libyaml, of which Go's is a port: same errors, same tolerance of tabs.
+    """Parse the first YAML document in `data`. Raises YamlError."""
+    # Go's parser is a port of libyaml, so the C loader gives the same errors and accepts the same
+    # tabs.
     parser = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     try:
         events = _first_document(yaml.parse(data, Loader=parser))
         return _Builder(events).document()
     except yaml.MarkedYAMLError as error:
         line = _row(error.problem_mark or error.context_mark) + 1
-        raise YamlError(f"yaml: {_place(error)}{error.problem}", line) from None
-    except yaml.reader.ReaderError as error:  # bytes that are no text
+        raise YamlError(f"yaml: {_line_prefix(error)}{error.problem}", line) from None
+    except yaml.reader.ReaderError as error:  # invalid encoding or control characters
         line = data.count(b"\n", 0, error.position) + 1
         raise YamlError(f"yaml: {error.reason}", line) from None
     except RecursionError:
@@ -75,12 +77,12 @@ def read_yaml(data: bytes) -> Node:
 
 
 def _row(mark: Any) -> int:
-    """Return a line of the file, from 0; 0 also without a mark."""
+    """Return the zero-based line of a parser mark, or 0 if there is no mark."""
     return int(mark.line) if mark else 0
 
 
-def _place(error: yaml.MarkedYAMLError) -> str:
-    """Return "line N: " as Go does: without it on the first line, one too low for the parser."""
+def _line_prefix(error: yaml.MarkedYAMLError) -> str:
+    """Return Go's "line N: " prefix: omitted on line 1, and one too low for parser errors."""
     line = _row(error.problem_mark)
     if line:
         line += isinstance(error, yaml.scanner.ScannerError)
@@ -90,7 +92,7 @@ def _place(error: yaml.MarkedYAMLError) -> str:
 
 
 def _first_document(events: Iterable[Any]) -> list[Any]:
-    """Return what lies between begin and end of the first document; nothing if there is none."""
+    """Return the parser events of the first document, if there is one."""
     found: list[Any] = []
     for event in events:
         if isinstance(event, yaml.DocumentEndEvent):
@@ -105,12 +107,12 @@ def _first_document(events: Iterable[Any]) -> list[Any]:
 
 
 class _Builder:
-    """Makes values of the parser's events."""
+    """Builds a Node tree from the parser's events."""
 
     def __init__(self, events: Iterable[Any]) -> None:
         self._events = iter(events)
         self._anchors: dict[str, Node | None] = {}
-        """None while the anchored value is being read."""
+        """Anchor -> its value, which is None while that value is still being parsed."""
 
     def document(self) -> Node:
         event = next(self._events)
@@ -157,7 +159,7 @@ class _Builder:
 
 
 def _merge(source: Node, target: dict[str, Node]) -> None:
-    """Add what `<<:` names. Unlike in YAML's own rules it wins over keys that stand before it."""
+    """Apply a `<<:` merge. As in Go, and unlike the YAML spec, it overrides earlier keys."""
     several = source.value if isinstance(source.value, list) else [source]
     for node in reversed(several):
         if not isinstance(node.value, dict):
@@ -178,7 +180,7 @@ def _key(node: Node, value: Node) -> str:
 
 
 def _go_syntax(node: Node) -> str:
-    """Return a value as Go's %#v prints it."""
+    """Format a value as Go's %#v does."""
     value = node.value
     if isinstance(value, dict):
         pairs = ", ".join(f"{quote(key)}:{_go_syntax(value[key])}" for key in sorted(value))
@@ -193,7 +195,7 @@ def _go_syntax(node: Node) -> str:
 
 
 def _resolve(event: Any, line: int) -> Scalar:
-    """Return what a scalar means, by its tag or, if it is plain, by how it looks."""
+    """Return the value of a scalar, typed by its tag or, if it is a plain scalar, by its syntax."""
     text: str = event.value
     tag: str | None = event.tag
     if tag in (None, "!"):
@@ -220,7 +222,7 @@ def _name_of(value: Scalar) -> str:
 
 
 def _plain(text: str, line: int) -> Scalar:
-    value = _WORDS[text] if text in _WORDS else _number(text)
+    value = _KEYWORDS[text] if text in _KEYWORDS else _number(text)
     if isinstance(value, float) and not math.isfinite(value):
         shown = "NaN" if math.isnan(value) else "+Inf" if value > 0 else "-Inf"
         raise YamlError(f"json: unsupported value: {shown}", line)

@@ -1,6 +1,7 @@
-"""How what was refused is mended: etcd's texts, which stay as they are, say only what is wrong.
+"""Hints on how to fix a configuration error.
 
-Loaded when something is refused.
+etcd's error texts, which trouped keeps unchanged, say only what is wrong. This module is imported
+only when an error occurs.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from trouped.supervisor.config.usage import flag_lines
 
 _DURATION: Final = "A duration: 100ms, 5s, 1h30m."
 _NUMBER: Final = "A whole number, without a unit."
-_URLS: Final = "URLs like http://10.0.0.1:2379, with commas between them."
+_URLS: Final = "URLs like http://10.0.0.1:2379, separated by commas."
 _WANTED: Final = {
-    Kind.BOOL: "true or false, behind `=`.",
+    Kind.BOOL: "true or false, after `=`.",
     Kind.DURATION: _DURATION,
     Kind.INT: _NUMBER,
     Kind.ORIGINS: _URLS,
@@ -25,7 +26,7 @@ _WANTED: Final = {
     Kind.UINT32: _NUMBER,
     Kind.URLS: _URLS,
 }
-_GONE: Final = {
+_REMOVED: Final = {
     "discovery": "see --discovery-endpoints and --discovery-token",
     "proxy": "see `trouped grpc-proxy` and `trouped gateway`",
 }
@@ -34,12 +35,12 @@ _ADVICE: Final = (
     (r"^expected IP in URL", "listen on an address of this machine, or on 0.0.0.0"),
     (
         r"--advertise-client-urls is required",
-        "add --advertise-client-urls with the URLs under which clients reach this member",
+        "add --advertise-client-urls with the URLs at which clients reach this member",
     ),
-    (r"multi logoutput", "write stderr for default"),
+    (r"multi logoutput", "use stderr instead of default"),
     (r"no sink found", "outputs are default, stderr, stdout, systemd/journal and paths of files"),
     (r"^--log-outputs requires a single file", "add --log-outputs=FILE, or leave out rotation"),
-    (r"^--election-timeout\[.* 5 times", "it is in ms: ten heartbeat intervals are usual"),
+    (r"^--election-timeout\[.* 5 times", "the unit is ms; ten heartbeat intervals are typical"),
     (r"^couldn't find local name", "--initial-cluster needs an entry with this member's --name"),
     (r"but missing from --initial-", "this member's peer URLs have to be the same in both flags"),
     (
@@ -48,34 +49,37 @@ _ADVICE: Final = (
     ),
     (
         r"^cannot fetch cluster info",
-        "a member in --initial-cluster has to answer; to found a cluster leave out "
+        "a member in --initial-cluster must be reachable; to bootstrap a new cluster, omit "
         "--initial-cluster-state",
     ),
     (
         r"^error validating peerURLs",
-        "--initial-cluster names every member, as `etcdctl member add` prints it",
+        "--initial-cluster must list every member, as `etcdctl member add` prints it",
     ),
     (r"^auth: invalid auth options", "simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE"),
-    (r"^unexpected TLS cipher suite", "names are Go's: TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"),
+    (
+        r"^unexpected TLS cipher suite",
+        "use Go's names, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    ),
     (
         r"KeyFile and CertFile are not pres|TLS key/cert",
-        "add certificate and key, or write http://",
+        "add a certificate and key, or use http://",
     ),
-    (r"address already in use$", "something listens there: `ss -ltnp` says what"),
-    (r"cannot assign requested address$", "no address of this machine; 0.0.0.0 listens on all"),
-    (r"^--force-new-cluster: member", "take another member's data, or restore a backup"),
-    (r"^both --peer-curve", "`troupectl keygen` makes them"),
+    (r"address already in use$", "another process uses this port; `ss -ltnp` shows which"),
+    (r"cannot assign requested address$", "use an address of this machine, or 0.0.0.0 for all"),
+    (r"^--force-new-cluster: member", "use another member's data, or restore a backup"),
+    (r"^both --peer-curve", "`troupectl keygen` creates the keys"),
 )
 
 
 def advice(text: str) -> dict[str, object]:
-    """Return what to do about an error, as a field for its line in the log; {} if it says that."""
+    """Return a log field with advice on fixing the error `text`, or {} if there is no advice."""
     found = (what for pattern, what in _ADVICE if re.search(pattern, text))
     return {"advice": what} if (what := next(found, "")) else {}
 
 
 def about_flag(name: str) -> str:
-    """Return what somebody should know whose flag, or its value, was refused."""
+    """Return the help to print when the flag `name` is unknown or its value is invalid."""
     flag = FLAGS.get(name)
     if flag is not None:
         lines = flag_lines(flag)
@@ -84,20 +88,20 @@ def about_flag(name: str) -> str:
         elif flag.choices:
             lines.append(f"    One of {', '.join(filter(None, flag.choices))}.")
     else:
-        instead = _instead(name)
+        instead = _suggest_replacement(name)
         lines = [f"  {instead}"] if instead else []
     return "\n".join([*lines, *([""] if lines else []), "`trouped --help` lists all flags."])
 
 
-def _instead(name: str) -> str:
-    if name in _GONE:
-        return f"etcd has it no more: {_GONE[name]}."
+def _suggest_replacement(name: str) -> str:
+    if name in _REMOVED:
+        return f"etcd has removed this flag: {_REMOVED[name]}."
     plain = name.removeprefix("experimental-")
     if plain in FLAGS:
         return f"It is --{plain} now."
-    word = plain.removeprefix("enable-").removesuffix("-enabled").replace("-", "").lower()
+    normalized = plain.removeprefix("enable-").removesuffix("-enabled").replace("-", "").lower()
     for gate in GATES:
-        if gate.lower() == word:
+        if gate.lower() == normalized:
             return f"It is --feature-gates={gate}=true now."
     known = [flag.name for flags in SECTIONS.values() for flag in flags]
     near = get_close_matches(plain, known, n=1, cutoff=0.75)

@@ -1,8 +1,9 @@
-"""What a member may use of its machine: the least of what there is and what its cgroups allow.
+"""Determines the CPU cores and memory available to a member, taking cgroup limits into account.
 
-A container sees the cores and the memory of the whole host. Its limits are in its cgroup and in
-those above it, as far as they are mounted; each counts for all below. Both versions are read, also
-side by side: version 1 has a hierarchy for each controller, version 2 one for all.
+A container sees the cores and memory of the whole host. Its real limits are set in its cgroup and
+in that cgroup's ancestors (as far as they are mounted), and the lowest one applies. Both cgroup
+versions are read, even when mounted together: v1 has one hierarchy per controller, and v2 has a
+single hierarchy.
 """
 
 from __future__ import annotations
@@ -15,28 +16,31 @@ from typing import Final
 
 SLASH: Final = Path("/")
 GATEWAYS_MAX: Final = 8
-"""So many by default: more find raft node and applier, one process each, busy already."""
+"""Upper limit for the default number of gateways.
+
+With more, the raft node and the applier, which are one process each, become the bottleneck.
+"""
 GATEWAY_MEMORY_BYTES: Final = 128 << 20
-"""Memory for each gateway, with its share of the others: a small container gets fewer."""
+"""Memory budget per gateway, including a share for other actors. Small containers get fewer."""
 
 
 def usable_cores(root: Path = SLASH) -> int:
-    """Return how many whole cores this process and its children may keep busy, at least 1."""
+    """Return the number of whole CPU cores available to this process tree, at least 1."""
     cores = float(len(os.sched_getaffinity(0)))
-    for folder in _cgroups(root, "cpu"):
-        quota, period = _cpu_limit(folder)
+    for directory in _cgroups(root, "cpu"):
+        quota, period = _cpu_limit(directory)
         if quota > 0 and period > 0:
             cores = min(cores, quota / period)
     return max(1, int(cores))
 
 
 def usable_memory_bytes(root: Path = SLASH) -> int:
-    """Return how much memory this process and its children may take; 0 if nobody says."""
+    """Return the memory available to this process tree, or 0 if it is unknown."""
     limits = [
-        int(word)
-        for folder in _cgroups(root, "memory")
+        int(limit)
+        for directory in _cgroups(root, "memory")
         for name in ("memory.max", "memory.limit_in_bytes")
-        if (word := _text(folder / name).strip()).isdigit()
+        if (limit := _text(directory / name).strip()).isdigit()
     ]
     for line in _text(root / "proc/meminfo").splitlines():
         if line.startswith("MemTotal:"):
@@ -45,25 +49,25 @@ def usable_memory_bytes(root: Path = SLASH) -> int:
 
 
 def default_gateways(cores: int, memory_bytes: int) -> int:
-    """Return how many gateways suit a member that may use so much; `memory_bytes` 0: not known."""
-    room = memory_bytes // GATEWAY_MEMORY_BYTES if memory_bytes else GATEWAYS_MAX
-    return max(1, min(cores - 1, room, GATEWAYS_MAX))
+    """Return the default number of gateways for these resources (`memory_bytes` 0: unknown)."""
+    by_memory = memory_bytes // GATEWAY_MEMORY_BYTES if memory_bytes else GATEWAYS_MAX
+    return max(1, min(cores - 1, by_memory, GATEWAYS_MAX))
 
 
-def _cpu_limit(folder: Path) -> tuple[int, int]:
-    """Return (quota, period) in microseconds of each; a quota <= 0 is none."""
-    words = _text(folder / "cpu.max").split()  # "max 100000" where there is no limit
-    if not words:
-        words = [_text(folder / f"cpu.cfs_{what}_us").strip() for what in ("quota", "period")]
+def _cpu_limit(directory: Path) -> tuple[int, int]:
+    """Return a cgroup's CPU (quota, period) in microseconds. A quota <= 0 means no limit."""
+    values = _text(directory / "cpu.max").split()  # "max 100000" where there is no limit
+    if not values:
+        values = [_text(directory / f"cpu.cfs_{what}_us").strip() for what in ("quota", "period")]
     try:
-        quota, period = map(int, words)
+        quota, period = map(int, values)
     except ValueError:
         return 0, 0
     return quota, period
 
 
 def _cgroups(root: Path, controller: str) -> Iterator[Path]:
-    """Yield the folders of this process's cgroups with a controller, and of all above them."""
+    """Yield the directories of this process's cgroups for `controller`, and of their ancestors."""
     paths = dict(_paths(root))
     for line in _text(root / "proc/self/mountinfo").splitlines():
         mount, _, kind = line.partition(" - ")
@@ -74,17 +78,21 @@ def _cgroups(root: Path, controller: str) -> Iterator[Path]:
             path = paths.get(controller)
         else:
             continue
-        top, folder = PurePosixPath(_unescaped(fields[3])), root / _unescaped(fields[4]).lstrip("/")
-        yield folder
-        # Without a cgroup namespace the path is the host's, and the mount may show a part of it.
+        top, directory = (
+            PurePosixPath(_unescaped(fields[3])),
+            root / _unescaped(fields[4]).lstrip("/"),
+        )
+        yield directory
+        # Without a cgroup namespace the path is the host's, and the mount may expose only a
+        # subtree.
         if path is not None and path.is_relative_to(top) and ".." not in path.parts:
             for name in path.relative_to(top).parts:
-                folder /= name
-                yield folder
+                directory /= name
+                yield directory
 
 
 def _paths(root: Path) -> Iterator[tuple[str, PurePosixPath]]:
-    """Yield (controller, path) of this process in each hierarchy; "" is version 2's."""
+    """Yield this process's (controller, path) in each hierarchy. The controller is "" for v2."""
     for line in _text(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         for controller in controllers.split(","):
@@ -92,12 +100,12 @@ def _paths(root: Path) -> Iterator[tuple[str, PurePosixPath]]:
 
 
 def _unescaped(path: str) -> str:
-    r"""Return a path of mountinfo, where a space is \040."""
+    r"""Decode the octal escapes in a mountinfo path, such as \040 for a space."""
     return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), path)
 
 
 def _text(path: Path) -> str:
-    """Return what a file says, nothing if it can't be read: then it limits nobody."""
+    """Return a file's contents, or "" if it is unreadable, which is treated as no limit."""
     try:
         return path.read_text(errors="surrogateescape")
     except OSError:

@@ -1,4 +1,4 @@
-"""The CURVE keys between members, read once before the start: a typo should not crash actors."""
+"""Checks the peer CURVE keys before startup, so that a wrong path does not crash actors later."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError
 
 
 def check_peer_keys(config: Config) -> None:
-    """Raise StartError if keys are wanted and can't be read, or this member's is not among them."""
+    """Raise StartError if the CURVE keys are unreadable or this member's two keys do not match."""
     if not config.peer_curve_secret_file:
         return
     try:

@@ -1,4 +1,4 @@
-"""Whether two lists of URLs lead to the same places (etcd's netutil.URLStringsEqual)."""
+"""Checks whether two URL lists name the same addresses, like etcd's netutil.URLStringsEqual."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from trouped.net.urls import Url, parse_url, split_host_port
 
 
 def difference(one: Sequence[str], two: Sequence[str], resolve: Callable[[str], str]) -> str:
-    """Return how two lists of URLs differ, in etcd's words; "" if they don't.
+    """Return etcd's description of how two URL lists differ, or "" if they are equivalent.
 
-    `resolve` turns a host name into its address, or "" if it has none. It is not called for lists
-    that are equal as they are.
+    `resolve` returns the address of a host name, or "" if it has none. It is not called if the
+    lists are equal without resolving.
     """
     if len(one) != len(two):
         return f"len({_quoted(one)}) != len({_quoted(two)})"
     ours, theirs = (sorted(map(parse_url, texts), key=str) for texts in (one, two))
-    if [_place(url) for url in ours] == [_place(url) for url in theirs]:
+    if [_canonical(url) for url in ours] == [_canonical(url) for url in theirs]:
         return ""
     resolved = []
     for urls in (ours, theirs):
@@ -40,8 +40,8 @@ def _quoted(texts: Iterable[str]) -> str:
     return f"[{' '.join(map(quote, texts))}]"
 
 
-def _place(url: Url) -> tuple[str, str, str]:
-    """Return scheme, host and path; an IP address in its one canonical form."""
+def _canonical(url: Url) -> tuple[str, str, str]:
+    """Return the URL's (scheme, host, path), with an IP address in canonical form."""
     if url.is_unix:
         return url.scheme, url.host, url.path
     host, port = split_host_port(url.host)

@@ -1,4 +1,4 @@
-"""What `--help` and `--version` print."""
+"""The output of `trouped --help` and `trouped --version`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from trouped import __version__
 from trouped.kv.version import VERSION
 from trouped.supervisor.config.feature_gates import GATES, SPECIAL
-from trouped.supervisor.config.flags import SECTIONS, Flag
+from trouped.supervisor.config.flags import SECTIONS, WITHOUT_EFFECT, Flag
 
 USAGE: Final = """\
 Usage:
@@ -28,13 +28,13 @@ Usage:
     then ignored. Durations in the file are whole nanoseconds.
 
   trouped gateway
-    Forward connections to the members of a cluster.
+    Run a TCP proxy that forwards connections to the members of a cluster.
 
   trouped grpc-proxy
-    Answer clients in front of a cluster.
+    Run a gRPC proxy in front of a cluster.
 """
 VARIABLES: Final = (
-    "Every flag but those of the section Program is also a variable: --data-dir is ETCD_DATA_DIR."
+    "Flags outside the Program section are also variables: --data-dir is ETCD_DATA_DIR."
 )
 COLUMNS: Final = 80
 
@@ -43,8 +43,6 @@ _MACHINES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 
 def help_text() -> str:
     """Return the usage and every flag with its default, by section."""
-    from trouped.supervisor.config.defaults import WITHOUT_EFFECT
-
     lines = [USAGE]
     for section, flags in SECTIONS.items():
         lines.append(f"{section}:")
@@ -58,7 +56,7 @@ def help_text() -> str:
 
 
 def flag_lines(flag: Flag, *, has_effect: bool = True) -> list[str]:
-    """Return a flag with its default, and what it is for."""
+    """Return the help lines for one flag: its name, default and description."""
     default = "${name}.etcd" if flag.name == "data-dir" else flag.default
     head = f"  --{flag.name} '{default}'"
     lines = [head]
@@ -87,13 +85,13 @@ def _gates() -> list[str]:
 
 
 def operating_system() -> tuple[str, str]:
-    """Return system and processor by the names Go has for them: ("linux", "amd64")."""
+    """Return the operating system and architecture as Go names them, like ("linux", "amd64")."""
     machine = os.uname().machine
     return sys.platform, _MACHINES.get(machine, machine)
 
 
 def version_text() -> str:
-    """Return the lines of `--version`; the first is etcd's, which tools read."""
+    """Return the output of `--version`. The first line matches etcd's, because tools parse it."""
     system, machine = operating_system()
     return (
         f"etcd Version: {VERSION}\n"

@@ -1,7 +1,7 @@
-"""What etcd refuses to start with, with its texts and in its order.
+"""Rejects the configurations that etcd rejects, with the same texts and in the same order.
 
-`validate` looks at the settings alone. `check_bootstrap` is for a member without data, which must
-find itself among the members it founds or joins.
+`validate` checks the settings by themselves. `check_bootstrap` applies to a member without data,
+which must be listed in the initial cluster that it bootstraps or joins.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ LOG_ROTATION: Final = {
     "localtime": "bool",
     "compress": "bool",
 }
-_JSON_PLACES: Final = {
+_GO_JSON_CONTEXTS: Final = {
     "Expecting property name": "looking for beginning of object key string",
     "Illegal trailing comma": "looking for beginning of object key string",
     "Expecting ':'": "after object key",
@@ -57,7 +57,7 @@ JWT_METHODS: Final = frozenset(
 
 
 def validate(config: Config) -> None:
-    """Raise ConfigError for the first thing etcd would complain of."""
+    """Raise ConfigError for the first problem that etcd would report."""
     _check_logging(config)
     _check_utf8("name", config.name)
     _check_utf8("advertise-client-urls", _join(config.advertise_client_urls))
@@ -80,7 +80,7 @@ def validate(config: Config) -> None:
 
 
 def _check_utf8(flag: str, text: str) -> None:
-    """Refuse bytes that MemberList could not return: protobuf strings are UTF-8."""
+    """Reject text that is not valid UTF-8: MemberList could not return it in a protobuf string."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -117,14 +117,14 @@ def _check_log_rotation(config: Config) -> None:
         raise ConfigError(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined"
         )
-    # Here, because hardly anybody rotates logs in this way.
+    # Imported late to save start-up time: log rotation is rarely enabled.
     from trouped.supervisor.config.go_json import MismatchError, Struct, decode, to_node
 
     try:
         rotation = to_node(json.loads(config.log_rotation_config_json))
     except json.JSONDecodeError as error:
         raise ConfigError(
-            f"improperly formatted log rotation config: {_json_complaint(error)}"
+            f"improperly formatted log rotation config: {_go_json_error(error)}"
         ) from None
     except (ValueError, RecursionError):  # too many digits, or nested too deeply
         raise ConfigError(
@@ -137,8 +137,8 @@ def _check_log_rotation(config: Config) -> None:
         raise ConfigError(f"invalid log rotation config: {error}") from None
 
 
-def _json_complaint(error: json.JSONDecodeError) -> str:
-    """Return what Go's encoding/json says about a text that is no JSON."""
+def _go_json_error(error: json.JSONDecodeError) -> str:
+    """Translate a JSON syntax error into the text that Go's encoding/json would give."""
     found = error.doc[error.pos :]
     if error.msg.startswith("Illegal trailing comma"):
         found = found[1:].lstrip()
@@ -147,7 +147,7 @@ def _json_complaint(error: json.JSONDecodeError) -> str:
     if not found or error.msg.startswith("Unterminated string"):
         return "unexpected end of JSON input"
     place = next(
-        (text for start, text in _JSON_PLACES.items() if error.msg.startswith(start)),
+        (text for start, text in _GO_JSON_CONTEXTS.items() if error.msg.startswith(start)),
         "looking for beginning of value",
     )
     shown = {"'": "\\'", '"': '"'}.get(found[0], quote(found[0])[1:-1])
@@ -188,8 +188,8 @@ def _check_cluster(config: Config) -> None:
     if config.initial_cluster_state not in ("new", "existing"):
         raise ConfigError(f"unexpected clusterState {quote(config.initial_cluster_state)}")
     endpoints = config.discovery_endpoints
-    ways = (config.initial_cluster_text, config.discovery_srv, endpoints)
-    if sum(map(bool, ways)) > 1:
+    methods = (config.initial_cluster_text, config.discovery_srv, endpoints)
+    if sum(map(bool, methods)) > 1:
         raise ConfigError(
             "multiple discovery or bootstrap flags are set. "
             'Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"'
@@ -261,7 +261,7 @@ def _check_tls(config: Config) -> None:
 
 
 def _check_token(text: str) -> None:
-    """Want `simple`, or `jwt` with a method to sign, and options of the form name=value."""
+    """Validate --auth-token: `simple`, or `jwt` with a sign-method, then name=value options."""
     kind, *options = text.split(",")
     pairs = dict(option.partition("=")[::2] for option in options)
     if (
@@ -285,7 +285,7 @@ def _check_peer_keys(config: Config) -> None:
 
 
 def _check_listeners(config: Config) -> None:
-    """Refuse secure URLs without a certificate, and one address for gRPC and for HTTP alone."""
+    """Reject TLS URLs without a certificate, and an address in both the gRPC and the HTTP list."""
     has_certificate = bool(config.cert_file or config.key_file or config.auto_tls)
     clients = config.listen_client_urls + config.listen_client_http_urls
     has_peer_certificate = bool(config.peer_cert_file or config.peer_key_file)
@@ -314,10 +314,10 @@ def _check_listeners(config: Config) -> None:
 
 
 def check_bootstrap(config: Config, resolve: Callable[[str], str] | None = None) -> None:
-    """Check the initial cluster of a member that has no data yet (etcd VerifyBootstrap).
+    """Check the initial cluster of a member that has no data yet, like etcd's VerifyBootstrap.
 
-    `resolve` turns a host name into its address or ""; the system's resolver when None. Not called
-    when the URLs are equal as texts. Raises ConfigError.
+    `resolve` returns the address of a host name or "", and defaults to the system resolver. It is
+    not called if the URLs are textually equal. Raises ConfigError.
     """
     _check_readable(config)
     _check_utf8("initial-cluster", config.initial_cluster_text)
@@ -357,7 +357,10 @@ def _check_advertised(
     cluster: Mapping[str, tuple[str, ...]],
     resolve: Callable[[str], str],
 ) -> None:
-    """Want the peer URLs of this member to be the same in both flags, by text or by address."""
+    """Require this member's advertised peer URLs to match its entry in --initial-cluster.
+
+    The URLs match if they are equal as text or resolve to the same addresses.
+    """
     named = sorted(cluster[config.name])
     advertised = sorted(url.text for url in config.initial_advertise_peer_urls)
     reason = difference(advertised, named, resolve)

@@ -1,11 +1,18 @@
-"""gofail's HTTP protocol and environment, so that suites which drive etcd by it can drive trouped.
+"""Implements gofail's HTTP API and variables, so that etcd's failpoint tests can drive trouped.
 
-Only on a member with --enable-faults, and with GOFAIL_HTTP (host:port, served by root; without a
-host on loopback alone) or GOFAIL_FAILPOINTS (`name=terms;name=terms`) in the environment;
-actors.runtime.failpoints has the points and acts. As every fault a point ends by itself: after
-POINT_SECONDS or what TROUPED_FAILPOINT_SECONDS says; a PUT begins it anew. Status codes and texts
-are gofail's (runtime/http.go): GET / lists `name=terms` lines, GET /name and GET /name/count tell,
-PUT /name activates, PUT /failpoints many, DELETE /name ends one.
+It is active only with --enable-faults and one of two variables. GOFAIL_HTTP is the host:port on
+which the supervisor serves the API (loopback if the host is empty). GOFAIL_FAILPOINTS holds
+`name=terms;name=terms`. The failpoints and their actions are in actors.runtime.failpoints.
+
+Like every injected fault, a failpoint expires: after POINT_SECONDS, or TROUPED_FAILPOINT_SECONDS if
+set. Another PUT restarts that time.
+
+Status codes and texts are gofail's (runtime/http.go):
+
+- GET / lists `name=terms` lines.
+- GET /name returns a failpoint's terms, and GET /name/count how often it was triggered.
+- PUT /name enables one failpoint, and PUT /failpoints several.
+- DELETE /name disables one.
 """
 
 from __future__ import annotations
@@ -38,7 +45,7 @@ from trouped.supervisor.logs.sink import LogSink
 
 SECONDS_VARIABLE: Final = "TROUPED_FAILPOINT_SECONDS"
 POINT_SECONDS: Final = 60.0
-"""How long a point is active; longer than other faults, since gofail knows no end."""
+"""How long a failpoint stays active. Longer than other faults, since gofail's never expire."""
 NOT_ARMED: Final = "GOFAIL_HTTP and GOFAIL_FAILPOINTS are ignored: "
 BODY_BYTES_MAX: Final = 64 << 10
 TIMEOUT_SECONDS: Final = 10.0
@@ -49,11 +56,11 @@ _SLEEP: Final = re.compile(r'sleep\("([^"]*)"\)')
 
 
 class FailpointRefusedError(ValueError):
-    """What gofail would refuse, in its words."""
+    """A request that gofail would reject. The text is gofail's."""
 
 
 class FailpointTable:
-    """Root's side of the points: what is active, and until when. Any thread may use it."""
+    """The supervisor's table of active failpoints and their expiry times. Thread-safe."""
 
     def __init__(
         self,
@@ -61,7 +68,7 @@ class FailpointTable:
         seconds: float = POINT_SECONDS,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """A point is active for so many seconds of `clock`, which actors share."""
+        """Failpoints stay active for `seconds` on `clock`, which the actors must also use."""
         self._path = run_dir / TERMS_FILE
         self._path.write_text("{}")
         self._counts = Counts(run_dir / FILE, create=True)
@@ -71,54 +78,54 @@ class FailpointTable:
         self._clock = clock
 
     def enable(self, wanted: Mapping[str, str]) -> None:
-        """Activate points; their counts begin anew. Raises FailpointRefusedError."""
+        """Enable failpoints and reset their counts. Raises FailpointRefusedError."""
         for name, text in wanted.items():
             with self._lock:
-                _known(name)
+                _require_known(name)
                 try:
                     parse_terms(_in_milliseconds(text))
                 except FailpointTermError as error:
                     raise FailpointRefusedError(str(error)) from None
                 self._active[name] = text, self._clock() + self._seconds
                 slot = self._counts.slot(name)
-                for word in range(slot, slot + SLOT_WORDS):
-                    self._counts.words[word] = 0
+                for index in range(slot, slot + SLOT_WORDS):
+                    self._counts.words[index] = 0
                 self._publish()
 
     def disable(self, name: str) -> None:
-        """End a point. Raises FailpointRefusedError."""
+        """Disable a failpoint. Raises FailpointRefusedError."""
         with self._lock:
-            _known(name)
+            _require_known(name)
             self._forget_expired()
             if self._active.pop(name, None) is None:
                 raise FailpointRefusedError(DISABLED)
             self._publish()
 
     def status(self, name: str) -> tuple[str, int]:
-        """Return a point's terms and how often they have acted. Raises FailpointRefusedError."""
+        """Return a failpoint's terms and trigger count. Raises FailpointRefusedError."""
         with self._lock:
-            _known(name)
+            _require_known(name)
             self._forget_expired()
             if name not in self._active:
                 raise FailpointRefusedError(DISABLED)
             return self._active[name][0], self._counts.words[self._counts.slot(name)]
 
     def listing(self) -> str:
-        """Return all points, a line each."""
+        """Return a `name=terms` line for every failpoint."""
         with self._lock:
             self._forget_expired()
             terms = {name: text for name, (text, _) in self._active.items()}
             return "".join(f"{name}={terms.get(name, '')}\n" for name in sorted(POINTS))
 
     def _forget_expired(self) -> None:
-        """Actors see the moment for themselves; nobody has to be told."""
+        """Drop expired failpoints. Actors check the expiry time themselves and need no notice."""
         now = self._clock()
         self._active = {
             name: (text, end) for name, (text, end) in self._active.items() if now < end
         }
 
     def _publish(self) -> None:
-        """Write the terms, then let actors know: a reader of the new number finds them."""
+        """Write the terms file, then bump the version, so an actor that sees it finds the file."""
         partial = self._path.with_suffix(".new")
         terms = {name: (_in_milliseconds(text), end) for name, (text, end) in self._active.items()}
         partial.write_text(json.dumps(terms))
@@ -126,13 +133,13 @@ class FailpointTable:
         self._counts.words[0] += 1
 
 
-def _known(name: str) -> None:
+def _require_known(name: str) -> None:
     if name not in POINTS:
         raise FailpointRefusedError(NO_SUCH_POINT)
 
 
 def _in_milliseconds(text: str) -> str:
-    """Return terms with every `sleep("1.5s")` as `sleep(1500)`, which is the same to gofail."""
+    """Rewrite each `sleep("1.5s")` in the terms as the equivalent `sleep(1500)`."""
 
     def milliseconds(found: re.Match[str]) -> str:
         with suppress(ValueError):
@@ -143,7 +150,7 @@ def _in_milliseconds(text: str) -> str:
 
 
 def parse_failpoints(text: str) -> dict[str, str]:
-    """Return name -> terms of `name=terms;name=terms`. Raises FailpointRefusedError."""
+    """Parse `name=terms;name=terms` into a dict. Raises FailpointRefusedError."""
     found = {}
     for part in filter(None, text.split(";")):
         name, equals, terms = part.partition("=")
@@ -154,14 +161,14 @@ def parse_failpoints(text: str) -> dict[str, str]:
 
 
 class _Handler(BaseHTTPRequestHandler):
-    """One request. `table` is set by `_serve`."""
+    """Handles one gofail HTTP request. `Gofail._serve` sets `table`."""
 
     table: FailpointTable
     timeout = TIMEOUT_SECONDS
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        """List, or tell of one."""
+        """List all failpoints, or return the terms or count of one."""
         key = self.path[1:]
         try:
             if not key:
@@ -175,7 +182,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(404 if missing else 500, f"failed to GET: {error}\n")
 
     def do_PUT(self) -> None:
-        """Activate."""
+        """Enable one or several failpoints."""
         key = self.path[1:]
         length = self.headers.get("Content-Length", "0")
         if not length.isdecimal() or int(length) > BODY_BYTES_MAX:
@@ -196,7 +203,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(204, "")
 
     def do_DELETE(self) -> None:
-        """Deactivate."""
+        """Disable a failpoint."""
         try:
             self.table.disable(self.path[1:])
         except FailpointRefusedError as error:
@@ -205,7 +212,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(204, "")
 
     def do_POST(self) -> None:
-        """Refuse."""
+        """Reject the request, as gofail does."""
         self.close_connection = True
         self._answer(405, "Method not allowed\n")
 
@@ -219,16 +226,16 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(data)
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - http.server's name
-        """Say nothing on standard error."""
+        """Suppress http.server's request log on stderr."""
 
 
 class Gofail:
-    """What root does for gofail, for as long as it lives."""
+    """The supervisor's gofail support: the failpoint table and, if requested, the HTTP server."""
 
     def __init__(
         self, run_dir: Path, environ: Mapping[str, str], sink: LogSink, *, enabled: bool
     ) -> None:
-        """Arm the points before the first child starts, if `enabled`. Raises StartError."""
+        """If `enabled`, arm the failpoints before the first child starts. Raises StartError."""
         self.table: FailpointTable | None = None
         self.address = ""
         self._server: ThreadingHTTPServer | None = None
@@ -248,7 +255,7 @@ class Gofail:
         where = self.address or "no address"
         sink.log("warn", "failpoints are armed; never use them in production", gofail_http=where)
         if listen and not _is_loopback(listen):
-            text = "GOFAIL_HTTP is not a loopback address: whoever reaches it can stop this member"
+            text = "GOFAIL_HTTP is not a loopback address: any client of it can stop this member"
             sink.log("warn", text, gofail_http=where)
 
     def _serve(self, table: FailpointTable, listen: str) -> None:
@@ -263,14 +270,14 @@ class Gofail:
         threading.Thread(target=self._server.serve_forever, name="gofail", daemon=True).start()
 
     def close(self) -> None:
-        """Serve no more."""
+        """Stop the HTTP server."""
         if self._server is not None:
             self._server.shutdown()
             self._server.server_close()
 
 
 def _seconds(text: str) -> float:
-    """Return how long points are active. Raises StartError."""
+    """Parse TROUPED_FAILPOINT_SECONDS, defaulting to POINT_SECONDS. Raises StartError."""
     try:
         return seconds_of({"for": text or POINT_SECONDS})
     except ValueError as error:

@@ -1,7 +1,7 @@
-"""Faults only root can inject: signals to its children, and a disk that is slow, fails or is full.
+"""Faults that only the supervisor can inject: signals to children, and slow, failing or full disks.
 
-On members started with --enable-faults. Runs on root's control thread and on timers; signals go
-through a pidfd, so a process that has been reaped meanwhile is never mistaken for another.
+They require --enable-faults. This code runs on the supervisor's control thread and on timer
+threads. Signals are sent through a pidfd, so a reused pid can never receive one by mistake.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from trouped.actors.runtime.faults import (
 )
 
 DISK_FILE: Final = "disk-faults"
-"""Name, in the run directory, of the control file of storage.fs.faults."""
+"""The file in the run directory that controls storage.fs.faults."""
 SYNCING: Final = ("raft-node", "applier", "snapshotter")
-"""Who syncs a file: the log, the database's log when it begins anew, the database's checkpoints."""
+"""The actors that call fsync: for the Raft log, a SQLite WAL reset, and WAL checkpoints."""
 
 
 class RootFaults:
-    """The faults of one member. `pid_of` tells a child's process id, 0 if it has none."""
+    """Injects faults into one member. `pid_of` returns a child's pid, or 0 if it is not running."""
 
     def __init__(self, run_dir: Path, pid_of: Callable[[str], int], *, enabled: bool) -> None:
         self._disk = run_dir / DISK_FILE
@@ -42,21 +42,21 @@ class RootFaults:
         self._crashing: dict[str, float] = {}
         self._frozen: dict[str, tuple[int, threading.Timer]] = {}
         self._lock = threading.Lock()
-        """Of `_frozen`: a timer thaws too."""
+        """Guards `_frozen`, which timer threads also modify."""
 
     def order(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Answer `fault`: {verb, actor, for, ms, at_start} -> {pid} or {for}.
+        """Handle the `fault` command: {verb, actor, for, ms, at_start} -> {pid} or {for}.
 
-        Of the orders for the disk those for syncs may name an actor.
+        The fsync faults may be limited to one actor; `disk-full` may not.
         """
         if not self._enabled:
             return {"error": REFUSED}
         try:
-            return self._carry_out(request.get("verb"), request, seconds_of(request))
+            return self._inject(request.get("verb"), request, seconds_of(request))
         except BadFaultError as error:
             return {"error": str(error)}
 
-    def _carry_out(self, verb: Any, request: dict[str, Any], seconds: float) -> dict[str, Any]:
+    def _inject(self, verb: Any, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         if verb in ("kill", "freeze", "resume"):
             return self._signal(str(verb), str(request.get("actor")), seconds)
         if verb == "crash" and request.get("at_start"):
@@ -65,7 +65,7 @@ class RootFaults:
             self._crashing.clear()
             for actor in tuple(self._frozen):
                 self._thaw(actor)
-        orders: dict[Any, dict[str, Any]] = {
+        disk_faults: dict[Any, dict[str, Any]] = {
             "fsync-slow": {
                 "sync_seconds": number_of(request, "ms", 100.0, FOR_SECONDS_MAX * 1000) / 1000
             },
@@ -73,17 +73,19 @@ class RootFaults:
             "disk-full": {"growth_errno": errno.ENOSPC},
             "heal": {},
         }
-        if verb not in orders:
+        if verb not in disk_faults:
             return {"error": f"no such fault: {verb!r}"}
         actor = "" if verb == "heal" else request.get("actor") or ""
-        return self._break_disk(orders[verb] | self._only(str(verb), str(actor)), seconds)
+        return self._break_disk(
+            disk_faults[verb] | self._actor_filter(str(verb), str(actor)), seconds
+        )
 
-    def _only(self, verb: str, actor: str) -> dict[str, Any]:
-        """Return what restricts an order for the disk to one actor. Raises BadFaultError."""
+    def _actor_filter(self, verb: str, actor: str) -> dict[str, Any]:
+        """Return the fields that limit a disk fault to one actor. Raises BadFaultError."""
         if not actor:
             return {}
         if verb == "disk-full":
-            raise BadFaultError("a disk is full for the whole member")
+            raise BadFaultError("disk-full applies to the whole member, not to one actor")
         try:
             self._pid_of(actor)
         except KeyError:
@@ -93,17 +95,20 @@ class RootFaults:
         return {"actor": actor}
 
     def crashes_at_start(self, actor: str) -> bool:
-        """Whether this actor was told to crash at every start; any thread may ask."""
+        """Return whether the actor must crash at startup, because of an injected fault.
+
+        Thread-safe.
+        """
         return time.monotonic() < self._crashing.get(actor, 0.0)
 
     def _crash_at_start(self, actor: str, seconds: float) -> dict[str, Any]:
-        """End the incarnation that lives, and have its successors crash as they start."""
+        """Kill the current incarnation, and make the following ones crash at startup."""
         try:
             self._pid_of(actor)
         except KeyError:
             return {"error": f"no actor {actor!r}"}
         self._crashing[actor] = time.monotonic() + seconds
-        self._signal("kill", actor, seconds)  # one that does not run is about to start
+        self._signal("kill", actor, seconds)  # if it is not running, it is about to start anyway
         return {"for": seconds}
 
     def _signal(self, verb: str, actor: str, seconds: float) -> dict[str, Any]:
@@ -118,7 +123,7 @@ class RootFaults:
         if descriptor < 0 or self._pid_of(actor) != pid:
             return {"error": f"{actor} does not run"}
         if verb != "kill":
-            self._thaw(actor)  # what was ordered before is over
+            self._thaw(actor)  # cancel any earlier freeze
         if verb == "freeze":
             _send(descriptor, signal.SIGSTOP)
             self._thaw_later(actor, descriptor, seconds)
@@ -135,7 +140,7 @@ class RootFaults:
         timer.start()
 
     def _thaw(self, actor: str, only: int | None = None) -> None:
-        """Continue a frozen process; with `only`, if that is still its order's descriptor."""
+        """Resume a frozen process. If `only` is given, do so only if it is that freeze's pidfd."""
         with self._lock:
             frozen = self._frozen.get(actor)
             if frozen is None or only not in (None, frozen[0]):

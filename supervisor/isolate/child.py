@@ -1,6 +1,6 @@
-"""The process of an isolated actor: loads no more than the actor itself needs.
+"""The entry point of an isolated actor's process. It imports only what the actor needs.
 
-Its argument is a start order as JSON, as the zygote gets it.
+Its one argument is a JSON start request, in the format that the zygote receives.
 """
 
 from __future__ import annotations

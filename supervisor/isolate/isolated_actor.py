@@ -1,11 +1,11 @@
-"""One actor alone: its real process between scripted neighbours, on data of its own.
+"""Runs one actor in its real process, with scripted stubs in place of the other actors.
 
-Owns a data directory (fresh, or a copy of another one) and a run directory, as a member has, so
-that `troupectl state|peek|tap|fault --data-dir ...` work on it too. It is the root of the actor:
-when this process ends the actor does.
+Like a member, an IsolatedActor has a data directory (new, or a copy) and a run directory, so
+`troupectl state|peek|tap|fault --data-dir ...` works on it. The calling process acts as the
+supervisor: when it exits, the actor exits too.
 
-A data directory of somebody else is only ever copied, and only under its lock: while a member
-lives on it that is refused.
+An existing data directory is never used in place. It is copied while holding its lock, so the copy
+is refused if a member is running on it.
 """
 
 from __future__ import annotations
@@ -45,24 +45,24 @@ START_SECONDS: Final = 60.0
 EXPECT_SECONDS: Final = 15.0
 SHOWN_MAX: Final = 20
 ANYWHERE: Final = "http://127.0.0.1:0"
-SOCKET_FILES: Final = ("lock", "run")
-"""What belongs to the process that uses a data directory, not to the data."""
+RUNTIME_FILES: Final = ("lock", "run")
+"""Files that belong to the process using a data directory and are therefore not copied."""
 
 
 class IsolatedActorError(Exception):
-    """The actor did not start, or ended when it should not."""
+    """The actor did not start, or exited unexpectedly."""
 
 
 class ExpectationError(AssertionError):
-    """The actor has not sent what was expected; the text tells what it sent instead."""
+    """The actor did not send the expected message. The text lists what it sent instead."""
 
 
 class IsolatedActor(Running):
-    """The actor `name` (such as "applier" or "gateway-0") alone. A context manager.
+    """One actor, such as "applier" or "gateway-0", running in isolation. A context manager.
 
-    `folder` gets `data` (the data directory) and `log`. `source` is a data directory to copy.
-    `flags` are trouped's, as a member would be given them. `have` and `info` are what neighbours
-    say of themselves (actors.runtime.stub_actors). One thread uses it.
+    The data directory `data` and the file `log` are created in `folder`. `source` is a data
+    directory to copy. `flags` are trouped's usual flags. `have` and `info` set what the stub actors
+    report in their Hello and Welcome messages (see actors.runtime.stub_actors). Not thread-safe.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class IsolatedActor(Running):
         self.data_dir = folder / "data"
         self.log_path = folder / "log"
         self.heard: list[Heard] = []
-        """What it has sent and nobody has expected or taken yet, in order."""
+        """Messages that the actor has sent and that have not been consumed yet, oldest first."""
         self.process: subprocess.Popen[bytes] | None = None
         self.incarnation = 0
         self._answers: dict[type[Any], Callable[[Any], object]] = {}
@@ -103,12 +103,12 @@ class IsolatedActor(Running):
         self._log = self.log_path.open("ab")
         self._faults = RootFaults(self.run_dir, self._pid_of, enabled=True)
         ControlServer(self.run_dir / "root.ctl", {"fault": self._faults.order}).start()
-        self._rooms = MemberView(self.run_dir)
+        self._view = MemberView(self.run_dir)
 
-    # --- what it stands on ------------------------------------------------------------------------
+    # --- setup ------------------------------------------------------------------------------------
 
     def _configured(self, flags: Sequence[str]) -> Config:
-        usual = [
+        defaults = [
             "--name=isolated",
             f"--data-dir={self.data_dir}",
             f"--listen-client-urls={ANYWHERE}",
@@ -119,7 +119,7 @@ class IsolatedActor(Running):
             "--enable-faults",
         ]
         given = {flag.partition("=")[0] for flag in flags}
-        kept = [flag for flag in usual if flag.partition("=")[0] not in given]
+        kept = [flag for flag in defaults if flag.partition("=")[0] not in given]
         return parse([*kept, *flags], {})
 
     def _children(self) -> tuple[ChildSpec, ...]:
@@ -167,12 +167,12 @@ class IsolatedActor(Running):
             return entries[0].address
         raise IsolatedActorError(f"{self.name} listens nowhere")
 
-    # --- its life ---------------------------------------------------------------------------------
+    # --- lifecycle --------------------------------------------------------------------------------
 
     def start(self) -> Self:
-        """Start the (next) incarnation, and wait until it and its neighbours know each other.
+        """Start the next incarnation and wait for its handshake with the stub actors.
 
-        Raises IsolatedActorError if it ends instead.
+        Raises IsolatedActorError if it exits instead.
         """
         self.spawn()
         deadline = time.monotonic() + START_SECONDS
@@ -185,7 +185,7 @@ class IsolatedActor(Running):
         return self
 
     def spawn(self) -> None:
-        """Start the (next) incarnation and return at once."""
+        """Start the next incarnation without waiting for it."""
         if self.process is not None:
             self.kill()
         self.incarnation += 1
@@ -231,18 +231,18 @@ class IsolatedActor(Running):
 
     @property
     def alive(self) -> bool:
-        """Whether its process runs (or is stopped by a signal)."""
+        """Whether the actor's process exists, even if it is stopped by a signal."""
         return self.process is not None and self.process.poll() is None
 
     def kill(self) -> None:
-        """SIGKILL it and wait until it is gone."""
+        """SIGKILL the actor and wait until it has exited."""
         if self.process is not None:
             self.process.send_signal(signal.SIGCONT)
             self.process.kill()
             self.process.wait()
 
     def wait_exit(self, timeout: float = EXPECT_SECONDS) -> str:
-        """Wait until it has ended by itself; return how. Raises ExpectationError."""
+        """Wait for the actor to exit by itself; return `exit_words()`. Raises ExpectationError."""
         deadline = time.monotonic() + timeout
         while self.alive:
             if time.monotonic() > deadline:
@@ -251,18 +251,18 @@ class IsolatedActor(Running):
         return self.exit_words()
 
     def exit_words(self) -> str:
-        """Say how it ended: "exit code 70" (a crash), "signal 9"; "" while it runs."""
+        """Describe how the actor exited, like "exit code 70" or "signal 9"; "" while it runs."""
         code = self.process.poll() if self.process is not None else None
         if code is None:
             return ""
         return exit_words(-code if code < 0 else code << 8)
 
     def trace(self) -> str:
-        """Return the last words of an incarnation that crashed, "" if there are none."""
+        """Return the traceback of a crashed incarnation, or "" if there is none."""
         return take_trace(self.run_dir, self.name, self.incarnation)
 
     def close(self) -> None:
-        """Kill it and remove the run directory; its data and log stay."""
+        """Kill the actor and remove the run directory. The data directory and the log are kept."""
         self.kill()
         self.neighbours.close()
         for entries in self._bound.values():
@@ -277,14 +277,14 @@ class IsolatedActor(Running):
             raise KeyError(name)
         return self.process.pid if self.process is not None and self.alive else 0
 
-    # --- talking to it ----------------------------------------------------------------------------
+    # --- messages ---------------------------------------------------------------------------------
 
     def send(
         self, sender: str, message: object, items: int = 1, timeout: float = EXPECT_SECONDS
     ) -> None:
-        """Send it a message from a neighbour; waits until it listens to that one.
+        """Send the actor a message from the stub `sender`, once the two are connected.
 
-        Raises ExpectationError if it does not, or if its mailbox is full.
+        Raises ExpectationError if they do not connect, or if the actor's mailbox is full.
         """
         deadline = time.monotonic() + timeout
         while not self.neighbours.is_open(sender):
@@ -296,14 +296,14 @@ class IsolatedActor(Running):
             raise ExpectationError(f"the mailbox of {self.name} is full")
 
     def answers(self, message_type: type[Any], answer: Callable[[Any], object]) -> None:
-        """Have a neighbour answer every message of a type from now on.
+        """Make the stubs reply automatically to every later message of this type.
 
-        `answer` gets the message and returns the answer, or None for none.
+        `answer` takes the message and returns the reply, or None for no reply.
         """
         self._answers[message_type] = answer
 
     def hear(self, seconds: float = 0.0, descriptors: Iterable[int] = ()) -> list[Heard]:
-        """Take part for up to `seconds`, or until it says something; return what is new."""
+        """Run the stubs until the actor sends something or `seconds` pass; return new messages."""
         new = self.neighbours.hear(seconds, descriptors)
         self.heard += new
         for one in new:
@@ -321,42 +321,44 @@ class IsolatedActor(Running):
         timeout: float = EXPECT_SECONDS,
         **fields: Any,
     ) -> Any:
-        """Wait for a message of this type whose fields match; return it.
+        """Wait for a message of this type whose fields match, and return it.
 
-        A field matches what is equal, or what a function given for it says is right. The message
-        is taken out of `heard`; those before it stay. Raises ExpectationError.
+        Each keyword gives either the field's expected value or a predicate. The message is removed
+        from `heard`; earlier messages stay. Raises ExpectationError.
         """
         deadline = time.monotonic() + timeout
-        looked = 0
+        scanned = 0
         while True:
-            for place in range(looked, len(self.heard)):
-                one = self.heard[place]
+            for index in range(scanned, len(self.heard)):
+                one = self.heard[index]
                 if (to is None or one.to == to) and _matches(one.message, message_type, fields):
-                    del self.heard[place]
+                    del self.heard[index]
                     return one.message
-            looked = len(self.heard)
+            scanned = len(self.heard)
             left = deadline - time.monotonic()
             if left <= 0 or not self.alive:
                 if not self.hear(0.0):
-                    raise ExpectationError(self._unmet(message_type, to, timeout, fields))
+                    raise ExpectationError(
+                        self._expectation_failure(message_type, to, timeout, fields)
+                    )
             else:
                 self.hear(min(left, 0.1))
 
     def expect_no(
         self, message_type: type[Any], *, within: float, to: str | None = None, **fields: Any
     ) -> None:
-        """Raise ExpectationError if it sends such a message within so many seconds."""
+        """Raise ExpectationError if the actor sends a matching message within `within` seconds."""
         try:
             found = self.expect(message_type, to=to, timeout=within, **fields)
         except ExpectationError:
             return
         raise ExpectationError(f"{self.name} has sent {found!r}")
 
-    def _unmet(
+    def _expectation_failure(
         self, message_type: type[Any], to: str | None, timeout: float, fields: dict[str, Any]
     ) -> str:
         wanted = ", ".join(f"{name}={value!r}" for name, value in fields.items())
-        lines = [f"{message_type.__name__}({wanted}) to {to or 'anybody'}: not in {timeout:g} s"]
+        lines = [f"{message_type.__name__}({wanted}) to {to or 'any actor'}: not in {timeout:g} s"]
         if not self.alive:
             lines.append(f"{self.name} has ended: {self.exit_words()}\n{self.log()}")
         shown = self.heard[-SHOWN_MAX:]
@@ -364,10 +366,10 @@ class IsolatedActor(Running):
         lines += [f"  to {one.to}: {json.dumps(to_json(one.message))[:300]}" for one in shown]
         return "\n".join(lines)
 
-    # --- looking at it, breaking it ---------------------------------------------------------------
+    # --- inspection and faults --------------------------------------------------------------------
 
     def ask(self, command: str, timeout: float = 2.0, **arguments: Any) -> dict[str, Any]:
-        """Ask its control mailbox, such as `stats` or `peek`. Raises ControlTimeoutError."""
+        """Send the actor a control command such as `stats`. Raises ControlTimeoutError."""
         client = ControlClient(self.run_dir / f"{self.name}.ctl")
         try:
             return client.ask(command, timeout, **arguments)
@@ -375,39 +377,39 @@ class IsolatedActor(Running):
             client.close()
 
     def state(self) -> dict[str, Any]:
-        """Return its own summary; empty if it does not answer."""
+        """Return the actor's own statistics, or {} if it does not answer."""
         try:
             return self.ask("stats")
         except ControlTimeoutError:
             return {}
 
     def fault(self, verb: str, **arguments: Any) -> dict[str, Any]:
-        """Break it as `troupectl fault VERB` does; `to` is the other end of an edge.
+        """Inject a fault as `troupectl fault VERB` does. For message faults, `to` is the receiver.
 
-        Raises ObserveError if that is refused.
+        Raises ObserveError if the fault is rejected.
         """
-        if verb == "heal":  # of this actor and the disk; there is nobody else
+        if verb == "heal":  # only this actor and the disk can have faults
             return {"root": self._faults.order({"verb": verb}), self.name: self._healed()}
         to = arguments.pop("to", None)
         target = self.name if to is None else f"{self.name}:{to}"
-        if verb in DISK:  # there is nobody else
+        if verb in DISK:  # no other actor uses the disk
             target = ""
-        return inject(self._rooms, verb, target, **arguments)
+        return inject(self._view, verb, target, **arguments)
 
     def _healed(self) -> dict[str, Any]:
         return self.ask("fault", verb="heal") if self.alive else {}
 
     def set_metric(self, name: str, word: Slot | int, value: int) -> None:
-        """Write a metric word of a neighbour on the board: actors read each other's."""
+        """Write a shared-memory slot or counter of the stub `name`, for the actor to read."""
         self.neighbours.player(name)
         self.shm.set(name, cell_of(word), value)
 
     def metric(self, word: Slot | int) -> int:
-        """Return one of its own metric words."""
+        """Return one of the actor's own shared-memory slots or counters."""
         return self.shm.get(self.name, cell_of(word))
 
     def log(self, lines: int = 20) -> str:
-        """Return the end of its log."""
+        """Return the last lines of the actor's log."""
         return "\n".join(self.log_path.read_text(errors="replace").splitlines()[-lines:])
 
 
@@ -421,13 +423,13 @@ def _matches(message: Any, message_type: type[Any], fields: Mapping[str, Any]) -
 
 
 def copy_data_dir(source: Path, target: Path) -> None:
-    """Copy a data directory that nobody uses. Raises StartError if a member has its lock."""
+    """Copy an unused data directory. Raises StartError if a member holds its lock."""
     if not (source / "member").is_dir():
-        raise StartError(f'no data directory "{source}": it has no member folder')
+        raise StartError(f'no data directory "{source}": it has no member subdirectory')
     descriptor = lock_data_dir(source)
     try:
         target.mkdir(mode=0o700, parents=True, exist_ok=True)
-        ignored = shutil.ignore_patterns(*SOCKET_FILES)
+        ignored = shutil.ignore_patterns(*RUNTIME_FILES)
         shutil.copytree(source / "member", target / "member", ignore=ignored, dirs_exist_ok=True)
     finally:
         os.close(descriptor)

@@ -1,4 +1,4 @@
-"""Processes of tests as context managers: started on the way in, gone on the way out."""
+"""A base class that makes test processes into context managers."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from typing import Self
 
 
 class Running(ABC):
-    """What has a `start` and a `close`; it is closed too if its start fails."""
+    """A context manager that calls `start` on entry, and `close` on exit or if `start` fails."""
 
     @abstractmethod
     def start(self) -> Self:
-        """Start it and wait until it works."""
+        """Start the processes and wait until they are ready."""
 
     @abstractmethod
     def close(self) -> None:
-        """End whatever runs of it."""
+        """Stop all remaining processes."""
 
     def __enter__(self) -> Self:
-        """Start it."""
+        """Call `start`, and clean up if it fails."""
         try:
             return self.start()
         except BaseException:
@@ -32,5 +32,5 @@ class Running(ABC):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close it."""
+        """Call `close`."""
         self.close()

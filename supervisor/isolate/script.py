@@ -1,18 +1,18 @@
-"""What is said to an isolated actor, line by line, and what is printed: JSON objects both.
+"""The script language of `troupectl isolate`. Input and output are one JSON object per line.
 
-    {"Propose": {...}}                     send a message; from whom is clear, or "from" tells
+    {"Propose": {...}}                     send a message; add "from" if the sender is ambiguous
     {"Propose": {...}, "from": "gateway-0"}
-    {"expect": {"Apply": {"first_index": 2}}, "seconds": 2}    wait for it; fields may be left out
+    {"expect": {"Apply": {"first_index": 2}}, "seconds": 2}    wait for a message with these fields
     {"expect": "Apply", "to": "applier"}
-    {"expect": "exit"}                     wait until it ends by itself
-    {"have": {"gateway-0": 9}}             what a neighbour's Hello says it holds
-    {"info": {"raft-node": [1, 2]}}        what a neighbour's Welcome says
-    {"metrics": {"raft-node": {"TERM": 3}}}    words of neighbours on the board
-    {"fault": "slow", "ms": 20, "for": 5}  as troupectl fault; "to" is the other end of an edge
+    {"expect": "exit"}                     wait until the actor exits by itself
+    {"have": {"gateway-0": 9}}             set `have` in a stub actor's Hello
+    {"info": {"raft-node": [1, 2]}}        set `info` in a stub actor's Welcome
+    {"metrics": {"raft-node": {"TERM": 3}}}    set a stub actor's shared-memory slots
+    {"fault": "slow", "ms": 20, "for": 5}  as troupectl fault; "to" names the receiver of messages
     {"state": true}  {"log": true}  {"wait": 0.5}  {"kill": true}  {"start": true}
 
-Empty lines and lines that begin with # are passed over. The actor starts with the first line that
-is no `have`, `info` or `metrics`. What it sends is printed as {"to": ..., "Apply": {...}}.
+Empty lines and lines that begin with # are skipped. The actor starts at the first line that is
+not `have`, `info` or `metrics`. Its messages are printed as {"to": ..., "Apply": {...}}.
 """
 
 from __future__ import annotations
@@ -60,17 +60,17 @@ BEFORE_START: Final = ("have", "info", "metrics")
 
 
 class ScriptError(ValueError):
-    """A line that says nothing one can do."""
+    """A script line is invalid."""
 
 
 class Script:
-    """Carries out lines on an actor. `show` is called with every object that is to be printed."""
+    """Executes script lines against an actor. `show` is called with each object to print."""
 
     def __init__(self, actor: IsolatedActor, show: Callable[[dict[str, Any]], None]) -> None:
         self._actor = actor
         self._show = show
         self._began = time.monotonic()
-        self._told_exit = 0
+        self._reported_incarnation = 0
         self.replayed = 0
         self.passed_over = 0
         self._verbs: dict[str, Callable[[dict[str, Any]], None]] = {
@@ -87,7 +87,7 @@ class Script:
         }
 
     def line(self, text: str) -> None:
-        """Carry out one line. Raises ScriptError, ExpectationError or IsolatedActorError."""
+        """Execute one line. Raises ScriptError, ExpectationError or IsolatedActorError."""
         text = text.strip()
         if not text or text.startswith("#"):
             return
@@ -96,7 +96,7 @@ class Script:
         except ValueError as error:
             raise ScriptError(f"not JSON: {error}") from None
         if not isinstance(line, dict):
-            raise ScriptError("a line is an object")
+            raise ScriptError("each line must be a JSON object")
         verb = next((name for name in self._verbs if name in line), None)
         if verb not in BEFORE_START and self._actor.process is None:
             self._start()
@@ -110,9 +110,9 @@ class Script:
         self.listen(0.0)
 
     def tapped(self, text: str) -> None:
-        """Send what a line of `troupectl tap --values --json` shows the actor was sent.
+        """Replay one line of `troupectl tap --values --json` output to the actor.
 
-        Lines of what it sent itself, and messages without their values, are passed over.
+        Outgoing messages, and messages that were recorded without their values, are skipped.
         """
         try:
             line = json.loads(text) if text.strip() else {}
@@ -134,7 +134,7 @@ class Script:
         self.listen(0.0)
 
     def listen(self, seconds: float, descriptor: int = -1) -> None:
-        """Show what the actor says within `seconds`, or until `descriptor` can be read."""
+        """Print the actor's messages for up to `seconds`, or until `descriptor` is readable."""
         actor = self._actor
         until = time.monotonic() + seconds
         while True:
@@ -142,20 +142,20 @@ class Script:
             actor.hear(max(0.0, left), () if descriptor < 0 else (descriptor,))
             heard, actor.heard = actor.heard, []
             for one in heard:
-                self._tell(one)
+                self._show_message(one)
             if not heard or descriptor >= 0 or left <= 0:
                 break
         if actor.process is not None and not actor.alive:
-            self._tell_exit()
+            self._show_exit()
 
-    def _tell(self, one: Heard) -> None:
+    def _show_message(self, one: Heard) -> None:
         at = round(one.at - self._began, 6)
         self._show({"at": at, "to": one.to, **to_json(one.message)})
 
-    def _tell_exit(self) -> None:
+    def _show_exit(self) -> None:
         incarnation = self._actor.incarnation
-        if self._told_exit < incarnation:
-            self._told_exit = incarnation
+        if self._reported_incarnation < incarnation:
+            self._reported_incarnation = incarnation
             exited = {"exited": self._actor.exit_words(), "incarnation": incarnation}
             trace = self._actor.trace()
             self._show(exited | ({"trace": trace.splitlines()} if trace else {}))
@@ -179,7 +179,7 @@ class Script:
         wanted, seconds = line["expect"], float(line.get("seconds", EXPECT_SECONDS))
         if wanted == "exit":
             self._actor.wait_exit(seconds)
-            self._tell_exit()
+            self._show_exit()
             return
         name, fields = (wanted, {}) if isinstance(wanted, str) else next(iter(wanted.items()))
         cls = CLASSES.get(name)
@@ -195,18 +195,18 @@ class Script:
 
     def _info(self, line: dict[str, Any]) -> None:
         for name, info in line["info"].items():
-            self._actor.neighbours.says(name, info=[int(word) for word in info])
+            self._actor.neighbours.says(name, info=[int(value) for value in info])
 
     def _metrics(self, line: dict[str, Any]) -> None:
-        for name, words in line["metrics"].items():
+        for name, values in line["metrics"].items():
             table = METRICS.get(kind(name), {})
-            for word, value in words.items():
-                if (kind(name), word) in RETIRED:
+            for slot, value in values.items():
+                if (kind(name), slot) in RETIRED:
                     continue
-                if word not in table:
+                if slot not in table:
                     known = ", ".join(table) or "none"
-                    raise ScriptError(f"{name} has no metric {word!r}; there are {known}")
-                self._actor.set_metric(name, table[word], int(value))
+                    raise ScriptError(f"{name} has no metric {slot!r}; there are {known}")
+                self._actor.set_metric(name, table[slot], int(value))
 
     def _fault(self, line: dict[str, Any]) -> None:
         arguments = {name: value for name, value in line.items() if name != "fault"}

@@ -1,4 +1,4 @@
-"""The file of a crash report: what the board and the recorders say of a child that has ended."""
+"""Builds a crash report from shared memory and the flight recorders, and writes it to disk."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 from trouped.observe.crash import SUFFIX, crash_directory, names
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.recorder import recorder
-from trouped.supervisor.logs.crash_report import REPORTS_MAX, Ended, in_words
+from trouped.supervisor.logs.crash_record import REPORTS_MAX, Ended, in_words
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.transport.shm.table import Cell, SharedTable
 
@@ -19,31 +19,31 @@ from trouped.transport.shm.table import Cell, SharedTable
 def write(
     run_dir: Path, data_dir: Path, name: str, ended: Ended, shm: SharedTable, now: float
 ) -> None:
-    """Write a report, if that can be done, and delete the surplus."""
+    """Write a crash report on a best-effort basis, and delete old reports beyond the limit."""
     try:
-        found = collected(MemberView(run_dir, shm), ended, now)
+        found = build_report(MemberView(run_dir, shm), ended, now)
     except ObserveError:
         return  # the run directory is being removed
     found["traceback"] = take_trace(run_dir, ended.spec.name, ended.incarnation)
     try:
-        _keep(crash_directory(data_dir), name, found)
+        _store(crash_directory(data_dir), name, found)
     except OSError:
-        return  # a full or broken disk has worse consequences than a report that is missing
+        return  # if the disk is full or broken, a missing report is the least of the problems
 
 
-def _keep(folder: Path, name: str, found: dict[str, Any]) -> None:
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    partial = folder / f".{name}.new"
+def _store(directory: Path, name: str, found: dict[str, Any]) -> None:
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    partial = directory / f".{name}.new"
     descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     with os.fdopen(descriptor, "w") as file:
         json.dump(found, file)
-    partial.rename(folder / (name + SUFFIX))
-    for old in surplus(names(folder)):
-        (folder / (old + SUFFIX)).unlink()
+    partial.rename(directory / (name + SUFFIX))
+    for old in surplus(names(directory)):
+        (directory / (old + SUFFIX)).unlink()
 
 
 def surplus(reports: list[str]) -> list[str]:
-    """Return which of the reports, given oldest first, to delete.
+    """Return the reports to delete to stay within REPORTS_MAX. `reports` is sorted oldest first.
 
     The actor with the most reports loses its oldest, so a crash loop does not displace the only
     report of another actor.
@@ -55,8 +55,8 @@ def surplus(reports: list[str]) -> list[str]:
     return [max(by_actor.values(), key=len).pop(0) for _ in reports[REPORTS_MAX:]]
 
 
-def collected(view: MemberView, ended: Ended, now: float) -> dict[str, Any]:
-    """Return the report of a child whose block on the board has not been reset yet."""
+def build_report(view: MemberView, ended: Ended, now: float) -> dict[str, Any]:
+    """Build the report of an exited child. `view` must predate the reset of its shared memory."""
     name, shm = ended.spec.name, view.shm
     sample = view.sample(name)
     return {

@@ -1,12 +1,11 @@
-"""--enable-log-rotation: the one file among the outputs of the log, as etcd's lumberjack keeps it.
+"""Log file rotation (--enable-log-rotation), compatible with etcd's lumberjack library.
 
-Rules:
-1. Root alone writes the log and has it open. So a full file gets another name between two lines,
-   and none is lost or cut.
-2. Old files are removed, and packed by a thread, after each change of files; old ones also at a
-   start. What was not packed to the end is packed anew.
-3. A file that can't be replaced goes on growing: a log is worth more than its size. It is tried
-   again a megabyte later.
+1. Only the supervisor has the log file open. It renames a full file between two lines, so no line
+   is lost or split.
+2. After each rotation, expired backups are deleted and a thread compresses the others. Expired
+   backups are also deleted at startup. An interrupted compression is redone from the start.
+3. If the file cannot be rotated, it keeps growing, because the log matters more than the size
+   limit. Rotation is retried after another megabyte.
 """
 
 from __future__ import annotations
@@ -23,18 +22,18 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.records import frozen
-from trouped.supervisor.logs.sink import Outlet, opened
+from trouped.supervisor.logs.outlet import Outlet, open_for_append
 
 MEGABYTE: Final = 1024 * 1024
 DEFAULT_MEGABYTES: Final = 100
-PACKED: Final = ".gz"
+GZIP_SUFFIX: Final = ".gz"
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}")
 _FORMAT: Final = "%Y-%m-%dT%H-%M-%S.%f"
 
 
 @frozen
 class Rotation:
-    """When to begin a new file and what to keep; 0 backups or days: no limit."""
+    """Rotation settings. A `backups_max` or `days_max` of 0 means no limit."""
 
     bytes_max: int
     backups_max: int
@@ -44,7 +43,7 @@ class Rotation:
 
     @classmethod
     def of(cls, text: str) -> Rotation:
-        """Read what --log-rotation-config-json says, which was found to be good."""
+        """Parse an already validated --log-rotation-config-json value."""
         given = {name.lower(): value for name, value in (json.loads(text) or {}).items()}
         megabytes = given.get("maxsize") or 0
         return cls(
@@ -57,39 +56,40 @@ class Rotation:
 
 
 class RotatingOutlet(Outlet):
-    """A file that is replaced when it is full."""
+    """A log file that is rotated when it reaches its size limit."""
 
     def __init__(self, path: str, descriptor: int, rotation: Rotation) -> None:
         super().__init__(descriptor)
         self._path = Path(path).absolute()
         self._rotation = rotation
-        self._packing: threading.Thread | None = None
+        self._compressor: threading.Thread | None = None
         self._size = os.fstat(self._descriptor).st_size
-        self._full = rotation.bytes_max
+        self._rotate_at_bytes = rotation.bytes_max
         with suppress(OSError):
             self._remove_old()
 
     def put(self, line: bytes) -> bool:
-        """Write a line, into a new file if the old one has no room for it."""
-        if self._size + len(line) > self._full:
+        """Write a line, rotating the file first if the line would exceed the size limit."""
+        if self._size + len(line) > self._rotate_at_bytes:
             self.flush()
             if not self._waiting:
-                with suppress(OSError, RuntimeError):  # rule 3; RuntimeError: no thread can be had
+                # see rule 3; RuntimeError means that no thread could be started
+                with suppress(OSError, RuntimeError):
                     self._rotate()
         self._size += len(line)
         return super().put(line)
 
     def _rotate(self) -> None:
-        """Give the file its other name, and begin a new one with its rights and owner."""
+        """Rename the file to a backup name, and open a new one with the same mode and owner."""
         old = os.fstat(self._descriptor)
-        self._full = self._size + MEGABYTE
+        self._rotate_at_bytes = self._size + MEGABYTE
         backup = self._backup_name()
         try:
             self._path.rename(backup)
-        except OSError:  # no right, or somebody has taken it away: rule 3
+        except OSError:  # no permission, or the file was removed: see rule 3
             return
         try:
-            descriptor = opened(str(self._path))
+            descriptor = open_for_append(str(self._path))
         except OSError:
             backup.rename(self._path)
             return
@@ -97,27 +97,31 @@ class RotatingOutlet(Outlet):
             os.fchmod(descriptor, old.st_mode & 0o777)
             os.fchown(descriptor, old.st_uid, old.st_gid)
         self.replace(descriptor)
-        self._size, self._full = 0, self._rotation.bytes_max
+        self._size, self._rotate_at_bytes = 0, self._rotation.bytes_max
         self._remove_old()
-        if self._rotation.compress and (self._packing is None or not self._packing.is_alive()):
-            self._packing = threading.Thread(target=self._pack_all, name="log", daemon=True)
-            self._packing.start()
+        if self._rotation.compress and (
+            self._compressor is None or not self._compressor.is_alive()
+        ):
+            self._compressor = threading.Thread(
+                target=self._compress_backups, name="log", daemon=True
+            )
+            self._compressor.start()
 
     def _backup_name(self) -> Path:
-        """Return a name nobody has; two files may be full in the same millisecond."""
+        """Return an unused backup name. Two rotations may happen in the same millisecond."""
         while True:
             now = datetime.now(None if self._rotation.local_time else UTC)
             path = self._path
             name = path.with_name(f"{path.stem}-{now.strftime(_FORMAT)[:-3]}{path.suffix}")
-            if not (name.exists() or name.with_name(name.name + PACKED).exists()):
+            if not (name.exists() or name.with_name(name.name + GZIP_SUFFIX).exists()):
                 return name
             time.sleep(0.001)
 
     def _backups(self) -> Iterator[tuple[str, Path]]:
-        """Return the old files with their times."""
+        """Yield (timestamp, path) for each backup file."""
         start, end = f"{self._path.stem}-", self._path.suffix
         for path in self._path.parent.iterdir():
-            plain = path.name.removesuffix(PACKED)
+            plain = path.name.removesuffix(GZIP_SUFFIX)
             moment = plain.removeprefix(start).removesuffix(end)
             if plain == f"{start}{moment}{end}" and _TIME.fullmatch(moment):
                 yield moment, path
@@ -138,28 +142,28 @@ class RotatingOutlet(Outlet):
                 with suppress(OSError):
                     path.unlink()
 
-    def _pack_all(self) -> None:
-        """Pack what is not packed yet (in a thread of its own)."""
+    def _compress_backups(self) -> None:
+        """Compress every backup that is not yet compressed. Runs in its own thread."""
         for _, path in sorted(self._backups()):
-            if not path.name.endswith(PACKED):
-                with suppress(OSError):  # it was removed, or there is no room: it stays as it is
-                    pack(path)
+            if not path.name.endswith(GZIP_SUFFIX):
+                with suppress(OSError):  # the file was deleted or the disk is full: skip it
+                    compress_file(path)
 
 
-def pack(path: Path) -> None:
-    """Replace a file by a packed one, with its rights and owner."""
+def compress_file(path: Path) -> None:
+    """Replace a file with a gzipped copy that has the same mode and owner."""
     import gzip
     import shutil
 
-    target = path.with_name(path.name + PACKED)
+    target = path.with_name(path.name + GZIP_SUFFIX)
     status = path.stat()
     try:
         with path.open("rb") as source, target.open("wb") as sink:
             os.fchmod(sink.fileno(), status.st_mode & 0o777)
             with suppress(PermissionError):
                 os.fchown(sink.fileno(), status.st_uid, status.st_gid)
-            with gzip.GzipFile(fileobj=sink, filename="", mode="wb") as packed:
-                shutil.copyfileobj(source, packed, MEGABYTE)
+            with gzip.GzipFile(fileobj=sink, filename="", mode="wb") as compressed:
+                shutil.copyfileobj(source, compressed, MEGABYTE)
     except OSError:
         target.unlink(missing_ok=True)
         raise

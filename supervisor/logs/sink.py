@@ -1,9 +1,9 @@
-"""Root's side of the log: what children write into the pipe, and root's own lines, go out here.
+"""The member's log output: merges the children's log pipe with the supervisor's own lines.
 
-Root alone writes stderr. Lines that are not JSON (an interpreter's last words) are wrapped. A
-reader of stderr that does not read must not stop root: what does not fit is dropped and counted,
-and the next line that gets through says how many there were. Credentials in URLs are hidden
-here, for every line, and no control character is written unescaped in either format.
+Only the supervisor writes to stderr. Lines that are not JSON, such as a fatal interpreter error,
+are wrapped in a log entry. A slow reader must not block the supervisor, so lines that do not fit in
+the buffer are dropped, and the next line that is written reports how many. Credentials in URLs are
+redacted here for every line, and control characters are escaped in both formats.
 """
 
 from __future__ import annotations
@@ -11,16 +11,15 @@ from __future__ import annotations
 import json
 import os
 import re
-import select
 import stat
 import sys
 import time
-from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
 from trouped.base.redaction import map_strings, printable, printable_lines, redact_urls
 from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.logs.outlet import Outlet, open_for_append
 from trouped.transport.local.log import LINE_BYTES_MAX, timestamp
 
 LEVELS: Final = {
@@ -34,73 +33,16 @@ LEVELS: Final = {
     "panic": 5,
     "fatal": 6,
 }
-BUFFER_BYTES_MAX: Final = 1 << 20
-CHUNK_BYTES: Final = 4096
-"""A pipe that polls as writable takes this much (PIPE_BUF) without waiting."""
-
 DISCARD: Final = os.devnull
-"""Among the outputs it silences all others, as in etcd."""
+"""If this is one of the outputs, all other outputs are disabled, as in etcd."""
 
 _STDERR: Final = ("default", "stderr", "systemd/journal")
 
 
-class Outlet:
-    """One descriptor lines go to, with what it has not taken yet. Never waits."""
-
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
-        self._poller = select.poll()
-        self._poller.register(descriptor, select.POLLOUT)
-        self._waiting: deque[bytes] = deque()
-        self._waiting_bytes = 0
-        self.dropped = 0
-
-    def put(self, line: bytes) -> bool:
-        """Write a line, or keep it for later; False if there was no room for it."""
-        if self._waiting_bytes + len(line) > BUFFER_BYTES_MAX:
-            self.flush()
-        if self._waiting_bytes + len(line) > BUFFER_BYTES_MAX:
-            self.dropped += 1
-            return False
-        self._waiting.append(line)
-        self._waiting_bytes += len(line)
-        self.flush()
-        return True
-
-    def flush(self) -> None:
-        """Write what is waiting, as far as it is taken."""
-        while self._waiting:
-            line = self._waiting.popleft()
-            written = self._write(line[:CHUNK_BYTES])
-            self._waiting_bytes -= written
-            if written < len(line):
-                self._waiting.appendleft(line[written:])
-                if not written:
-                    return
-
-    def replace(self, descriptor: int) -> None:
-        """Go on with another descriptor, and close the old one."""
-        self._poller.unregister(self._descriptor)
-        os.close(self._descriptor)
-        self._descriptor = descriptor
-        self._poller.register(descriptor, select.POLLOUT)
-
-    def _write(self, chunk: bytes) -> int:
-        if not self._poller.poll(0):
-            return 0
-        try:
-            return os.write(self._descriptor, chunk)
-        except BlockingIOError:
-            return 0
-        except OSError:  # nobody reads any more, or the disk is full: no reason to stop a member
-            self.dropped += 1
-            return len(chunk)
-
-
 class LogSink:
-    """Filters by level, formats, writes. `outputs` as etcd's --log-outputs.
+    """Filters log entries by level, formats them, and writes them to each of --log-outputs.
 
-    `rotation` is what --log-rotation-config-json says, if logs are to be rotated.
+    `rotation` is the value of --log-rotation-config-json, or "" if rotation is disabled.
     """
 
     def __init__(
@@ -113,20 +55,20 @@ class LogSink:
             names = {DISCARD: None}
         self._outlets = [_outlet(name, rotation) for name in names]
         self._partial = b""
-        self._told_dropped = 0
+        self._reported_dropped = 0
 
     @property
     def dropped(self) -> int:
-        """Lines that some output did not get."""
+        """The number of dropped lines, summed over all outputs."""
         return sum(outlet.dropped for outlet in self._outlets)
 
     def log(self, level: str, msg: str, **fields: Any) -> None:
-        """Write one line of root's own."""
+        """Log an entry from the supervisor itself."""
         line = {"level": level, "ts": timestamp(time.time()), "caller": "root", "msg": msg}
         self._emit(line | fields)
 
     def feed(self, data: bytes) -> None:
-        """Take bytes from the pipe of the children."""
+        """Log the complete lines in `data`, which was read from the children's log pipe."""
         *lines, self._partial = (self._partial + data).split(b"\n")
         if len(self._partial) > LINE_BYTES_MAX:
             lines, self._partial = [*lines, self._partial], b""
@@ -135,7 +77,7 @@ class LogSink:
                 self._emit(_parsed(text))
 
     def flush(self) -> None:
-        """Try to write what did not fit before."""
+        """Try to write buffered lines."""
         for outlet in self._outlets:
             outlet.flush()
 
@@ -143,12 +85,12 @@ class LogSink:
         if LEVELS.get(str(line.get("level")), LEVELS["error"]) < self._level:
             return
         dropped = self.dropped
-        if dropped > self._told_dropped:
-            line = line | {"lines_not_written": dropped - self._told_dropped}
+        if dropped > self._reported_dropped:
+            line = line | {"lines_not_written": dropped - self._reported_dropped}
         data = self._formatted(line).encode()
         taken = [outlet.put(data) for outlet in self._outlets]
         if all(taken):
-            self._told_dropped = dropped
+            self._reported_dropped = dropped
 
     def _formatted(self, line: dict[str, Any]) -> str:
         text = self._encoded(line)
@@ -169,7 +111,7 @@ class LogSink:
 
 
 def _outlet(output: str, rotation: str) -> Outlet:
-    """Open what --log-outputs names. Raises StartError."""
+    """Open one destination from --log-outputs. Raises StartError."""
     if output in ("stderr", "stdout"):
         return Outlet(_reopened(2 if output == "stderr" else 1))
     scheme, colon, rest = output.partition(":")
@@ -179,32 +121,27 @@ def _outlet(output: str, rotation: str) -> Outlet:
             raise StartError(f'open sink "{output}": no sink found for scheme "{scheme.lower()}"')
         path = rest.removeprefix("//").removeprefix("localhost")
     try:
-        if rotation:  # as lumberjack
+        if rotation:  # lumberjack creates the directory too
             os.makedirs(os.path.dirname(path) or os.curdir, 0o755, exist_ok=True)
-        descriptor = opened(path, 0o600 if rotation else 0o666)
+        descriptor = open_for_append(path, 0o600 if rotation else 0o666)
     except OSError as error:
         reason = os.strerror(error.errno or 0).lower()
         raise StartError(f'open sink "{output}": open {path}: {reason}') from None
-    if rotation and stat.S_ISREG(os.fstat(descriptor).st_mode):  # /dev/null keeps its name
+    if rotation and stat.S_ISREG(os.fstat(descriptor).st_mode):  # never rotate a device
         from trouped.supervisor.logs.rotation import RotatingOutlet, Rotation
 
         return RotatingOutlet(path, descriptor, Rotation.of(rotation))
     return Outlet(descriptor)
 
 
-def opened(path: str, mode: int = 0o600) -> int:
-    """Open a file to add lines to it; `mode` is a new one's, less the umask. Raises OSError."""
-    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, mode)
-
-
 def _reopened(descriptor: int) -> int:
-    """Return a non-blocking descriptor of our own: the flag must not reach whoever shares ours."""
+    """Reopen stdout or stderr as non-blocking, without affecting other processes that share it."""
     try:
         flags = os.O_WRONLY | os.O_NONBLOCK | os.O_APPEND | os.O_CLOEXEC
         return os.open(f"/proc/self/fd/{descriptor}", flags)
-    except FileNotFoundError:  # started with it closed
+    except FileNotFoundError:  # the process was started with this descriptor closed
         return os.open(DISCARD, os.O_WRONLY | os.O_CLOEXEC)
-    except OSError:  # a socket can't be opened again, somebody else's pipe neither
+    except OSError:  # a socket, or another user's pipe, cannot be reopened
         return os.dup(descriptor)
 
 
@@ -216,10 +153,10 @@ def _parsed(text: bytes) -> dict[str, Any]:
     except ValueError:
         pass
     now = timestamp(time.time())
-    words = text.decode("utf-8", "replace")
-    return {"level": "error", "ts": now, "caller": "stderr", "msg": words}
+    message = text.decode("utf-8", "replace")
+    return {"level": "error", "ts": now, "caller": "stderr", "msg": message}
 
 
 def fatal(text: str) -> None:
-    """Print a last line before there is a log."""
+    """Print a fatal error to stderr, for use before logging is set up."""
     print(printable_lines(text.rstrip("\n")), file=sys.stderr)  # noqa: T201 - there is no log yet

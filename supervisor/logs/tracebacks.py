@@ -1,11 +1,12 @@
-"""A child's last words: where its code stood when it failed, or when root found it stuck.
+"""Captures a child's traceback when it fails or when the supervisor finds it stuck.
 
-A child opens `<run-dir>/<name>.<incarnation>.trace` before its `main`. An exception is written
-there; a fault of the interpreter, or SIGUSR1 from a root that is about to kill, makes
-`faulthandler` dump the stacks of all threads, which works in the middle of C code too.
+Each child opens `<run-dir>/<name>.<incarnation>.trace` before it runs `main`, and writes any
+uncaught exception there. On an interpreter fault, or on the SIGUSR1 that the supervisor sends
+before killing a stuck child, `faulthandler` dumps the stacks of all threads. That works even inside
+C code.
 
-Root puts it into the crash report. So it holds no values: of an exception's text whatever stands
-in quotes is left out, and stacks show code.
+The supervisor copies the file into the crash report, so it must contain no user data: quoted
+strings are removed from exception messages, and stacks show only code.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ _QUOTED: Final = r"b?('(?:[^'\\]|\\.)*'|\"(?:[^\"\\]|\\.)*\")"
 
 
 def trace_path(run_dir: Path, name: str, incarnation: int) -> Path:
-    """Return the file of one incarnation."""
+    """Return the path of the trace file of one incarnation of a child."""
     return run_dir / f"{name}.{incarnation}.trace"
 
 
 class TraceFile:
-    """The child's side. A run directory that can't be written costs the trace, not the child."""
+    """A child's open trace file. If it cannot be created, the child runs without one."""
 
     def __init__(self, run_dir: Path, name: str, incarnation: int) -> None:
         self._descriptor = -1
@@ -47,14 +48,14 @@ class TraceFile:
         faulthandler.enable(self._descriptor)
 
     def write(self, error: BaseException) -> None:
-        """Write down what ended this child."""
+        """Record the exception that terminates this child."""
         if self._descriptor >= 0:
             with suppress(OSError):
                 os.write(self._descriptor, redacted(error).encode()[-TRACE_BYTES_MAX:])
 
 
 def redacted(error: BaseException) -> str:
-    """Return a traceback without values: frames, then the class and its text without quotes."""
+    """Format an exception chain without user data: quoted strings in messages become <...>."""
     found: list[str] = []
     links: list[BaseException] = [error]
     while (cause := links[-1].__cause__ or links[-1].__context__) is not None:
@@ -69,7 +70,7 @@ def redacted(error: BaseException) -> str:
 
 
 def take_trace(run_dir: Path, name: str, incarnation: int) -> str:
-    """Return what a child that has ended left behind, and remove the file; root's side."""
+    """Read and delete the trace file of a child that has exited. Called by the supervisor."""
     path = trace_path(run_dir, name, incarnation)
     try:
         text = path.read_bytes()[-TRACE_BYTES_MAX:].decode("utf-8", "replace")

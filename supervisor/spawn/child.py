@@ -1,7 +1,8 @@
-"""From a fork to an actor: what a fresh child does before its `main`, and what ends it.
+"""Sets up a newly forked child process, runs its actor's `main`, and reports a crash.
 
-Rules: the child waits until root is its parent, ties its life to root's, and checks
-again; it ignores the terminal's signals, since only root decides; it closes what is not its own.
+The child waits until the supervisor has adopted it, asks the kernel to kill it when the supervisor
+exits, and then checks that the supervisor is still its parent. It ignores SIGINT and SIGTERM,
+because the supervisor alone decides when it stops. It closes the descriptors that it does not need.
 """
 
 from __future__ import annotations
@@ -41,18 +42,18 @@ _libc: Final = ctypes.CDLL(None, use_errno=True)
 
 
 def become_subreaper() -> None:
-    """Become the parent of every descendant whose parent ends."""
+    """Make this process adopt every descendant whose parent exits."""
     if _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
 
 
 def raise_descriptor_limit() -> None:
-    """Take all descriptors this process and its children may have, as Go's runtime does.
+    """Raise the soft limit on file descriptors to the hard limit, as Go's runtime does.
 
-    Raises StartError, with etcd's words, where that is too few.
+    Raises StartError with etcd's text if the limit is still too low.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError):  # fs.nr_open is lower than `hard` now: what there is has to do
+    with suppress(ValueError):  # fs.nr_open is below `hard`: keep the current limit
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         soft = hard
     if soft != resource.RLIM_INFINITY and soft <= RESERVED_DESCRIPTORS:
@@ -63,20 +64,20 @@ def raise_descriptor_limit() -> None:
 
 
 def die_with(parent: int, between: int = 0) -> None:
-    """Have the kernel kill this process when `parent` ends; leave at once if it already has.
+    """Have the kernel kill this process when `parent` exits. Exit now if it already has.
 
-    `between` is the process that made this one for `parent` and is ending: until it has gone, this
-    one is not adopted, however long that takes where processors are busy.
+    `between` is the intermediate process of a double fork. `parent` adopts this process only once
+    `between` has exited, so wait for that without a timeout: it can take long on a busy machine.
     """
     while between and os.getppid() == between:
         time.sleep(0.0002)
     _libc.prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
-    if os.getppid() != parent:  # whoever died first adopts nobody
+    if os.getppid() != parent:  # the parent exited before prctl took effect
         os._exit(ORPHAN_EXIT_CODE)
 
 
 def context_of(order: Mapping[str, Any]) -> ActorContext:
-    """Return the context from a start order, as root sent it."""
+    """Build an actor's context from the supervisor's start request."""
     return ActorContext(
         name=order["name"],
         module=order["module"],
@@ -93,7 +94,7 @@ def context_of(order: Mapping[str, Any]) -> ActorContext:
 
 
 def run_child(order: Mapping[str, Any], between: int = 0) -> None:
-    """Be the child of an order: never returns. See die_with."""
+    """Run the actor described by a start request. Never returns. For `between`, see `die_with`."""
     context = context_of(order)
     die_with(context.root_pid, between)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
@@ -108,7 +109,7 @@ def run_child(order: Mapping[str, Any], between: int = 0) -> None:
     setproctitle.setproctitle(title)
     setproctitle.setthreadtitle(context.name[:15])
     if order["oom_score_adj"]:
-        _yield_memory(order["oom_score_adj"])
+        _set_oom_score(order["oom_score_adj"])
     if order["nice"]:
         os.nice(order["nice"])
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
@@ -120,9 +121,9 @@ def run_child(order: Mapping[str, Any], between: int = 0) -> None:
         if order.get("crash"):
             raise InjectedFaultError("told to crash at every start")
         importlib.import_module(context.module).main(context)
-    except SystemExit as leaving:
-        code = leaving.code if isinstance(leaving.code, int) else CRASH_EXIT_CODE
-    except BaseException as error:  # noqa: BLE001 - the last frame: told to root, then the end
+    except SystemExit as exit_request:
+        code = exit_request.code if isinstance(exit_request.code, int) else CRASH_EXIT_CODE
+    except BaseException as error:  # noqa: BLE001  # top frame: report the crash, then exit
         code = CRASH_EXIT_CODE
         trace.write(error)
         Logger(context.log_fd, context.name).error(
@@ -133,8 +134,8 @@ def run_child(order: Mapping[str, Any], between: int = 0) -> None:
     os._exit(code)
 
 
-def _yield_memory(score: int) -> None:
-    """Offer this process to the out-of-memory killer first; raising needs no privilege."""
+def _set_oom_score(score: int) -> None:
+    """Make the OOM killer prefer this process. Raising the score needs no privilege."""
     try:
         descriptor = os.open("/proc/self/oom_score_adj", os.O_WRONLY | os.O_CLOEXEC)
         try:
@@ -142,4 +143,4 @@ def _yield_memory(score: int) -> None:
         finally:
             os.close(descriptor)
     except OSError:
-        return  # a read-only /proc: the kernel's own choice then
+        return  # /proc is read-only: keep the default score

@@ -1,18 +1,18 @@
-"""What a process that may be PID 1 sees to before anything else: import this first.
+"""Early process setup for a program that may run as PID 1. Import this module first.
 
-The kernel drops signals that PID 1 has no handler for, and a `docker stop` may come while modules
-are still being imported. What Go's runtime ignores must end nobody: log rotation sends SIGUSR1, for
-one. Whoever starts us may have blocked signals that root waits for.
-
-A descriptor below 3 that is closed would become a lock or a listening socket, which what a child
-makes of its output would then replace. To a file that a shell's `>` has opened everybody appends:
-the log opens it anew, and whoever shares the old descriptor would write over its lines.
-
-etcd ignores OpenSSL's variables. They are removed before OpenSSL reads them, also for a member that
-was not started by `bin/trouped`. The system's openssl.cnf is the machine's policy and applies.
-
-While modules are loaded there is no garbage to look for: whoever goes on for long turns that on
-again.
+- Signals. The kernel drops signals for which PID 1 has no handler, and `docker stop` may arrive
+  while modules are still being imported. Signals that Go's runtime ignores must not kill any
+  process; log rotation tools send SIGUSR1, for example. The parent may also have blocked signals
+  that the supervisor waits for.
+- Standard descriptors. If one of 0 to 2 is closed, a lock or listening socket would get that
+  number, and a child would replace it when redirecting its output.
+- Redirected output. A file opened by a shell's `>` is switched to append mode. The log sink reopens
+  the file, and processes that share the old descriptor would otherwise overwrite its lines.
+- OpenSSL. etcd ignores OpenSSL's variables, so they are removed before OpenSSL reads them, even if
+  the member was not started by `bin/trouped`. The system's openssl.cnf is the machine's policy and
+  still applies.
+- Garbage collection. It is disabled because imports produce no garbage. Long-running programs must
+  enable it again.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ IGNORED = (
     signal.SIGPWR,
     *range(signal.SIGRTMIN + 1, signal.SIGRTMAX + 1),
 )
-"""By Go's runtime, and so by etcd, besides those that do nothing anyway. Children inherit that."""
+"""Signals that are fatal by default but that Go, and so etcd, ignores. Children inherit this."""
 OPENSSL_VARIABLES = ("OPENSSL_CONF", "OPENSSL_CONF_INCLUDE", "OPENSSL_MODULES", "OPENSSL_ENGINES")
 
 
 def prepare() -> None:
-    """End at SIGTERM or Ctrl-C, until somebody knows better; have descriptors 0 to 2 open."""
+    """Ensure that descriptors 0 to 2 are open, and exit on SIGTERM or SIGINT for now."""
     while (descriptor := os.open(os.devnull, os.O_RDWR)) < 3:
         os.set_inheritable(descriptor, True)
     os.close(descriptor)
@@ -51,7 +51,7 @@ def prepare() -> None:
         if stat.S_ISREG(os.fstat(output).st_mode):
             flags = fcntl.fcntl(output, fcntl.F_GETFL)
             fcntl.fcntl(output, fcntl.F_SETFL, flags | os.O_APPEND)
-    with contextlib.suppress(ValueError):  # not the main thread: it is not a program's start
+    with contextlib.suppress(ValueError):  # not the main thread, so not a program's startup
         for number in IGNORED:
             signal.signal(number, signal.SIG_IGN)
         for number in SIGNALS:

@@ -1,11 +1,12 @@
-"""Loads modules with fewer steps than Python takes: a member has five hundred.
+"""An optimisation that shortens startup: a faster importer for a member's 500 or so modules.
 
-Python looks at a folder's time for every module, builds the name of its cached code anew, and opens
-it through layers that can do more. Here folders are listed once, and the cached code is read as it
-is if it is that of the source. Whatever is not a plain source file in a plain folder is left to
-Python: extension modules, namespaces, archives, code that is not cached yet.
+For every module, Python's importer checks the directory's mtime, computes the path of the cached
+bytecode, and opens it through several general-purpose layers. This importer lists each directory
+once and reads the cached bytecode directly if it matches the source. Everything except plain source
+files in plain directories is left to Python: extension modules, namespace packages, archives, and
+code that is not cached yet.
 
-Between `begin` and `end` nobody may add modules to folders that were looked at.
+Between `begin` and `end`, no modules may be added to directories that have already been listed.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from importlib.util import MAGIC_NUMBER
 from types import CodeType
 
 _BY_TIME = MAGIC_NUMBER + bytes(4)
-"""How cached code begins that is valid for a source's time and size; those two follow."""
+"""The header of a timestamp-validated .pyc file. The source's mtime and size follow it."""
 _CACHED = f".{sys.implementation.cache_tag}.pyc"
 _OTHER_KINDS = (".so", ".pyc")
 
@@ -43,42 +44,42 @@ class _Loader(SourceFileLoader):
         if data[:16] != _BY_TIME + stamp.to_bytes(8, "little"):
             return super().get_code(fullname)
         code: CodeType = marshal.loads(memoryview(data)[16:])
-        # As importlib does: it may have been compiled elsewhere.
+        # As importlib does, because the code may have been compiled at another path.
         _imp._fix_co_filename(code, self.path)  # type: ignore[attr-defined]
         return code
 
 
 class _Finder:
     def __init__(self) -> None:
-        self._folders: dict[str, frozenset[str] | None] = {}
+        self._listings: dict[str, frozenset[str] | None] = {}
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: object = None
     ) -> ModuleSpec | None:
-        """Return where a module is; None leaves it to the next finder."""
-        if name in sys.builtin_module_names:  # those come first for Python too
+        """Return the module's spec, or None to defer to the next finder."""
+        if name in sys.builtin_module_names:  # built-in modules take precedence, as usual
             return None
         tail = name.rpartition(".")[2]
-        for folder in sys.path if path is None else path:
-            if folder not in self._folders:
-                self._folders[folder] = _listed(folder)
-            names = self._folders[folder]
+        for directory in sys.path if path is None else path:
+            if directory not in self._listings:
+                self._listings[directory] = _listed(directory)
+            names = self._listings[directory]
             if names is None or f"{tail}." in names:
                 return None
             if tail in names:
-                inner = f"{folder}/{tail}"
+                inner = f"{directory}/{tail}"
                 if not os.path.exists(f"{inner}/__init__.py"):
                     return None
                 return _spec(name, inner, "__init__", [inner])
             if f"{tail}.py" in names:
-                return _spec(name, folder, tail, None)
+                return _spec(name, directory, tail, None)
         return None
 
 
-def _listed(folder: str) -> frozenset[str] | None:
-    """Return the names in a folder, and `name.` for modules that are no source; None: no folder."""
+def _listed(directory: str) -> frozenset[str] | None:
+    """List a directory, adding `name.` for each non-source module. None if it cannot be listed."""
     try:
-        names = os.listdir(folder)
+        names = os.listdir(directory)
     except FileNotFoundError:
         return frozenset()
     except OSError:
@@ -87,22 +88,22 @@ def _listed(folder: str) -> frozenset[str] | None:
     return frozenset(names + others)
 
 
-def _spec(name: str, folder: str, stem: str, inner: list[str] | None) -> ModuleSpec | None:
-    path = f"{folder}/{stem}.py"
+def _spec(name: str, directory: str, stem: str, inner: list[str] | None) -> ModuleSpec | None:
+    path = f"{directory}/{stem}.py"
     loader = _Loader(name, path)
     spec = ModuleSpec(name, loader, origin=path)
     spec.has_location = True
     spec.submodule_search_locations = inner
-    spec.cached = loader.cached = f"{folder}/__pycache__/{stem}{_CACHED}"
+    spec.cached = loader.cached = f"{directory}/__pycache__/{stem}{_CACHED}"
     return spec
 
 
 def begin() -> None:
-    """Load modules quickly from now on."""
+    """Install the fast importer."""
     if PathFinder in sys.meta_path and sys.pycache_prefix is None:
         sys.meta_path.insert(0, _Finder())
 
 
 def end() -> None:
-    """Leave it to Python again."""
+    """Remove the fast importer."""
     sys.meta_path[:] = [finder for finder in sys.meta_path if not isinstance(finder, _Finder)]

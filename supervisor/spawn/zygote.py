@@ -1,8 +1,12 @@
-"""The preloaded process that forks every child, twice, so that root becomes the parent.
+"""The zygote: a process with all actor modules preloaded, from which every child is forked.
 
-Root sends orders as JSON over a SEQPACKET socket; the process between the two forks answers with
-the child's pid and ends. The zygote holds no state: root starts a new one when it dies, and no
-child notices. Single-threaded, garbage frozen: what it has loaded is shared by all children.
+It forks twice, so that the supervisor, a subreaper, becomes the child's parent. The supervisor
+sends start requests as JSON over a SEQPACKET socket. The intermediate process replies with the
+child's pid and exits.
+
+The zygote has no state. If it dies, the supervisor starts a new one and the children are
+unaffected. It is single-threaded and freezes its heap (`gc.freeze`), so all children share the
+memory of the loaded modules.
 """
 
 from __future__ import annotations
@@ -29,12 +33,12 @@ NO_FORK_EXIT_CODE: Final = 73
 
 
 def main() -> None:
-    """Serve root: arguments are the socket's descriptor, root's pid and the member's name."""
+    """Run the zygote. Arguments: socket descriptor, supervisor pid, member name, modules."""
     descriptor, root_pid, member_name, *modules = sys.argv[1:]
     serve(socket.socket(fileno=int(descriptor)), int(root_pid), member_name, modules)
 
 
-def be_fork(
+def serve_in_fork(
     channel: socket.socket,
     root_pid: int,
     member_name: str,
@@ -43,7 +47,7 @@ def be_fork(
     kept: Iterable[int],
     output: int | None,
 ) -> NoReturn:
-    """Serve root as a fork of it, with the descriptors `kept` and no others."""
+    """Run the zygote in a fork of the supervisor, closing all descriptors except `kept`."""
     try:
         discard = os.open(os.devnull, os.O_RDWR)
         for descriptor, source in ((0, discard), (1, output), (2, output)):
@@ -51,12 +55,12 @@ def be_fork(
         kept = {0, 1, 2, channel.fileno(), *kept}
         for descriptor in map(int, os.listdir("/proc/self/fd")):
             if descriptor not in kept:
-                with suppress(OSError):  # the one of the listing
+                with suppress(OSError):  # listdir's own descriptor is already closed
                     os.close(descriptor)
         serve(channel, root_pid, member_name, modules)
-    except SystemExit as leaving:
-        os.write(2, f"{leaving}\n".encode())
-    except BaseException:  # noqa: BLE001 - the last frame: below it is root's own
+    except SystemExit as exit_request:
+        os.write(2, f"{exit_request}\n".encode())
+    except BaseException:  # noqa: BLE001  # must not unwind into the supervisor's code
         traceback.print_exc()
     os._exit(1)
 
@@ -64,7 +68,7 @@ def be_fork(
 def serve(
     channel: socket.socket, root_pid: int, member_name: str, modules: Sequence[str]
 ) -> NoReturn:
-    """Load the modules, then make a child for every order, until root has gone."""
+    """Import the modules, then fork a child for each request until the supervisor exits."""
     die_with(root_pid)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -84,9 +88,10 @@ def serve(
 
 
 def fork_twice(channel: socket.socket, orders: Sequence[dict[str, Any]]) -> None:
-    """Make children whose parent is root, and tell root their pids.
+    """Fork children that the supervisor will adopt, and send it their pids.
 
-    If that can't be done the zygote ends: root gives the orders that are left to the next one.
+    If a fork fails, the zygote exits, and the supervisor resends the remaining requests to the next
+    zygote.
     """
     between = os.fork()
     if between:
@@ -99,10 +104,12 @@ def fork_twice(channel: socket.socket, orders: Sequence[dict[str, Any]]) -> None
 
 
 def _fork_all(channel: socket.socket, orders: Sequence[dict[str, Any]], between: int) -> None:
-    """Make the children. Each begins when root has been told of it, or else there could be two.
+    """Fork the children. Runs in the intermediate process.
 
-    And when this process has ended, for then root is its parent: they see that by the ends of
-    pipes. Between two forks as little as possible is done, for what is written to then is copied.
+    Each child waits on a pipe for two events. A byte means that the supervisor has been sent its
+    pid; a child that started earlier could end up running twice. End-of-file means that this
+    process is exiting, after which the supervisor is the child's parent. As little as possible
+    happens between forks, because every page written then is copied.
     """
     pipes = [os.pipe() for _ in orders]
     pids = []
@@ -112,17 +119,17 @@ def _fork_all(channel: socket.socket, orders: Sequence[dict[str, Any]], between:
         except OSError:
             break
         if not child:
-            _begin(channel, orders[number], between, pipes, number)
+            _run_when_released(channel, orders[number], between, pipes, number)
         pids.append(child)
-    for order, (_, tell), pid in zip(orders, pipes, pids, strict=False):
+    for order, (_, write_end), pid in zip(orders, pipes, pids, strict=False):
         answer = {"name": order["name"], "incarnation": order["incarnation"], "pid": pid}
         channel.send(json.dumps(answer).encode())
-        os.write(tell, b"1")
+        os.write(write_end, b"1")
     if len(pids) < len(orders):
         os._exit(NO_FORK_EXIT_CODE)
 
 
-def _begin(
+def _run_when_released(
     channel: socket.socket,
     order: dict[str, Any],
     between: int,
@@ -131,10 +138,10 @@ def _begin(
 ) -> NoReturn:
     channel.close()
     own = pipes[number][0]
-    for listen, tell in pipes:
-        os.close(tell)
-        if listen != own:
-            os.close(listen)
+    for read_end, write_end in pipes:
+        os.close(write_end)
+        if read_end != own:
+            os.close(read_end)
     if not os.read(own, 1):
         os._exit(0)
     os.read(own, 1)

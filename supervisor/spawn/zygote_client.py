@@ -1,13 +1,14 @@
-"""Root's end of the zygote: starts it, sends it orders, learns pids.
+"""The supervisor's side of the zygote: starts it, sends it start requests, and receives pids.
 
-The first one is a fork of root, which has loaded half of what it needs and has no second thread
-yet. Any other is a program of its own: a copy of one thread of several may wait for locks for ever.
-Threads count until Linux has ended them: the last thing they take is a lock of OpenSSL's.
+The first zygote is a fork of the supervisor, which has already imported half of the modules and has
+no second thread yet. Later zygotes are spawned as new programs, because the fork of a
+multi-threaded process may deadlock on a lock that another thread held. A thread counts until Linux
+has removed it, since its last step takes an OpenSSL lock.
 
-Invariant: an order is outstanding until its pid is known. When the zygote dies every process that
-could still answer ends soon after and the socket reads end-of-file; only then a new zygote gets
-the outstanding orders, so no child is ever started twice. Where no process can be had for it
-(pids.max of a container, no memory) the actors go on, and `retry` tries again.
+Invariant: a request is outstanding until the child's pid is known. When the zygote dies, every
+process that could still reply exits soon after, and the socket reaches end-of-file. Only then are
+the outstanding requests sent to a new zygote, so no child is ever started twice. If no process can
+be created (a container's pids.max, or no memory), the actors keep running and `retry` tries again.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ from typing import Any, Final
 from trouped.supervisor.spawn import zygote
 from trouped.supervisor.spawn.zygote import ORDER_BYTES_MAX
 
-LOOKS_FOR_THREADS: Final = 1000
-"""A millisecond apart. Whoever is left then is no thread that is ending."""
+THREAD_POLLS_MAX: Final = 1000
+"""The number of polls, 1 ms apart, for exiting threads. A thread still there is not exiting."""
 BROKEN: Final = ["-c", "raise SystemExit('told to crash at every start')"]
 
 
 class ZygoteClient:
-    """Starts children through the zygote. Never blocks, forks nothing but the zygote itself."""
+    """Starts children through the zygote. Never blocks, and forks only the zygote itself."""
 
     def __init__(
         self,
@@ -42,11 +43,12 @@ class ZygoteClient:
         broken: Callable[[], bool] = lambda: False,
         failed: Callable[[OSError], None] = lambda _: None,
     ) -> None:
-        """`descriptors` are inherited by the zygote, and through it by every child.
+        """Start the first zygote. Raises OSError if that fails.
 
-        `output` takes what the zygote prints: nothing, but for an interpreter's last words. As long
-        as it is `broken`, by a fault that was ordered, each new one ends at once. `failed` is told,
-        once, why there can't be another zygote now; that there can't be a first one is raised.
+        The zygote, and through it every child, inherits `descriptors`. `output` receives the
+        zygote's stdout and stderr, which carry only fatal errors. While `broken` returns True (an
+        injected fault), each new zygote exits immediately. `failed` is called once per outage if a
+        replacement zygote cannot be started.
         """
         self._output = output
         self._broken = broken
@@ -57,15 +59,15 @@ class ZygoteClient:
         self._outstanding: dict[str, bytes] = {}
         self._unsent: dict[str, bytes] = {}
         self._channel: socket.socket | None = None
-        self._told_failure = False
+        self._reported_failure = False
         self.pid = 0
-        """The zygote's; 0 while there is none."""
+        """The zygote's pid, or 0 while there is no zygote."""
         self.pids: set[int] = set()
         self.restarts = -1
         self._start()
 
     def fileno(self) -> int:
-        """Return the socket to poll for answers; -1 while there is none."""
+        """Return the socket to poll for replies, or -1 while there is no zygote."""
         return self._channel.fileno() if self._channel is not None else -1
 
     @property
@@ -74,14 +76,14 @@ class ZygoteClient:
         return bool(self._outstanding)
 
     def order(self, order: dict[str, Any]) -> None:
-        """Have a child started."""
+        """Ask the zygote to start a child."""
         data = json.dumps(order).encode()
         assert len(data) < ORDER_BYTES_MAX
         self._outstanding[order["name"]] = self._unsent[order["name"]] = data
         self.retry()
 
     def retry(self) -> None:
-        """Send the orders for which the socket had no room, or for which there was no zygote."""
+        """Send the requests that were held back because the socket was full or no zygote ran."""
         if self._channel is None:
             self._start_again()
         channel = self._channel
@@ -93,11 +95,14 @@ class ZygoteClient:
             except BlockingIOError:
                 return
             except (BrokenPipeError, ConnectionResetError):
-                return  # the zygote is dead; end-of-file brings a new one and all orders
+                return  # the zygote died; at end-of-file all requests go to a new one
             del self._unsent[name]
 
     def answers(self) -> list[tuple[str, int, int]]:
-        """Return (name, incarnation, pid) of children started; a dead zygote is replaced."""
+        """Return (name, incarnation, pid) for each new child.
+
+        Replaces the zygote if it has died.
+        """
         found: list[tuple[str, int, int]] = []
         while self._channel is not None:
             try:
@@ -105,7 +110,7 @@ class ZygoteClient:
             except BlockingIOError:
                 return found
             except ConnectionResetError:
-                continue  # it ended with orders unread; its answers and end-of-file come after this
+                continue  # it died with unread requests; its replies and end-of-file follow
             if not data:
                 self._channel.close()
                 self._channel = None
@@ -122,15 +127,15 @@ class ZygoteClient:
         try:
             self._start()
         except OSError as error:
-            if not self._told_failure:
-                self._told_failure = True
+            if not self._reported_failure:
+                self._reported_failure = True
                 self._failed(error)
 
     def _start(self) -> None:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.setblocking(False)
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, ORDER_BYTES_MAX)
-        first = self.restarts < 0 and _is_alone()
+        first = self.restarts < 0 and _is_single_threaded()
         try:
             self.pid = self._forked(theirs) if first else self._spawned(theirs)
         except OSError:
@@ -139,7 +144,7 @@ class ZygoteClient:
         finally:
             theirs.close()
         self._channel = ours
-        self._told_failure = False
+        self._reported_failure = False
         self.pids.add(self.pid)
         self.restarts += 1
 
@@ -147,7 +152,7 @@ class ZygoteClient:
         root_pid = os.getpid()
         pid = os.fork()
         if not pid:
-            zygote.be_fork(
+            zygote.serve_in_fork(
                 channel,
                 root_pid,
                 self._member_name,
@@ -172,13 +177,13 @@ class ZygoteClient:
             stdout=output,
             stderr=output,
         )
-        process.returncode = 0  # root's own waitpid reaps it, not this object
+        process.returncode = 0  # the supervisor's waitpid reaps it, not Popen
         return process.pid
 
 
-def _is_alone() -> bool:
-    """Tell whether this process has one thread, when those that are ending have ended."""
-    for _ in range(LOOKS_FOR_THREADS):
+def _is_single_threaded() -> bool:
+    """Return whether this process is single-threaded, after waiting for exiting threads."""
+    for _ in range(THREAD_POLLS_MAX):
         if len(os.listdir("/proc/self/task")) == 1:
             return True
         if threading.active_count() > 1:

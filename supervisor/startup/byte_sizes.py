@@ -1,4 +1,4 @@
-"""Sizes as etcd's programs and logs print them."""
+"""Formats byte counts as etcd's programs and logs do."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 def in_units(size: int) -> str:
-    """Return a number of bytes as go-humanize prints it: powers of 1000, two digits at least."""
+    """Format a byte count as go-humanize does: powers of 1000, and at least two digits."""
     power = min((len(str(size)) - 1) // 3, len(_UNITS) - 1)
     if not power:
         return f"{size} B"

@@ -1,7 +1,7 @@
-"""TLS for clients at a member's start: what is wrong with its files, and certificates of its own.
+"""Checks the client TLS files at startup, and generates the certificates for --auto-tls.
 
-etcd opens the files once it is up, and ends with the same texts. What does not listen by TLS is not
-looked at, as there.
+etcd opens these files later, but fails with the same texts. As in etcd, the files are not checked
+if no listener uses TLS.
 """
 
 from __future__ import annotations
@@ -40,9 +40,10 @@ YEARS_MAX: Final = 7900
 
 
 def with_certificates(config: Config, sink: LogSink) -> Config:
-    """Return the configuration with files that can be used. Raises ConfigError.
+    """Check the client TLS files and return `config`, with generated ones if --auto-tls is set.
 
-    Only for a member that listens by TLS: it loads what others do without.
+    Call this only if a listener uses TLS, because it loads modules that other members do not need.
+    Raises ConfigError.
     """
     if config.auto_tls:
         if config.cert_file or config.key_file:
@@ -56,7 +57,8 @@ def with_certificates(config: Config, sink: LogSink) -> Config:
     except CertificateError as error:
         clients = config.listen_client_urls + config.listen_client_http_urls
         by_clients = any(url.is_secure for url in clients)
-        msg = "listener failed" if by_clients else "discovery failed"  # etcd's, who finds it later
+        # These are the messages of etcd, which detects the problem later.
+        msg = "listener failed" if by_clients else "discovery failed"
         raise ConfigError(str(error), level="fatal", msg=msg) from None
     described = (
         f"cert = {config.cert_file}, key = {config.key_file}, "
@@ -72,7 +74,7 @@ def with_certificates(config: Config, sink: LogSink) -> Config:
 
 
 def warn_about_certificates(settings: TlsSettings, sink: LogSink) -> None:
-    """Log what loads but will fail in handshakes, with the remedy."""
+    """Warn about certificates that load but will fail in handshakes, and suggest a fix."""
     for warning in warnings_for(settings):
         sink.log("warn", "some TLS connections will be refused", **warning)
 
@@ -85,9 +87,9 @@ def _check(config: Config) -> None:
         raise CertificateError(f"{text}: key: {key}, cert: {cert}]")
     if cert:
         load_pair(new_context(ssl.PROTOCOL_TLS_CLIENT), cert, key)
-    pages = config.listen_client_http_urls or config.listen_client_urls
+    http_urls = config.listen_client_http_urls or config.listen_client_urls
     suites = set(config.cipher_suites)
-    if suites and not suites & HTTP2_CIPHERS and any(url.is_secure for url in pages):
+    if suites and not suites & HTTP2_CIPHERS and any(url.is_secure for url in http_urls):
         raise CertificateError(
             "http2: TLSConfig.CipherSuites is missing an HTTP/2-required AES_128_GCM_SHA256 cipher "
             "(need at least one of TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 or "
@@ -96,32 +98,32 @@ def _check(config: Config) -> None:
 
 
 def own_certificate(
-    config: Config, sink: LogSink, whom: str, urls: Iterable[Url]
+    config: Config, sink: LogSink, role: str, urls: Iterable[Url]
 ) -> tuple[str, str]:
-    """Return the files of --auto-tls, made now unless there are some that are still valid.
+    """Return the auto-TLS (certificate, key) paths, generating the files if missing or expired.
 
-    `whom` it is for, "client" or "peer", who asks at `urls`.
+    `role` is "client" or "peer". The certificate covers the hosts of `urls`.
     """
-    folder = Path(config.data_dir, "fixtures", whom).absolute()
-    cert, key = folder / "cert.pem", folder / "key.pem"
+    directory = Path(config.data_dir, "fixtures", role).absolute()
+    cert, key = directory / "cert.pem", directory / "key.pem"
     years = config.self_signed_cert_validity_years
     if not years:
         text = "selfSignedCertValidity is invalid,it should be greater than 0"
-        raise ConfigError(text, level="fatal", msg=f"failed to get {whom} self-signed certs")
+        raise ConfigError(text, level="fatal", msg=f"failed to get {role} self-signed certs")
     if not (key.exists() and _is_valid(cert)):
         until = datetime.now(UTC) + timedelta(days=365 * min(years, YEARS_MAX))
         msg = "automatically generate certificates"
         sink.log("warn", msg, **{"certificate-validity-bound-not-after": until.isoformat()})
         names = [split_host_port(url.host)[0] for url in urls if not url.is_unix]
         try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             made = make_certificate(names, until)
             for path, data in ((key, made[1]), (cert, made[0])):
                 _write(path, data)
                 kind = path.stem
                 sink.log("info", f"created {kind} file", path=str(path))
         except OSError as error:
-            msg = f"failed to get {whom} self-signed certs"
+            msg = f"failed to get {role} self-signed certs"
             raise ConfigError(str(error), level="fatal", msg=msg) from None
     return str(cert), str(key)
 
@@ -139,7 +141,7 @@ def _is_valid(cert: Path) -> bool:
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Write a file that nobody else may read, whole or not at all."""
+    """Atomically write a file that only its owner can read."""
     new = path.with_suffix(".tmp")
     new.unlink(missing_ok=True)
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -149,7 +151,7 @@ def _write(path: Path, data: bytes) -> None:
 
 
 def make_certificate(names: Sequence[str], until: datetime) -> tuple[bytes, bytes]:
-    """Make a certificate for host names and addresses; return it and its key as PEM."""
+    """Create a self-signed certificate for host names and addresses. Return (cert, key) as PEM."""
     import ipaddress
 
     from cryptography import x509

@@ -15,15 +15,15 @@ from trouped.supervisor.startup.byte_sizes import in_units
 
 
 def defragment_at_start(database: Path, threshold_megabytes: int, sink: LogSink) -> None:
-    """Defragment a database if that frees so much. Raises StartError."""
+    """Defragment the database if that frees at least the threshold. Raises StartError."""
     if not exists(database):
         return
     size, in_use = sizes(database)
     threshold = threshold_megabytes << 20
     if size - in_use < threshold:
         fields = {
-            **_told("current-db-size", size),
-            **_told("current-db-size-in-use", in_use),
+            **_size_fields("current-db-size", size),
+            **_size_fields("current-db-size-in-use", in_use),
             "bootstrap-defrag-threshold-bytes": threshold,
             "bootstrap-defrag-threshold": in_units(threshold),
         }
@@ -36,23 +36,23 @@ def defragment_at_start(database: Path, threshold_megabytes: int, sink: LogSink)
 
 
 def defragment(database: Path, sink: LogSink) -> None:
-    """Defragment a database that nobody has open. Raises what vacuum_all does."""
+    """Defragment a database that no process has open. Raises the same errors as `vacuum_all`."""
     began = time.monotonic()
     path = str(database)
     size, in_use = sizes(database)
-    before = _told("current-db-size", size) | _told("current-db-size-in-use", in_use)
+    before = _size_fields("current-db-size", size) | _size_fields("current-db-size-in-use", in_use)
     sink.log("info", "defragmenting", path=path, **before)
     vacuum_all(database)
     size_now, in_use_now = sizes(database)
     after = {
         "current-db-size-bytes-diff": size_now - size,
-        **_told("current-db-size", size_now),
+        **_size_fields("current-db-size", size_now),
         "current-db-size-in-use-bytes-diff": in_use_now - in_use,
-        **_told("current-db-size-in-use", in_use_now),
+        **_size_fields("current-db-size-in-use", in_use_now),
         "took": format_duration(round((time.monotonic() - began) * SECOND)),
     }
     sink.log("info", "finished defragmenting directory", path=path, **after)
 
 
-def _told(name: str, size: int) -> dict[str, Any]:
+def _size_fields(name: str, size: int) -> dict[str, Any]:
     return {f"{name}-bytes": size, name: in_units(size)}

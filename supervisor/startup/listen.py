@@ -1,6 +1,6 @@
-"""Listening sockets for client and metrics URLs, bound as Go binds them.
+"""Binds the member's listening sockets, with the same behaviour and error texts as Go.
 
-Root opens them once and keeps them: a gateway that dies never closes a port.
+The supervisor opens them once and keeps them open, so a port stays open when a gateway crashes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trouped.supervisor.config.errors import StartError
 
 BACKLOG: Final = 4096
 KEEPALIVE_SECONDS: Final = 30
-"""Accepted connections inherit the listener's keep-alive: etcd's listener has 30 s."""
+"""The TCP keepalive period, 30 s as in etcd. Accepted connections inherit it."""
 
 _NO_IPV6: Final = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.EPROTONOSUPPORT)
 
@@ -29,7 +29,7 @@ _NO_IPV6: Final = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.EPROTONOSUPPOR
 class BoundSocket:
     """A listening socket and the URLs served on it.
 
-    Two URLs (http and https) on one address share a socket: both protocols are spoken on it.
+    An http and an https URL with the same address share one socket, which accepts both protocols.
     """
 
     socket: socket.socket
@@ -37,13 +37,13 @@ class BoundSocket:
 
     @property
     def speaks(self) -> str:
-        """What clients may speak: "plaintext", "tls" or "both"."""
+        """The protocols that the socket accepts: "plaintext", "tls" or "both"."""
         found = {url.is_secure for url in self.urls}
         return "both" if len(found) > 1 else "tls" if True in found else "plaintext"
 
     @property
     def address(self) -> str:
-        """The address it really has: "127.0.0.1:2379", "[::]:2379" or a path."""
+        """The actual bound address: "127.0.0.1:2379", "[::]:2379" or a path."""
         name = self.socket.getsockname()
         if self.socket.family == socket.AF_UNIX:
             return os.fsdecode(name)
@@ -55,11 +55,10 @@ def _pair(name: Sequence[object]) -> str:
 
 
 def bind_urls(urls: Iterable[Url], *, reuse_port: bool = False) -> list[BoundSocket]:
-    """Open non-blocking listening sockets for URLs, in their order; all of them or none.
+    """Open non-blocking listening sockets for the URLs, in order. On failure, none stays open.
 
-    Port 0 takes a free port. Raises StartError with Go's text, such as
-    `listen tcp 127.0.0.1:2379: bind: address already in use`. SO_REUSEADDR is always set, as Go
-    does.
+    Port 0 selects a free port. SO_REUSEADDR is always set, as in Go. Raises StartError with Go's
+    text, such as `listen tcp 127.0.0.1:2379: bind: address already in use`.
     """
     addresses: dict[str, list[Url]] = {}
     for url in urls:
@@ -77,9 +76,10 @@ def bind_urls(urls: Iterable[Url], *, reuse_port: bool = False) -> list[BoundSoc
 
 
 def stop_listening(descriptor: int) -> None:
-    """Take no more connections, whoever else holds the socket, and remove its path, as Go does.
+    """Shut a listening socket down for all processes that share it, and unlink a Unix socket.
 
-    The path first: as soon as nobody listens there, somebody else may take it.
+    The path is removed first, because another process may take it over as soon as the socket stops
+    listening.
     """
     listener = socket.socket(fileno=descriptor)
     with suppress(OSError):
@@ -91,9 +91,9 @@ def stop_listening(descriptor: int) -> None:
 
 
 def _bind_unix(path: str) -> socket.socket:
-    """Bind a unix socket; one that lies there from before is replaced, as etcd does.
+    """Bind a Unix socket, replacing a stale socket file as etcd does.
 
-    Not one that somebody listens on: etcd takes it away from him.
+    Unlike etcd, this does not replace a socket on which another process is listening.
     """
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
@@ -139,9 +139,9 @@ def _port(text: str) -> int:
 
 
 def _bind_localhost(port: int, reuse_port: bool) -> list[socket.socket]:
-    """Bind 127.0.0.1 and, where there is IPv6 and the port is free, ::1 on the same port.
+    """Bind 127.0.0.1 and, if IPv6 is available and the port is free, also ::1.
 
-    Go takes 127.0.0.1 alone; a client that resolves localhost to ::1 first then has to try again.
+    Go binds only 127.0.0.1, which forces a client that resolves localhost to ::1 first to retry.
     """
     first = _bind(socket.AF_INET, "127.0.0.1", port, reuse_port)
     port = first.getsockname()[1]
@@ -152,7 +152,7 @@ def _bind_localhost(port: int, reuse_port: bool) -> list[socket.socket]:
 
 
 def _bind_wildcard(host: str, port: int, reuse_port: bool) -> socket.socket:
-    """Bind all addresses of both families, whichever wildcard was named, as Go does."""
+    """Bind all IPv4 and IPv6 addresses, whichever wildcard was given, as Go does."""
     try:
         return _bind(socket.AF_INET6, "::", port, reuse_port)
     except OSError as error:

@@ -1,4 +1,4 @@
-"""From a configuration and what was taken from the machine to a running root."""
+"""The last step of startup: creates the shared memory and info file, and runs the supervisor."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def serve(
     *,
     initialized: bool,
 ) -> int:
-    """Be root until the member has stopped; return the exit code."""
+    """Run the supervisor until the member has stopped, and return the exit code."""
     specs = children(config.gateways, config.standby_gateways)
     shm = SharedTable(run_dir / SHM_FILE, create=["root", *(spec.name for spec in specs)])
     become_subreaper()
@@ -60,7 +60,7 @@ def serve(
     page = _describe(config, specs, bound, run_dir)
     sink.log("info", "starting an etcd server", **summary(config, initialized), run_dir=run_dir)
     _log_page(config, sink, page)
-    around = SupervisorEnvironment(
+    environment = SupervisorEnvironment(
         run_dir=run_dir,
         data_dir=data_dir,
         member_name=config.name,
@@ -79,7 +79,7 @@ def serve(
     if config.enable_faults:
         os.environ.setdefault(FAULT_VARIABLE, str(run_dir / DISK_FILE))
         make_key(run_dir)
-    root = RootActor(specs, around, shm, sink)
+    root = RootActor(specs, environment, shm, sink)
     if GOFAIL & os.environ.keys():
         from trouped.supervisor.faults.gofail import Gofail
 
@@ -96,7 +96,7 @@ def _describe(
     bound: Mapping[str, list[BoundSocket]],
     run_dir: Path,
 ) -> str:
-    """Write the member's info file; return the address of its page."""
+    """Write the member's info file, and return the URL of its status page."""
     urls = {
         purpose: [url for entry in entries for url in served_urls(entry)]
         for purpose, entries in bound.items()
@@ -122,18 +122,18 @@ def _log_page(config: Config, sink: LogSink, page: str) -> None:
     if page:
         sink.log("info", "serving the status page", url=page)
     if config.unsafe_debug_on_metrics_urls:
-        text = "--unsafe-debug-on-metrics-urls serves /debug/* without asking for a user"
+        text = "--unsafe-debug-on-metrics-urls serves /debug/* without authentication"
         sink.log("warn", text, **{"listen-metrics-urls": _texts(config.listen_metrics_urls)})
 
 
 def actor_config(config: Config, bound: Mapping[str, list[BoundSocket]]) -> ActorConfig:
-    """Return the settings for actors, with what is spoken on each socket."""
+    """Return the actors' configuration, including the protocols that each socket accepts."""
     speaks = {purpose: [entry.speaks for entry in entries] for purpose, entries in bound.items()}
     return config.for_actors(speaks)
 
 
 def own_certificate(config: Config) -> tuple[str, str] | None:
-    """Return the files by which a health check shows who it is to a member that wants that."""
+    """Return the (certificate, key) paths for a local health check, if mTLS is required."""
     if not config.requires_client_certificates:
         return None
     files = (config.cert_file, config.key_file)
@@ -143,7 +143,10 @@ def own_certificate(config: Config) -> tuple[str, str] | None:
 
 
 def make_key(run_dir: Path) -> None:
-    """Write what proves to the HTTP side that somebody owns the run directory (observe.fault_client)."""
+    """Write the secret with which an HTTP fault request proves access to the run directory.
+
+    See observe.fault_client.
+    """
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     descriptor = os.open(run_dir / KEY_FILE, flags, 0o600)
     try:
@@ -153,7 +156,7 @@ def make_key(run_dir: Path) -> None:
 
 
 def served_urls(entry: BoundSocket) -> list[str]:
-    """Return the URLs of a socket, with the port it really has."""
+    """Return a socket's URLs with the port that was actually bound."""
     if entry.urls[0].is_unix:
         path = Path(entry.address).absolute()
         return [f"{url.scheme}://{path}" for url in entry.urls]
@@ -161,14 +164,14 @@ def served_urls(entry: BoundSocket) -> list[str]:
 
 
 GOFAIL: Final = {"GOFAIL_HTTP", "GOFAIL_FAILPOINTS"}
-"""With one of these in the environment somebody wants failpoints."""
-RAFT_WORDS: Final = {
+"""The environment variables that request failpoints."""
+RAFT_SLOTS: Final = {
     "member": RaftState.member_id,
     "leader": RaftState.leader,
     "alone": RaftState.sole_voter,
     "sync_since_ns": RaftState.sync_since_ns,
 }
-"""What `troupectl explain` wants to know of the raft node."""
+"""The raft node's shared-memory slots that `troupectl explain` reads."""
 
 
 def write_info(
@@ -181,10 +184,10 @@ def write_info(
     certificate: tuple[str, str] | None = None,
     page: str = "",
 ) -> None:
-    """Write what troupectl wants to know even when root does not answer.
+    """Write the info file, which troupectl can read even if the supervisor does not answer.
 
-    `certificate` names the files of one and its key, for clients of this member. `page` is the
-    address of its web page.
+    `certificate` is the (certificate, key) paths that clients of this member can use. `page` is the
+    URL of its status page.
     """
     specs = list(specs)
     info = {
@@ -199,9 +202,9 @@ def write_info(
         "metrics_urls": urls.get("metrics", []),
         "certificate": certificate,
         "tags": MESSAGE_NAMES,
-        "raft": {name: slot.cell for name, slot in RAFT_WORDS.items()},
-        "direct": _peer_words("raft-node", RaftMetric.DIRECT, DirectMetric),
-        "peers": _peer_words("transport", TransportMetric.PEERS, PeerMetric),
+        "raft": {name: slot.cell for name, slot in RAFT_SLOTS.items()},
+        "direct": _peer_layout("raft-node", RaftMetric.DIRECT, DirectMetric),
+        "peers": _peer_layout("transport", TransportMetric.PEERS, PeerMetric),
         "peer_names": {
             "first": Cell.METRICS + TransportMetric.PEER_NAMES,
             "words": PEER_NAME_SLOTS,
@@ -225,9 +228,9 @@ def write_info(
     (run_dir / INFO_FILE).write_text(json.dumps(info))
 
 
-def _peer_words(actor: str, first: int, table: type[IntConstants]) -> dict[str, Any]:
-    words = [word.name.lower() for word in table]
-    return {"actor": actor, "first": Cell.METRICS + first, "slots": PEER_SLOTS, "words": words}
+def _peer_layout(actor: str, first: int, table: type[IntConstants]) -> dict[str, Any]:
+    names = [constant.name.lower() for constant in table]
+    return {"actor": actor, "first": Cell.METRICS + first, "slots": PEER_SLOTS, "words": names}
 
 
 def summary(config: Config, initialized: bool) -> dict[str, Any]:
@@ -265,7 +268,7 @@ def summary(config: Config, initialized: bool) -> dict[str, Any]:
         "host-whitelist": list(config.host_whitelist),
         "initial-cluster": "" if initialized else config.initial_cluster_text,
         "initial-cluster-state": config.initial_cluster_state,
-        # Discovery makes its token the cluster's.
+        # With discovery, the cluster token is the secret discovery token.
         "initial-cluster-token": HIDDEN if config.discovery_token else config.initial_cluster_token,
         "quota-backend-bytes": config.quota_backend_bytes,
         "max-request-bytes": config.max_request_bytes,

@@ -1,4 +1,4 @@
-"""TLS between members at the start of one: its files, and whether it ever speaks plaintext."""
+"""Checks the peer TLS files at startup, and records whether plaintext fallback is allowed."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ if TYPE_CHECKING:
 
 
 def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) -> Config:
-    """Return the configuration with files that can be used. Raises ConfigError.
+    """Check the peer TLS files and return `config`, with generated ones for --peer-auto-tls.
 
-    Only for a member that speaks TLS with others; an `initialized` one has data.
+    Call this only if the member uses peer TLS. `initialized` means that it already has data. Raises
+    ConfigError.
     """
     if config.peer_auto_tls:
         if config.peer_cert_file or config.peer_key_file:
@@ -51,7 +52,7 @@ def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) 
     except CertificateError as error:
         raise ConfigError.at_start(str(error)) from None
     warn_about_certificates(settings_of(config.for_actors())[0], sink)
-    _remember(config, sink, initialized=initialized)
+    _update_markers(config, sink, initialized=initialized)
     return config
 
 
@@ -65,21 +66,21 @@ def _check(config: Config) -> None:
         shown = (" ".join(map(quote, each)) for each in (names, hosts))
         text = "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[{}], hostnames=[{}])"
         raise CertificateError(text.format(*shown))
-    for_guests, for_dialling = settings_of(config.for_actors())
+    inbound, outbound = settings_of(config.for_actors())
     if config.peer_cert_file or config.peer_key_file:
-        make_context(for_guests)
-    make_dialling_context(for_dialling)
+        make_context(inbound)
+    make_dialling_context(outbound)
     if config.peer_crl_file:
         revoked_serials(config.peer_crl_file)
 
 
-def _remember(config: Config, sink: LogSink, *, initialized: bool) -> None:
-    """Mark a new member that listens by TLS; --unsafe-peer-plaintext removes the markers."""
+def _update_markers(config: Config, sink: LogSink, *, initialized: bool) -> None:
+    """Mark a new member with a TLS listener as TLS-only; --unsafe-peer-plaintext clears markers."""
     data_dir = Path(config.data_dir)
     listens = any(url.scheme == "https" for url in config.listen_peer_urls)
     if config.unsafe_peer_plaintext:
         for marker in (TLS_ONLY, NO_FALLBACK):
             (data_dir / marker).unlink(missing_ok=True)
-        sink.log("warn", "--unsafe-peer-plaintext lets anybody speak as a member, without TLS")
+        sink.log("warn", "--unsafe-peer-plaintext lets any host act as a peer, without TLS")
     elif listens and not initialized:
         mark(data_dir)

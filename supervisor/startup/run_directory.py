@@ -1,6 +1,7 @@
-"""Making the run directory of this member: private, unique, short, gone when the member is.
+"""Creates the member's run directory, which holds its sockets and shared memory.
 
-What is in it and how others find it is told in `transport.local.run_directory`.
+The directory is private and unique, has a short path, and is removed when the member exits.
+`transport.local.run_directory` describes its contents and how other processes find it.
 """
 
 from __future__ import annotations
@@ -32,102 +33,106 @@ from trouped.transport.local.run_directory import (
 __all__ = ["find_run_directory", "remove_run_directory", "run_directory"]
 
 FILE_BYTES_MAX: Final = 32
-"""Room for "/", the longest actor's name and its incarnation behind the run directory."""
+"""Path bytes reserved after the run directory for "/", the longest actor name and incarnation."""
 
 _held: dict[Path, int] = {}
-"""Run directory -> descriptor with the lock that says its root lives: held until it is removed."""
+"""Run directory -> the descriptor whose lock shows that its supervisor is alive."""
 
 
 def run_directory(config: Config, environ: Mapping[str, str]) -> Path:
-    """Make the folder for sockets and counters, lock it and name it in the data directory.
+    """Create and lock the run directory, and record its path in the data directory.
 
-    `<data-dir>/member` must exist already. The lock lives as long as this process or until
-    `remove_run_directory`. Leftovers of members that are gone are removed on the way. Raises
-    StartError with what is wrong about each place that was tried.
+    `<data-dir>/member` must already exist. The lock is held until this process exits or calls
+    `remove_run_directory`. Directories left by dead members are removed. Raises StartError with the
+    reason why each candidate location failed.
     """
     reasons: list[str] = []
-    # The flag's variable is in `config` already, or was ignored because of a configuration file.
+    # ETCD_RUN_DIR is already in `config`, or was ignored because of a configuration file.
     environ = {key: text for key, text in environ.items() if key != "ETCD_RUN_DIR"}
     for base in bases(environ, config.run_dir):
         try:
-            folder = _make(base, config)
+            directory = _make(base, config)
         except OSError as error:
             reasons.append(f"{error.filename or base}: {error.strerror}")
             continue
         except RunDirectoryError as error:
             reasons.append(str(error))
             continue
-        _name_it(folder, config)
-        return folder
+        _write_pointer(directory, config)
+        return directory
     raise StartError(f"cannot make a run directory (--run-dir): {'; '.join(reasons)}")
 
 
 @contextmanager
-def temporary_folder(run_dir: str, environ: Mapping[str, str]) -> Iterator[Path]:
-    """Make a folder for sockets that nobody else can reach, where run directories are.
+def temporary_socket_directory(run_dir: str, environ: Mapping[str, str]) -> Iterator[Path]:
+    """Yield a private temporary directory for sockets, next to the run directories.
 
-    For a member that has none yet. Raises StartError.
+    It is for a member that has no run directory yet. Raises StartError.
     """
     reasons = []
     for base in bases(environ, run_dir):
-        folder = base / f"start-{os.urandom(3).hex()}"
+        directory = base / f"start-{os.urandom(3).hex()}"
         try:
             base.mkdir(mode=0o700, parents=bool(run_dir), exist_ok=True)
             check_private(base)
-            folder.mkdir(mode=0o700)
+            directory.mkdir(mode=0o700)
         except (OSError, RunDirectoryError) as error:
             reasons.append(str(error))
             continue
         try:
-            yield folder
+            yield directory
         finally:
-            remove(folder)
+            remove(directory)
         return
     raise StartError(f"cannot make a run directory (--run-dir): {'; '.join(reasons)}")
 
 
 def _make(base: Path, config: Config) -> Path:
     label = re.sub(r"[^A-Za-z0-9_-]", "", config.name)[:12] or "member"
-    folder = base / f"{label}-{os.urandom(3).hex()}"
-    length = len(os.fsencode(folder))
+    directory = base / f"{label}-{os.urandom(3).hex()}"
+    length = len(os.fsencode(directory))
     if length + FILE_BYTES_MAX >= PATH_BYTES_MAX:
-        room = PATH_BYTES_MAX - FILE_BYTES_MAX - 1
-        raise RunDirectoryError(f"{folder} is too long for socket paths: {length} > {room} bytes")
+        limit = PATH_BYTES_MAX - FILE_BYTES_MAX - 1
+        raise RunDirectoryError(
+            f"{directory} is too long for socket paths: {length} > {limit} bytes"
+        )
     base.mkdir(mode=0o700, parents=bool(config.run_dir), exist_ok=True)
     check_private(base)
     clean(base)
-    folder.mkdir(mode=0o700)
-    folder.chmod(0o700)  # whatever the umask says
+    directory.mkdir(mode=0o700)
+    directory.chmod(0o700)  # regardless of the umask
     data_dir = str(Path(config.data_dir).absolute())
     root = {"pid": os.getpid(), "name": config.name, "data_dir": data_dir}
-    descriptor = os.open(folder / ".root", os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    descriptor = os.open(
+        directory / ".root", os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600
+    )
     fcntl.flock(descriptor, fcntl.LOCK_EX)
     os.write(descriptor, json.dumps(root).encode())
-    # Only now does it look like a member to others: locked before it has the name they look for.
-    os.rename(folder / ".root", folder / ROOT_FILE)
-    _held[folder] = descriptor
-    return folder
+    # Other processes recognise a member by this file name, so rename only after locking.
+    os.rename(directory / ".root", directory / ROOT_FILE)
+    _held[directory] = descriptor
+    return directory
 
 
-def _name_it(folder: Path, config: Config) -> None:
+def _write_pointer(directory: Path, config: Config) -> None:
     pointer = Path(config.data_dir) / POINTER
     partial = pointer.with_suffix(".new")
     try:
-        partial.write_text(f"{folder}\n")
+        partial.write_text(f"{directory}\n")
         partial.replace(pointer)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             with suppress(OSError):
                 partial.unlink()
-            return  # a full disk ends nothing; the folder says itself whose it is
-        remove_run_directory(folder)
+            return  # a full disk is not fatal; the run directory also records its data directory
+        remove_run_directory(directory)
         reason = os.strerror(error.errno or errno.EIO)
         raise StartError(f"cannot write {pointer}: {reason.lower()}") from None
 
 
-def remove_run_directory(folder: Path) -> None:
-    """Remove the folder and give up its lock; to be called by the process that made it."""
-    remove(folder)
-    descriptor = _held.pop(folder, None)
+def remove_run_directory(directory: Path) -> None:
+    """Remove a run directory and release its lock. Call it in the process that created it."""
+    remove(directory)
+    descriptor = _held.pop(directory, None)
     if descriptor is not None:
         os.close(descriptor)

@@ -1,6 +1,6 @@
-"""sd_notify(3): tells an init daemon that asks (NOTIFY_SOCKET) that the member serves or stops.
+"""Notifies the init daemon through NOTIFY_SOCKET when the member is ready or stopping.
 
-A message is one datagram and never waits.
+See sd_notify(3). Each message is one datagram, and sending never blocks.
 """
 
 from __future__ import annotations
@@ -17,29 +17,29 @@ STOPPING: Final = "STOPPING=1"
 
 
 class InitDaemon:
-    """What the init daemon has been told so far. Each state is told once."""
+    """Sends READY=1 and STOPPING=1 to the init daemon, each at most once."""
 
     def __init__(self, address: str, shm: SharedTable, sink: LogSink) -> None:
-        """`address` is NOTIFY_SOCKET's: a path, or a name after an "@"; empty if nobody asks."""
+        """`address` is NOTIFY_SOCKET: a path, "@" and an abstract name, or "" to send nothing."""
         self._address = address
         self._sink = sink
         self._gateways = gateway_states(shm)
         self._waits_for_ready = bool(address)
 
-    def look(self) -> None:
-        """Tell that the member serves as soon as one of its gateways does."""
+    def poll(self) -> None:
+        """Send READY=1 as soon as any gateway is ready."""
         if self._waits_for_ready and any(gateway.ready for gateway in self._gateways):
             self._waits_for_ready = not tell(self._address, READY, self._sink)
 
     def stopping(self) -> None:
-        """Tell that the member stops."""
+        """Send STOPPING=1."""
         self._waits_for_ready = False
         if self._address:
             tell(self._address, STOPPING, self._sink)
 
 
 def tell(address: str, state: str, sink: LogSink) -> bool:
-    """Send a state to NOTIFY_SOCKET's address; False if it is full: it is to be tried again."""
+    """Send a state to the notify socket. Return False if it is full and the caller should retry."""
     path = "\0" + address[1:] if address.startswith("@") else address
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender:
         try:

@@ -1,4 +1,4 @@
-"""A member's start: from its arguments to a running root, or to what is wrong with them."""
+"""The startup sequence of a member, from parsed arguments to a running supervisor."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from trouped.supervisor.config.command_line import Settings
 from trouped.supervisor.config.config import Config, configured
 from trouped.supervisor.config.errors import ConfigError, StartError
 from trouped.supervisor.config.extras import check_extras
-from trouped.supervisor.config.resolver import patient
+from trouped.supervisor.config.resolver import retrying_resolver
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.logs.sink import LogSink, fatal
 from trouped.supervisor.spawn.child import raise_descriptor_limit
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
-    check_log_is_here,
+    check_wal_not_left_behind,
     data_dir_warnings,
     is_initialized,
     lock_data_dir,
@@ -34,7 +34,7 @@ TAKES_LONG_SECONDS = 10.0
 
 
 def run(settings: Settings) -> int:
-    """Run a member with what its arguments say until it is stopped; return the exit code."""
+    """Run a member with the given settings until it stops, and return the exit code."""
     try:
         config = configured(settings, os.environ)
     except ConfigError as error:
@@ -51,36 +51,37 @@ def run(settings: Settings) -> int:
     try:
         return start(config, sink)
     except ConfigError as error:
-        _log_refusal(sink, error)
+        _log_error(sink, error)
         return error.exit_code
     except StartError as error:
-        _log_refusal(sink, ConfigError(str(error), level="fatal", msg=error.msg))
+        _log_error(sink, ConfigError(str(error), level="fatal", msg=error.msg))
         return 1
 
 
 def refused(error: ConfigError) -> int:
-    """Say what is wrong with the configuration; return the exit code."""
+    """Report a configuration error, and return its exit code."""
     if error.level:
-        _log_refusal(LogSink(level="info", log_format="json", outputs=("stderr",)), error)
+        _log_error(LogSink(level="info", log_format="json", outputs=("stderr",)), error)
     else:
         fatal(str(error))
     return error.exit_code
 
 
-def _log_refusal(sink: LogSink, error: ConfigError) -> None:
+def _log_error(sink: LogSink, error: ConfigError) -> None:
     from trouped.supervisor.config.hints import advice
 
     sink.log(error.level, error.msg, **error.fields, **advice(str(error)))
 
 
 def start(config: Config, sink: LogSink) -> int:
-    """Take what the member needs from the machine, then be root. Raises StartError, ConfigError."""
+    """Acquire ports and locks, then run the supervisor. Raises StartError or ConfigError."""
     for level, lines in (("info", config.notes), ("warn", config.warnings)):
         for msg, found in lines:
             sink.log(level, msg, **found)
     config = _checked(config, sink)
     raise_descriptor_limit()
-    # Ports first: who is started twice by mistake must not wait for himself.
+    # Bind the ports first, so that an accidental second start fails instead of waiting for the
+    # lock.
     bound = {
         purpose: bind_urls(urls, reuse_port=config.socket_reuse_port)
         for purpose, urls in (
@@ -94,7 +95,8 @@ def start(config: Config, sink: LogSink) -> int:
     lock_fd = _lock(config, sink)
     if mend_database(config.member_dir / "db"):
         sink.log("warn", "a sync had failed: the log of the database has been written again")
-    initialized = is_initialized(config.wal_directory)  # by whoever had the lock
+    # check again: the previous lock holder may have initialized it
+    initialized = is_initialized(config.wal_directory)
     config = _with_certificates(config, sink, initialized=initialized)
     for msg, found in data_dir_warnings(config.data_dir):
         sink.log("warn", msg, **found)
@@ -111,15 +113,15 @@ def start(config: Config, sink: LogSink) -> int:
 
 
 def _checked(config: Config, sink: LogSink) -> Config:
-    """Refuse what can't work before anything is taken; return what DNS has added."""
+    """Run the checks that need no ports or locks. Return `config`, with SRV discovery applied."""
     check_data_dir(config.data_dir)
     if not is_initialized(config.wal_directory):
-        check_log_is_here(config.wal_directory, config.member_dir / "wal")
+        check_wal_not_left_behind(config.wal_directory, config.member_dir / "wal")
         if config.discovery_srv:
             from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
 
-            config = found_in_dns(config, sink.log, patient(sink.log))
-        check_bootstrap(config, patient(sink.log))
+            config = found_in_dns(config, sink.log, retrying_resolver(sink.log))
+        check_bootstrap(config, retrying_resolver(sink.log))
     elif config.discovery_endpoints:
         msg = "discovery token is ignored since cluster already initialized; valid logs are found"
         sink.log("warn", msg, wal_dir=str(config.wal_directory))
@@ -132,7 +134,7 @@ def _checked(config: Config, sink: LogSink) -> Config:
 
 
 def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> Config:
-    """Have a member without data learn who the others are; most starts don't need it."""
+    """Run discovery and the bootstrap checks for a member without data, if it needs them."""
     if config.discovery_endpoints:
         from trouped.supervisor.bootstrap.discovery import join
 
@@ -155,7 +157,7 @@ def _rule_out_fallback(config: Config) -> None:
 
 
 def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> None:
-    """Do with a member's data what is to be done before anybody uses it."""
+    """Apply --force-new-cluster, defragmentation and the corruption check, if requested."""
     database = config.member_dir / "db"
     if config.force_new_cluster:
         from trouped.actors.raft_node.force_new_cluster import NotAMemberError, go_on_alone
@@ -177,7 +179,7 @@ def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
 
 
 def _with_certificates(config: Config, sink: LogSink, *, initialized: bool) -> Config:
-    """Return the configuration with files of TLS that can be used, if it asks for TLS."""
+    """Check or generate the client and peer TLS files, if TLS is used, and return `config`."""
     if config.speaks_tls:
         from trouped.supervisor.startup.client_tls import with_certificates
 
@@ -190,12 +192,12 @@ def _with_certificates(config: Config, sink: LogSink, *, initialized: bool) -> C
 
 
 def _lock(config: Config, sink: LogSink) -> int:
-    """Lock the data directory, and the log's; say so if another process has to go first."""
-    told = [0.0, TAKES_LONG_SECONDS]
+    """Lock the data directory and --wal-dir, logging if another process holds a lock."""
+    log_at = [0.0, TAKES_LONG_SECONDS]
 
     def waits(seconds: float) -> None:
-        if told and seconds >= told[0]:
-            del told[0]
+        if log_at and seconds >= log_at[0]:
+            del log_at[0]
             msg = "db file is flocked by another process, or taking too long"
             path = str(config.member_dir / "db")
             sink.log("info", msg, path=path, took=format_duration(round(seconds) * SECOND))

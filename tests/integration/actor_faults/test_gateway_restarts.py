@@ -13,7 +13,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.observe.crash import crash_directory, names
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.supervisor.logs.crash_report import REPORTS_MAX
+from trouped.supervisor.logs.crash_record import REPORTS_MAX
 from trouped.supervisor.tree import gateway
 from trouped.transport.shm.table import Cell, SharedTable
 

@@ -11,11 +11,11 @@ import pytest
 
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.root import ZYGOTE
-from trouped.supervisor.tree import STAGE
+from trouped.supervisor.tree import CORE_ACTORS
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 PATIENCE_SECONDS = 90.0
-SPECS = (*STAGE, ZYGOTE)
+SPECS = (*CORE_ACTORS, ZYGOTE)
 
 
 def end_of(member: Member) -> int:

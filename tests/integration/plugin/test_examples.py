@@ -97,7 +97,7 @@ def test_a_test_that_fails_shows_what_the_actor_sent_and_its_log(tmp_path: Path)
     code, printed = run_pytest(tmp_path)
 
     assert code == 1
-    assert "ExpectationError: Applied(index=7) to anybody: not in 0.3 s" in printed
+    assert "ExpectationError: Applied(index=7) to any actor: not in 0.3 s" in printed
     assert "to compactor: " in printed
     assert "log of applier-1" in printed
 

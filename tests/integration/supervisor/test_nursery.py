@@ -136,7 +136,7 @@ def test_a_member_without_a_process_left_serves_on_and_is_mended_when_there_is_o
         os.kill(member.zygote(), signal.SIGKILL)
         os.kill(member.pid("applier"), signal.SIGKILL)
         eventually(
-            lambda: "no process for a zygote, trying again" in member.messages(), "root says so"
+            lambda: "cannot start a zygote process, retrying" in member.messages(), "root says so"
         )
         assert member.process.poll() is None
         assert member.pid("lessor") == lessor

@@ -156,7 +156,7 @@ def test_an_exit_code_that_ends_the_member_at_once_is_not_said_to_be_too_often()
 
         assert code == 70
         assert "actor ended too often, stopping the member" not in member.messages()
-        said = "actor ended with what a restart cannot mend, stopping the member"
+        said = "actor failed with an unrecoverable error, stopping the member"
         (line,) = [line for line in member.lines() if line["msg"] == said]
         assert (line["actor"], line["reason"]) == ("raft-node", "exit code 70")
 

@@ -37,7 +37,7 @@ def own(pid: int, seconds: float) -> tuple[float, float]:
     clock = RunnableClock(pid, began)
     while time.monotonic() < began + seconds:
         time.sleep(0.05)
-        clock.look(time.monotonic())
+        clock.update(time.monotonic())
     return clock.seconds, clock.looked - began
 
 
@@ -72,11 +72,11 @@ def test_what_it_waits_now_counts_as_well_though_no_figure_has_it_yet() -> None:
     figures = {"1": Thread("R", 1.0, 0.0)}
     clock = RunnableClock(1, 0.0, lambda _: figures)
 
-    assert clock.look(10.0) == 0.0
+    assert clock.update(10.0) == 0.0
     figures = {"1": Thread("R", 1.5, 10.0)}
-    assert clock.look(10.5) == pytest.approx(0.5)
+    assert clock.update(10.5) == pytest.approx(0.5)
 
 
 def test_of_nobody_a_clock_tells_all() -> None:
     assert threads(0) == {}
-    assert RunnableClock(0, 1.0).look(3.0) == 2.0
+    assert RunnableClock(0, 1.0).update(3.0) == 2.0

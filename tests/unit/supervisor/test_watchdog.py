@@ -43,8 +43,8 @@ def look(shm: SharedTable) -> Look:
     def until(moment: float) -> Stuck | None:
         verdict = None
         while at[0] <= moment:
-            detector.look_begins(at[0])
-            verdict = detector.judge(SPEC, at[0])
+            detector.begin_round(at[0])
+            verdict = detector.check(SPEC, at[0])
             at[0] += 0.25
         return verdict
 
@@ -118,8 +118,8 @@ def watched(shm: SharedTable, until: float, **given: object) -> float | None:
     detector = StuckDetector(shm, child)
     detector.started("applier", 0.0)
     for moment in range(round(until * 10)):
-        detector.look_begins(moment / 10)
-        if detector.judge(SPEC, moment / 10) is not None:
+        detector.begin_round(moment / 10)
+        if detector.check(SPEC, moment / 10) is not None:
             return moment / 10
         child.pass_time(0.1)
     return None
@@ -149,9 +149,9 @@ def test_a_stopped_process_is_found_after_the_childs_time_whatever_it_was_doing(
 def test_when_root_itself_stood_still_everybodys_time_starts_again(shm: SharedTable) -> None:
     detector = StuckDetector(shm)
     detector.started("applier", 100.0)
-    detector.look_begins(100.0)
-    detector.judge(SPEC, 100.0)
+    detector.begin_round(100.0)
+    detector.check(SPEC, 100.0)
 
-    detector.look_begins(500.0)  # the machine slept
+    detector.begin_round(500.0)  # the machine slept
 
-    assert detector.judge(SPEC, 500.0) is None
+    assert detector.check(SPEC, 500.0) is None

@@ -91,7 +91,7 @@ def test_a_founder_that_has_been_up_is_refused_unless_it_is_told_to_go_on(begin:
 def test_a_founder_of_what_is_there_already_is_warned(begin: Begin) -> None:
     lines = begin(told(FIRST, PeerMember(77, "", (M2,))))
 
-    assert "--initial-cluster-state=existing joins it" in lines.warnings
+    assert "then start with --initial-cluster-state=existing" in lines.warnings
 
 
 def test_who_joins_writes_down_who_it_is(begin: Begin, tmp_path: Path) -> None:

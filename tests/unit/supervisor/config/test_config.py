@@ -14,9 +14,8 @@ import trouped.supervisor
 from tests.support.supervisor.config_config import refusal
 from trouped.base.actor_config import ActorConfig
 from trouped.supervisor.config.config import Config, parse
-from trouped.supervisor.config.defaults import WITHOUT_EFFECT
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
-from trouped.supervisor.config.flags import FLAGS, IGNORED, SECTIONS, SETTINGS, Kind
+from trouped.supervisor.config.flags import FLAGS, IGNORED, SECTIONS, SETTINGS, WITHOUT_EFFECT, Kind
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.startup.member import actor_config
 

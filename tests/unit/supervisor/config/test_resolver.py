@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from trouped.supervisor.config.resolver import patient, resolve_host
+from trouped.supervisor.config.resolver import resolve_host, retrying_resolver
 
 
 class Clock:
@@ -23,7 +23,7 @@ def test_a_name_is_asked_for_again_until_somebody_knows_it() -> None:
     def known_after_5_seconds(host: str) -> str:
         return "10.1.2.3" if clock.now >= 5 else ""
 
-    resolve = patient(
+    resolve = retrying_resolver(
         lambda *words, **fields: lines.append((*words, fields["host"])),
         known_after_5_seconds,
         clock,
@@ -36,7 +36,7 @@ def test_a_name_is_asked_for_again_until_somebody_knows_it() -> None:
 
 def test_all_names_together_are_waited_for_30_seconds() -> None:
     clock = Clock()
-    resolve = patient(lambda *_, **__: None, lambda host: "", clock, clock.sleep)
+    resolve = retrying_resolver(lambda *_, **__: None, lambda host: "", clock, clock.sleep)
 
     assert (resolve("a.example"), resolve("b.example")) == ("", "")
     assert clock.now == 30

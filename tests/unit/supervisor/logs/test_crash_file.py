@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trouped.supervisor.logs.crash_file import surplus
-from trouped.supervisor.logs.crash_report import REPORTS_MAX
+from trouped.supervisor.logs.crash_record import REPORTS_MAX
 
 
 def test_a_crash_loop_does_not_displace_the_report_of_another_actor() -> None:

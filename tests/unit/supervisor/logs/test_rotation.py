@@ -12,8 +12,9 @@ import pytest
 
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import Member, distro_binary
+from trouped.supervisor.logs.outlet import open_for_append
 from trouped.supervisor.logs.rotation import MEGABYTE, RotatingOutlet, Rotation
-from trouped.supervisor.logs.sink import LogSink, opened
+from trouped.supervisor.logs.sink import LogSink
 
 NAME = re.compile(r"etcd-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}\.log(\.gz)?")
 
@@ -23,7 +24,7 @@ def outlet(folder: Path, **settings: int) -> RotatingOutlet:
     path = folder / "etcd.log"
     defaults = {"backups_max": 0, "days_max": 0, "local_time": False, "compress": False}
     rotation = Rotation(bytes_max=1000, **(defaults | settings))  # type: ignore[arg-type]
-    return RotatingOutlet(str(path), opened(str(path)), rotation)
+    return RotatingOutlet(str(path), open_for_append(str(path)), rotation)
 
 
 def backups(folder: Path) -> list[Path]:
@@ -77,8 +78,8 @@ def test_old_ones_are_packed(tmp_path: Path) -> None:
 
     log.put(b"1" * 900)
     log.put(b"2" * 900)
-    assert log._packing is not None
-    log._packing.join(10)
+    assert log._compressor is not None
+    log._compressor.join(10)
 
     first, second = backups(tmp_path)
     assert gzip.decompress(first.read_bytes()) == b"whole"

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from trouped.supervisor.config.errors import StartError
-from trouped.supervisor.logs.sink import BUFFER_BYTES_MAX, LogSink, Outlet
+from trouped.supervisor.logs.outlet import BUFFER_BYTES_MAX, Outlet
+from trouped.supervisor.logs.sink import LogSink
 
 READ_BYTES = 1 << 16
 

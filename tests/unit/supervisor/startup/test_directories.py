@@ -21,7 +21,7 @@ from trouped.supervisor.config.config import Config, parse
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
-    check_log_is_here,
+    check_wal_not_left_behind,
     data_dir_warnings,
     is_initialized,
     lock_data_dir,
@@ -364,10 +364,10 @@ def test_a_log_elsewhere_is_locked_too(tmp_path: Path) -> None:
 
 def test_a_wal_dir_named_later_is_refused_with_what_to_do(tmp_path: Path) -> None:
     usual, named = tmp_path / "member" / "wal", tmp_path / "disk"
-    check_log_is_here(named, usual)
+    check_wal_not_left_behind(named, usual)
     usual.parent.mkdir()
     Wal.create(usual, b"", OsFiles()).close()
 
-    check_log_is_here(usual, usual)
+    check_wal_not_left_behind(usual, usual)
     with pytest.raises(StartError, match="move its files there, or start without --wal-dir"):
-        check_log_is_here(named, usual)
+        check_wal_not_left_behind(named, usual)

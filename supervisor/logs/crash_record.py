@@ -1,0 +1,33 @@
+"""The record of a child's exit, from which its crash report is built."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trouped.base.records import frozen
+from trouped.supervisor.spec import ChildSpec
+from trouped.supervisor.strategy import Escalate, Restart
+
+REPORTS_MAX: Final = 20
+"""The number of crash reports that are kept on disk."""
+
+
+@frozen(kw_only=True)
+class Ended:
+    """The supervisor's record of a child's exit, and its decision about what to do next."""
+
+    spec: ChildSpec
+    incarnation: int
+    pid: int
+    reason: str
+    restarts_used: int
+    decision: Restart | Escalate
+    stuck_seconds: float = 0.0
+    """How long the child had been stuck when the supervisor killed it; 0 if it was not stuck."""
+
+
+def in_words(decision: Restart | Escalate) -> str:
+    """Describe a restart decision for logs and crash reports."""
+    if isinstance(decision, Escalate):
+        return f"stop the member with exit code {decision.exit_code}"
+    return f"restart in {decision.delay:.3f} s" if decision.delay else "restart at once"
