@@ -22,16 +22,16 @@ def test_the_end_of_a_child_is_not_forgotten_for_another_ones_start(
         for name in names
     }
     root._pids, root._early_exits, root._stopping_since = {}, {}, None
-    root._stuck = SimpleNamespace(started=lambda *_: None)
+    root._watchdog = SimpleNamespace(started=lambda *_: None)
     root._shm = SimpleNamespace(set=lambda *_: None)
-    root._nursery = SimpleNamespace(awaits_answers=True, pids=set())
-    monkeypatch.setattr(RootActor, "_note", lambda *_, **__: None)
+    root._zygote_client = SimpleNamespace(awaits_answers=True, pids=set())
+    monkeypatch.setattr(RootActor, "_record_event", lambda *_, **__: None)
     monkeypatch.setattr(
-        RootActor, "_ended", lambda _, child, status: ended.append((child.spec.name, status))
+        RootActor, "_child_exited", lambda _, child, status: ended.append((child.spec.name, status))
     )
 
     root.on_receive(ChildExited(12, 9))
-    root._nursery.awaits_answers = False  # both answers were read at once
+    root._zygote_client.awaits_answers = False  # both answers were read at once
     root.on_receive(ChildForked("applier", 1, 11))
     root.on_receive(ChildForked("lessor", 1, 12))
 

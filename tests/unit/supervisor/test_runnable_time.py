@@ -38,7 +38,7 @@ def own(pid: int, seconds: float) -> tuple[float, float]:
     while time.monotonic() < began + seconds:
         time.sleep(0.05)
         clock.update(time.monotonic())
-    return clock.seconds, clock.looked - began
+    return clock.seconds, clock.updated_at - began
 
 
 @pytest.mark.e2e

@@ -54,6 +54,6 @@ def test_an_error_that_says_it_all_has_no_advice() -> None:
 
 
 def test_flags_that_are_recommended_exist() -> None:
-    texts = [what for _, what in module._ADVICE] + list(module._GONE.values())
+    texts = [what for _, what in module._ADVICE] + list(module._REMOVED.values())
 
     assert {flag for text in texts for flag in re.findall(r"--([a-z-]+\w)", text)} <= set(FLAGS)

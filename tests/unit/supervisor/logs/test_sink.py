@@ -188,7 +188,7 @@ def test_a_reader_that_is_gone_stops_nobody() -> None:
 def test_the_next_line_tells_how_many_were_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("trouped.supervisor.logs.sink.BUFFER_BYTES_MAX", 200)
+    monkeypatch.setattr("trouped.supervisor.logs.outlet.BUFFER_BYTES_MAX", 200)
     log = sink(tmp_path / "log")
 
     log.log("info", "x" * 300)

@@ -97,4 +97,4 @@ def test_who_begins_by_tls_keeps_to_it_until_told_otherwise(
 
     _, sink = prepared(tmp_path, *given, "--unsafe-peer-plaintext", initialized=True)
     assert not is_marked(tmp_path / "d")
-    assert any("anybody" in msg for msg in sink.messages)
+    assert any("any host" in msg for msg in sink.messages)

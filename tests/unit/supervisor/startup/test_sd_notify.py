@@ -61,12 +61,12 @@ def test_nobody_is_told_before_a_gateway_serves(
     told, shm, _ = init_daemon(tmp_path, address)
     hears.setblocking(False)
 
-    told.look()
+    told.poll()
     with pytest.raises(BlockingIOError):
         hears.recv(100)
     shm.set("gateway-0", GatewayState.ready.cell, 1)
-    told.look()
-    told.look()
+    told.poll()
+    told.poll()
 
     assert hears.recv(100) == b"READY=1"
     with pytest.raises(BlockingIOError):
@@ -77,8 +77,8 @@ def test_an_init_daemon_that_is_not_there_is_one_line_of_the_log(tmp_path: Path)
     told, shm, log = init_daemon(tmp_path, str(tmp_path / "nobody"))
     shm.set("gateway-0", GatewayState.ready.cell, 1)
 
-    told.look()
-    told.look()
+    told.poll()
+    told.poll()
 
     assert log.read_text().count("failed to notify init daemon") == 1
 
@@ -87,7 +87,7 @@ def test_without_an_address_nothing_is_told(tmp_path: Path) -> None:
     told, shm, log = init_daemon(tmp_path, "")
     shm.set("gateway-0", GatewayState.ready.cell, 1)
 
-    told.look()
+    told.poll()
     told.stopping()
 
     assert log.read_text() == ""
