@@ -1,4 +1,4 @@
-"""The page for operators, command by command: two of three members are lost for ever."""
+"""Runs the documented commands for recovering after two of three members are permanently lost."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from trouped.pytest_trouped.member import alive, distro_binary, free_port, proce
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 PAGE = "".join(path.read_text() for path in sorted(Path(__file__).parents[3].glob("docs/*.md")))
-PATIENCE = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
 class Operator:
-    """Types the page's commands in a folder; the members get ports of their own."""
+    """Runs the documentation's shell blocks in a directory, with free ports substituted."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -39,8 +39,10 @@ class Operator:
             **{f"PORT_{name}": port for name, port in self.ports.items()},
         }
 
-    def types(self, heading: str, number: int = 0, *, without: str = "") -> subprocess.Popen[bytes]:
-        """Run a block of commands, `without` a flag; what it starts goes on."""
+    def run_block(
+        self, heading: str, number: int = 0, *, without: str = ""
+    ) -> subprocess.Popen[bytes]:
+        """Run a block of commands, omitting the flag `without`. Its processes keep running."""
         part = re.split(r"^## ", PAGE.partition(f"\n## {heading}\n")[2], flags=re.M)[0]
         block = re.findall(r"^```sh\n(.*?)^```", part, re.M | re.S)[number]
         block = re.sub(r"\$\{i\}2(379|380)", r"$(printenv PORT_${i}2\1)", block)
@@ -56,10 +58,10 @@ class Operator:
         self.shells.append(shell)
         return shell
 
-    def serves(self, name: str) -> Client:
-        """Return a client of a member that takes writes."""
+    def wait_serving(self, name: str) -> Client:
+        """Wait until a member accepts writes, and return a client for it."""
         client = Client(f"127.0.0.1:{self.ports[name]}")
-        until = time.monotonic() + PATIENCE
+        until = time.monotonic() + TIMEOUT_SECONDS
         while True:
             try:
                 client.put(b"ready", name.encode())
@@ -69,18 +71,18 @@ class Operator:
             else:
                 return client
 
-    def ends(self, name: str, number: signal.Signals) -> None:
-        """End a member, and wait until it has gone."""
+    def stop_member(self, name: str, number: signal.Signals) -> None:
+        """Send a signal to a member, and wait until all its processes have exited."""
         command = ["troupectl", "tree", "--json", f"--data-dir={name}.etcd"]
-        until = time.monotonic() + PATIENCE
+        until = time.monotonic() + TIMEOUT_SECONDS
         while (
-            told := subprocess.run(
+            result := subprocess.run(
                 command, cwd=self.folder, env=self.environ, capture_output=True, check=False
             )
-        ).returncode:  # the others can do without it: it may have hardly begun
-            assert time.monotonic() < until, told.stderr
+        ).returncode:  # it may still be starting, since the others form a quorum without it
+            assert time.monotonic() < until, result.stderr
             time.sleep(0.1)
-        pids = process_tree(json.loads(told.stdout)["pid"])
+        pids = process_tree(json.loads(result.stdout)["pid"])
         os.kill(pids[0], number)
         while any(map(alive, pids)):  # none of them writes any more
             time.sleep(0.01)
@@ -88,54 +90,54 @@ class Operator:
 
 @pytest.fixture
 def operator(tmp_path: Path) -> Iterator[Operator]:
-    """Everything it has started ends with the test."""
+    """An Operator whose processes are killed when the test ends."""
     made = Operator(tmp_path)
     yield made
     for shell in made.shells:
-        if shell.returncode is None:  # nobody has waited for it: its group is still its own
+        if shell.returncode is None:  # not reaped yet, so the process group ID is still valid
             os.killpg(shell.pid, signal.SIGKILL)
             shell.wait()
 
 
 def lose_two_of_three(operator: Operator) -> None:
-    """Leave m1 alone, which has a key and can't write any more."""
-    operator.types("Starting a cluster")
-    with operator.serves("12379") as client:
+    """Start three members, write a key, and destroy all but m1."""
+    operator.run_block("Starting a cluster")
+    with operator.wait_serving("12379") as client:
         client.put(b"kept", b"1")
         for lost in ("m2", "m3"):
-            operator.ends(lost, signal.SIGKILL)
+            operator.stop_member(lost, signal.SIGKILL)
             shutil.rmtree(operator.folder / f"{lost}.etcd")
         kept = client.range(pb.RangeRequest(key=b"kept", serializable=True))
         assert [kv.value for kv in kept.kvs] == [b"1"]
 
 
-def test_what_is_left_goes_on_alone_and_gets_others(operator: Operator) -> None:
+def test_the_survivor_forms_a_new_cluster_and_grows_again(operator: Operator) -> None:
     lose_two_of_three(operator)
-    operator.ends("m1", signal.SIGTERM)
+    operator.stop_member("m1", signal.SIGTERM)
 
-    operator.types("Recovering from a lost quorum")
+    operator.run_block("Recovering from a lost quorum")
 
-    with operator.serves("12379") as client:
+    with operator.wait_serving("12379") as client:
         assert client.get(b"kept") == b"1"
-    operator.types("Changing the membership")
-    with operator.serves("42379") as client:
+    operator.run_block("Changing the membership")
+    with operator.wait_serving("42379") as client:
         assert client.get(b"kept") == b"1"
-    operator.ends("m1", signal.SIGTERM)
-    operator.types("Recovering from a lost quorum", without="--force-new-cluster")
-    with operator.serves("12379") as client:  # with m4, since two of two are a quorum
+    operator.stop_member("m1", signal.SIGTERM)
+    operator.run_block("Recovering from a lost quorum", without="--force-new-cluster")
+    with operator.wait_serving("12379") as client:  # m1 and m4 form a quorum
         assert len(client.call(pb.MemberListRequest(), pb.MemberListResponse).members) == 2
 
 
-def test_a_new_cluster_begins_with_what_the_last_one_has_saved(operator: Operator) -> None:
+def test_a_new_cluster_is_restored_from_the_survivors_backup(operator: Operator) -> None:
     lose_two_of_three(operator)
 
-    assert operator.types("Recovering from a lost quorum", 1).wait(PATIENCE) == 0
-    operator.ends("m1", signal.SIGTERM)
+    assert operator.run_block("Recovering from a lost quorum", 1).wait(TIMEOUT_SECONDS) == 0
+    operator.stop_member("m1", signal.SIGTERM)
     (operator.folder / "m1.etcd").rename(operator.folder / "old.etcd")
-    assert operator.types("Backup and restore", 2).wait(PATIENCE) == 0
-    operator.types("Starting a cluster")
+    assert operator.run_block("Backup and restore", 2).wait(TIMEOUT_SECONDS) == 0
+    operator.run_block("Starting a cluster")
 
     for name in ("12379", "22379", "32379"):
-        with operator.serves(name) as client:
+        with operator.wait_serving(name) as client:
             assert client.get(b"kept") == b"1"
             assert len(client.call(pb.MemberListRequest(), pb.MemberListResponse).members) == 3
