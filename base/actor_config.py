@@ -17,7 +17,7 @@ from trouped.base.records import field_names, frozen
 
 @frozen(kw_only=True)
 class ActorConfig:
-    """What an actor knows of its member's configuration."""
+    """The part of a member's configuration that actors receive."""
 
     name: str = "default"
     wal_dir: str = ""
@@ -102,7 +102,7 @@ class ActorConfig:
     speaks_peer_tls: bool = False
     requires_client_certificates: bool = False
     speaks: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """For each purpose ("client", "peer", ...), what each listening socket speaks."""
+    """The protocol of each listening socket, by purpose ("client", "peer", ...)."""
 
     @property
     def request_timeout_seconds(self) -> float:
@@ -119,7 +119,7 @@ class ActorConfig:
 
     @classmethod
     def from_dict(cls, values: Mapping[str, Any]) -> ActorConfig:
-        """Return the settings from their fields as JSON has them, with lists for tuples."""
+        """Build the settings from decoded JSON, converting lists to tuples."""
         return cls(**{name: _with_tuples(values[name]) for name in field_names(cls)})
 
 

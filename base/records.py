@@ -1,9 +1,11 @@
-"""@message, @frozen and @slotted: classes of fields, as `dataclass` would make them, but cheaper.
+"""@message, @frozen and @slotted: replacements for `dataclass` that are cheaper to define.
 
-A member has some two hundred of them, and what `dataclass` compiles for each was a fifth of what a
-start cost. Here nothing is compiled for a class: `__init__` is that of any class whose fields are
-of the same kinds, with other names in it, and the rest is shared. The functions of `dataclasses`
-work on them; what those need is made when it is asked for.
+A member defines about two hundred such classes, and the code that `dataclass` compiles for them
+took a fifth of its start-up time. Here nothing is compiled per class. Classes whose fields are of
+the same kinds share the code of `__init__`, with the names substituted, and the other methods are
+generic.
+
+The functions of `dataclasses` work on these classes; the metadata they need is built on first use.
 """
 
 from __future__ import annotations
@@ -17,17 +19,18 @@ from typing import Any, TypeVar, dataclass_transform, overload
 
 C = TypeVar("C")
 MISSING = dataclasses.MISSING
-MADE_ANEW: Any = type("MadeAnew", (), {"__repr__": lambda _: "<factory>"})()
-"""The default of an argument whose value a factory makes for every object."""
+FROM_FACTORY: Any = type("FromFactory", (), {"__repr__": lambda _: "<factory>"})()
+"""The placeholder default of an argument whose value comes from a `default_factory`."""
 
 
 @dataclass_transform(frozen_default=True)
 def message(cls: type[C]) -> type[C]:
-    """Frozen to mypy and pyright; at run time slotted, and cheaper to build than if it were.
+    """Define an immutable record class for a message.
 
-    Hashable, as nothing changes it, and so it may be another message's default.
+    Only type checkers enforce immutability, which keeps construction cheap. Instances are slotted
+    and hashable, so one can be the default value of another message's field.
     """
-    return _made(cls, kw_only=False, eq=True, hashable=True)
+    return _build_class(cls, kw_only=False, eq=True, hashable=True)
 
 
 @overload
@@ -36,10 +39,10 @@ def frozen(cls: type[C], /) -> type[C]: ...
 def frozen(*, kw_only: bool = ...) -> Callable[[type[C]], type[C]]: ...
 @dataclass_transform(frozen_default=True, field_specifiers=(dataclasses.field,))
 def frozen(cls: Any = None, /, *, kw_only: bool = False) -> Any:
-    """As `message`, for what is passed around in a process."""
+    """Define an immutable record class, like `message`, for values that stay in one process."""
     if cls is None:
-        return lambda cls: _made(cls, kw_only=kw_only, eq=True, hashable=True)
-    return _made(cls, kw_only=kw_only, eq=True, hashable=True)
+        return lambda cls: _build_class(cls, kw_only=kw_only, eq=True, hashable=True)
+    return _build_class(cls, kw_only=kw_only, eq=True, hashable=True)
 
 
 @overload
@@ -48,20 +51,20 @@ def slotted(cls: type[C], /) -> type[C]: ...
 def slotted(*, kw_only: bool = ..., eq: bool = ...) -> Callable[[type[C]], type[C]]: ...
 @dataclass_transform(field_specifiers=(dataclasses.field,))
 def slotted(cls: Any = None, /, *, kw_only: bool = False, eq: bool = True) -> Any:
-    """As `dataclass(slots=True)`: its fields may be changed."""
+    """Define a mutable record class, like `dataclass(slots=True)`."""
     if cls is None:
-        return lambda cls: _made(cls, kw_only=kw_only, eq=eq, hashable=False)
-    return _made(cls, kw_only=kw_only, eq=eq, hashable=False)
+        return lambda cls: _build_class(cls, kw_only=kw_only, eq=eq, hashable=False)
+    return _build_class(cls, kw_only=kw_only, eq=eq, hashable=False)
 
 
 def field_names(cls: type[Any]) -> tuple[str, ...]:
-    """Return the names of the fields of such a class, or of an object of it."""
-    names: tuple[str, ...] = cls.__match_args__  # by name only too, unlike in a dataclass
+    """Return the field names of a record class or instance."""
+    names: tuple[str, ...] = cls.__match_args__  # unlike a dataclass, includes keyword-only fields
     return names
 
 
 def replaced(value: C, **changes: Any) -> C:
-    """Return a copy with other values in some fields: `dataclasses.replace`, only quicker."""
+    """Return a copy with some fields changed; a faster `dataclasses.replace`."""
     cls = type(value)
     for name in field_names(cls):
         if name not in changes:
@@ -70,7 +73,7 @@ def replaced(value: C, **changes: Any) -> C:
 
 
 class _Fields:
-    """What the functions of `dataclasses` look for, made when one of them first does."""
+    """A descriptor that builds `__dataclass_fields__` the first time `dataclasses` needs it."""
 
     def __init__(self, annotations: Mapping[str, Any], values: Mapping[str, Any]) -> None:
         self._annotations = annotations
@@ -79,14 +82,14 @@ class _Fields:
     def __get__(self, _: object, cls: type[Any]) -> Any:
         """Return the fields by name."""
         body = {"__annotations__": self._annotations, "__module__": cls.__module__, **self._values}
-        body["__doc__"] = cls.__doc__ or "-"  # or dataclass would inspect it to write one
+        body["__doc__"] = cls.__doc__ or "-"  # otherwise dataclass would generate one by inspection
         make = dataclasses.dataclass(init=False, repr=False, eq=False)
         fields = vars(make(type(cls.__name__, (), body)))["__dataclass_fields__"]
         cls.__dataclass_fields__ = fields
         return fields
 
 
-def _made(cls: type[Any], *, kw_only: bool, eq: bool, hashable: bool) -> type[Any]:
+def _build_class(cls: type[Any], *, kw_only: bool, eq: bool, hashable: bool) -> type[Any]:
     assert cls.__bases__ == (object,), f"{cls.__name__} has fields of its own only"
     body = dict(vars(cls))
     annotations: dict[str, Any] = cls.__annotations__
@@ -119,9 +122,9 @@ def _made(cls: type[Any], *, kw_only: bool, eq: bool, hashable: bool) -> type[An
 def _init_by_name(
     cls: type[Any], names: tuple[str, ...], given: Mapping[str, Any]
 ) -> Callable[..., None]:
-    """Return `__init__` for fields given by name: slower, and not compiled for their number.
+    """Return a generic keyword-only `__init__`, which is slower but needs no compilation.
 
-    What is made a few times only, mostly out of many fields, has its fields by name only.
+    Keyword-only classes usually have many fields and few instances.
     """
     factories: dict[str, Any] = {
         name: value.default_factory
@@ -142,8 +145,8 @@ def _init_by_name(
 
 
 def _init(cls: type[Any], names: tuple[str, ...], given: Mapping[str, Any]) -> FunctionType:
-    """Return `__init__`: of every field the value given, its default or what its factory makes."""
-    kinds, scope = "", {"MADE_ANEW": MADE_ANEW}
+    """Return an `__init__` that sets each field from its argument, default or factory."""
+    kinds, scope = "", {"FROM_FACTORY": FROM_FACTORY}
     defaults: list[Any] = []
     for number, name in enumerate(names):
         default = given.get(name, MISSING)
@@ -151,7 +154,7 @@ def _init(cls: type[Any], names: tuple[str, ...], given: Mapping[str, Any]) -> F
         if isinstance(default, dataclasses.Field):
             if default.default_factory is not MISSING:
                 scope[f"make{number}"] = default.default_factory
-                default, kind = MADE_ANEW, "f"
+                default, kind = FROM_FACTORY, "f"
             elif not default.init:
                 kind = "-"
             else:
@@ -171,11 +174,11 @@ def _init(cls: type[Any], names: tuple[str, ...], given: Mapping[str, Any]) -> F
 
 @cache
 def _code(kinds: str, post_init: bool) -> CodeType:
-    """Return the code of `__init__` for fields that are plain `.`, made `f` or no argument `-`."""
+    """Compile `__init__` for a string of field kinds: `.` plain, `f` factory, `-` no argument."""
     arguments, lines = ["self"], ["pass"]
     for number, kind in enumerate(kinds):
         name = f"field{number}"
-        value = f"make{number}() if {name} is MADE_ANEW else {name}" if kind == "f" else name
+        value = f"make{number}() if {name} is FROM_FACTORY else {name}" if kind == "f" else name
         if kind != "-":
             arguments.append(name)
             lines.append(f"self.{name} = {value}")

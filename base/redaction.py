@@ -65,7 +65,7 @@ def printable(text: str) -> str:
 
 
 def printable_lines(text: str) -> str:
-    """Return `printable` of each line of a text whose line breaks are its own."""
+    """Apply `printable` to each line of a text, keeping the line breaks."""
     return "\n".join(map(printable, text.split("\n")))
 
 

@@ -1,12 +1,12 @@
-"""A pool of our own for etcd's messages, and their classes.
+"""A private descriptor pool for etcd's protobuf messages, and the code that builds their classes.
 
-In protobuf's default pool every message has one owner in a process: with another client of etcd
-beside this package, whichever is imported second would fail. Versions aren't compared either, so
-that any protobuf that setup.cfg allows will do.
+In protobuf's default pool a message name can be registered only once per process, so importing this
+package together with another etcd client would fail. There is also no runtime version check, so any
+protobuf version that setup.cfg allows works.
 
-protobuf's own way to make the classes loads its implementation in Python first, beside the one in C
-that is used, and the messages that describe messages: more than all the rest that a member needs of
-it. Where the one in C is, it is asked alone.
+protobuf's usual class builder first imports its pure-Python implementation and the descriptor
+messages, even when the C implementation is used. That costs more than everything else that a member
+needs from protobuf. So if the C implementation (upb) is available, it is called directly.
 """
 
 import sys
@@ -14,14 +14,14 @@ from types import ModuleType
 
 try:
     from google._upb import _message as upb
-except ImportError:  # protobuf in Python only
+except ImportError:  # only the pure-Python protobuf is installed
     upb = None
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message import DecodeError, Message
 
 TYPE_INT64, TYPE_UINT64, TYPE_INT32, TYPE_BOOL, TYPE_STRING = 3, 4, 5, 8, 9
 TYPE_BYTES, TYPE_UINT32, TYPE_ENUM = 12, 13, 14
-"""Of fields, as protobuf's FieldDescriptor has them."""
+"""Field type numbers, as in protobuf's FieldDescriptor."""
 DESCRIPTOR_MODULE = "google.protobuf.descriptor_pb2"
 if upb is None:
     from google.protobuf.descriptor_pool import DescriptorPool
@@ -31,7 +31,7 @@ POOL = DescriptorPool()
 
 
 def make(serialized, scope):
-    """Make what a .proto file describes: its descriptor, and classes, enums and values in `scope`."""
+    """Register a .proto file, define its classes and enums in `scope`, return its descriptor."""
     if upb is None:
         from google.protobuf.internal import builder
 
@@ -49,7 +49,7 @@ def make(serialized, scope):
 
 
 def parse_trusted(message_type: type[Message], data: bytes) -> Message:
-    """Parse a message of our own making, however deeply it is nested.
+    """Parse a message that trouped itself produced, without a limit on nesting depth.
 
     The response to the deepest txn that protobuf parses is one level deeper than that txn. Never
     use this for a client's bytes: without the limit they could overflow the C stack.
@@ -67,9 +67,10 @@ def parse_trusted(message_type: type[Message], data: bytes) -> Message:
 
 
 def _added(serialized):
-    """Add a file to the pool, which first loads what only options in a file need: ours have none.
+    """Add a file to the pool without importing descriptor_pb2, by stubbing that module.
 
-    Whoever asks for options later has it loaded then.
+    It is needed only for options, which our files do not have. Code that asks for options later
+    imports it then.
     """
     if DESCRIPTOR_MODULE in sys.modules:
         return POOL.AddSerializedFile(serialized)

@@ -1,7 +1,8 @@
-"""Requests that write, one function each; they return the result that is kept and sent.
+"""Applies write requests: Put, DeleteRange, Compact and Alarm.
 
-A response's body is its serialised message without header: the gateway that answers puts its own
-member id and term before it. Facts are those of etcd 3.5's applierV3backend.
+Each `apply_` function returns the result that is stored and sent to the gateway. Its body is the
+serialized response without a header; the gateway adds one with its own member id and term. The
+semantics follow etcd 3.5's applierV3backend.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ ALARMS: Final = (AlarmType.NOSPACE, AlarmType.CORRUPT)
 
 
 def result_of(writer: HistoryWriter, response: Message, tally: Tally) -> Result:
-    """Return the result of what was carried out."""
+    """Return the result for an applied request, or an error if its response is too large."""
     if tally.is_over:
         return -RESPONSE_TOO_LARGE.number
     body = response.SerializeToString()
@@ -48,10 +49,10 @@ def result_of(writer: HistoryWriter, response: Message, tally: Tally) -> Result:
 
 
 def put(writer: HistoryWriter, request: PutRequest, tally: Tally) -> PutResponse:
-    """Put one key of a checked request; return the response without header.
+    """Put one key for a validated request; return the response without header.
 
-    A key that a delete of the same txn took away from under `ignore_value` or `ignore_lease` (etcd
-    panics there) counts as one with no value and no lease.
+    With `ignore_value` or `ignore_lease`, an earlier operation of the same txn may have deleted the
+    key. It then counts as having no value and no lease (etcd panics in this case).
     """
     response = PutResponse()
     value, lease = request.value, request.lease
@@ -75,12 +76,17 @@ def set_kv(response: PutResponse, kv: KV) -> None:
 
 
 def needs_previous(request: PutRequest) -> bool:
-    """Tell whether the key must be there."""
+    """Return whether the request requires the key to exist."""
     return request.ignore_value or request.ignore_lease
 
 
 def apply_put(writer: HistoryWriter, request: PutRequest, tally: Tally) -> Result:
-    """Put one key. Raises EtcdError: the lease is checked first, then the key."""
+    """Apply a Put on the general path. Raises EtcdError, checking the lease before the key.
+
+    A plain Put never gets here: `Machine._execute` applies it inline, as a fast path. Plain means
+    that it has no lease, `prev_kv`, `ignore_value` or `ignore_lease`, that the caller may write the
+    key, and that no alarm is raised. A change to the effect of a Put must be made in both places.
+    """
     if not writer.has_lease(request.lease):
         raise EtcdError(LEASE_NOT_FOUND)
     if needs_previous(request) and writer.get(request.key) is None:
@@ -120,20 +126,20 @@ def apply_delete_range(writer: HistoryWriter, request: DeleteRangeRequest, tally
 
 
 def deletes(reads: Reads, request: DeleteRangeRequest) -> int:
-    """Return how many keys a request deletes at most."""
+    """Return the most keys that a request can delete."""
     if not request.range_end:
         return 1
     return reads.count(request.key, range_bounds(request.range_end))
 
 
 def check_changes(count: int) -> None:
-    """Refuse more changes than a revision can hold, before anything has changed."""
+    """Raise EtcdError if one revision cannot hold `count` changes. Call before any change."""
     if count > SUB_MAX:
         raise EtcdError(TOO_MANY_CHANGES)
 
 
 def apply_compact(progress: Progress, request: CompactionRequest) -> Result:
-    """Forget history below a revision, logically; pruning follows. Raises EtcdError."""
+    """Advance the compact revision; the history is pruned from disk later. Raises EtcdError."""
     if request.revision <= progress.compact_revision:
         raise EtcdError(COMPACTED)
     if request.revision > progress.revision:
@@ -143,31 +149,32 @@ def apply_compact(progress: Progress, request: CompactionRequest) -> Result:
 
 
 def apply_alarm(alarms: set[tuple[int, int]], revision: int, request: AlarmRequest) -> Result:
-    """Raise, clear or list alarms; clearing one that isn't raised changes nothing.
+    """Raise, clear or list alarms.
 
-    Nor does raising one that does not exist (etcd panics there).
+    Clearing an alarm that is not raised changes nothing. Neither does raising an unknown alarm type
+    (etcd panics in that case).
     """
     alarm = (request.memberID, int(request.alarm))
-    told: list[tuple[int, int]] = []
+    listed: list[tuple[int, int]] = []
     if request.action == AlarmRequest.GET:
-        told = sorted(a for a in alarms if request.alarm in (AlarmType.NONE, a[1]))
+        listed = sorted(a for a in alarms if request.alarm in (AlarmType.NONE, a[1]))
     elif request.action == AlarmRequest.ACTIVATE and request.alarm in ALARMS:
         alarms.add(alarm)
-        told = [alarm]
+        listed = [alarm]
     elif request.action == AlarmRequest.DEACTIVATE and alarm in alarms:
         alarms.remove(alarm)
-        told = [alarm]
+        listed = [alarm]
     response = AlarmResponse()
-    for member_id, kind in told:
+    for member_id, kind in listed:
         response.alarms.add(memberID=member_id, alarm=kind)
     body = response.SerializeToString()
     return (revision, body) if body else revision
 
 
 def takes_space(request: TxnRequest) -> bool:
-    """Tell whether a txn is refused while the NOSPACE alarm is raised: any put of its own.
+    """Return whether a txn has a top-level put, and so is refused under the NOSPACE alarm.
 
-    One in a nested txn is for the gateway to refuse (quota.hides_puts).
+    Puts in nested txns are refused by the gateway instead (quota.hides_puts).
     """
     return any(op.HasField("request_put") for op in request.success) or any(
         op.HasField("request_put") for op in request.failure

@@ -1,11 +1,12 @@
-"""When to compact by itself: etcd's two policies, as functions of time and revision.
+"""etcd's two auto-compaction policies, as functions of time and revision.
 
-periodic  keeps the history of the last `retention`: revisions are noted ten times per interval (the
-          retention, at most an hour), and once the window is full the oldest is compacted away.
-revision  every five minutes keeps the last `retention` revisions.
+- periodic keeps the last `retention` seconds of history. It samples the revision ten times per
+  interval (the retention, at most an hour). Once the window is full, it compacts to the oldest
+  sample.
+- revision keeps the last `retention` revisions, compacting every five minutes.
 
-Every member is polled all the time, whoever leads: who begins to lead knows as much as who led
-before. Neither policy knows a clock: seconds come in, a revision to compact to comes out.
+Every member polls its policy, leader or not, so a new leader has the same samples as the old one.
+The policies read no clock: the caller passes the time and gets back a revision to compact to.
 """
 
 from __future__ import annotations
@@ -18,14 +19,14 @@ HOUR_SECONDS: Final = 3600.0
 REVISION_INTERVAL_SECONDS: Final = 300.0
 SAMPLES_PER_INTERVAL: Final = 10
 WINDOW_MAX: Final = 1 << 30
-"""Samples: 12,000 years of them. A longer retention would overflow a deque's length."""
+"""The most samples kept, enough for 12,000 years. More would overflow a deque's length."""
 _MILLISECONDS: Final = 1000
 
 
 class AutoCompaction(Protocol):
-    """What the compactor asks of a policy; `mode` is etcd's name of it.
+    """The compactor's interface to a policy; `mode` is etcd's name for the policy.
 
-    Times are seconds of one clock, >= 0. `next_poll` is when `poll` does something next.
+    Times are non-negative seconds on one clock. `poll` does nothing before `next_poll`.
     """
 
     mode: str
@@ -33,23 +34,23 @@ class AutoCompaction(Protocol):
 
     @property
     def next_run(self) -> float | None:
-        """When it may compact next; None before the first poll."""
+        """The earliest time of the next compaction; None before the first poll."""
 
     def poll(self, now: float, revision: int, compacted: int, *, leads: bool) -> int | None:
-        """Return the revision to compact to, if it is time and this member leads; else None.
+        """Return the revision to compact to if one is due and this member leads; else None.
 
-        `compacted` is up to where history is gone already.
+        `compacted` is the current compact revision.
         """
 
     def notes(self) -> list[int]:
-        """Return what a successor on the same clock needs to go on, the least needed last."""
+        """Return the state that a restarted compactor needs, the most important values first."""
 
     def resume(self, notes: Sequence[int]) -> None:
-        """Go on from a predecessor's notes; some may be missing at their end."""
+        """Restore the state from `notes`, which may have been truncated."""
 
 
 class Periodic:
-    """etcd's v3compactor.Periodic. Invariant: noted revisions are in the order of time."""
+    """The periodic policy (etcd's v3compactor.Periodic). Samples are kept in time order."""
 
     mode = "periodic"
 
@@ -58,24 +59,24 @@ class Periodic:
         assert retention > 0
         self._step = min(retention, HOUR_SECONDS) / SAMPLES_PER_INTERVAL
         self._window = min(max(1, int(retention / self._step)) + 1, WINDOW_MAX)
-        self._noted: deque[int] = deque(maxlen=self._window)
+        self._samples: deque[int] = deque(maxlen=self._window)
         self.next_poll = 0.0
-        self._rest = 0  # notes until an interval has passed since the last compaction
-        self._asked = 0  # compact to here; asked for again until it is done
+        self._rest = 0  # polls left until an interval has passed since the last compaction
+        self._asked = 0  # the requested compact revision; requested again until it is reached
 
     def poll(self, now: float, revision: int, compacted: int, *, leads: bool) -> int | None:
-        """Note the revision when it is time; compact to the oldest once the window is full."""
+        """Sample the revision when due; compact to the oldest sample once the window is full."""
         if now < self.next_poll:
             return None
         self.next_poll = now + self._step
-        self._noted.append(revision)
+        self._samples.append(revision)
         self._rest = max(0, self._rest - 1)
         if self._asked and compacted >= self._asked:
             self._asked = 0
-            self._rest = SAMPLES_PER_INTERVAL - 1  # it was asked for a note ago
-        if not leads or self._rest or len(self._noted) < self._window:
+            self._rest = SAMPLES_PER_INTERVAL - 1  # it was requested one poll ago
+        if not leads or self._rest or len(self._samples) < self._window:
             return None
-        target = self._noted[0]
+        target = self._samples[0]
         if target <= compacted:
             return None
         self._asked = target
@@ -83,27 +84,27 @@ class Periodic:
 
     @property
     def next_run(self) -> float | None:
-        """When the window is full and an interval has passed."""
-        if not self._noted:
+        """The time when the window is full and an interval has passed."""
+        if not self._samples:
             return None
         rest = SAMPLES_PER_INTERVAL if self._asked else self._rest
-        missing = max(rest, self._window - len(self._noted), 1) - 1
+        missing = max(rest, self._window - len(self._samples), 1) - 1
         return self.next_poll + missing * self._step
 
     def notes(self) -> list[int]:
-        """Return when to note next, the state of the interval, and revisions, newest first."""
+        """Return the next poll time, the interval's state, and the samples, newest first."""
         due = int(self.next_poll * _MILLISECONDS)
-        return [due, self._rest, self._asked, *reversed(self._noted)]
+        return [due, self._rest, self._asked, *reversed(self._samples)]
 
     def resume(self, notes: Sequence[int]) -> None:
-        """See AutoCompaction. What was not noted in between leaves more history, never less."""
+        """Restore the state from `notes`. Missed samples keep more history, never less."""
         due, self._rest, self._asked, *revisions = notes
         self.next_poll = due / _MILLISECONDS
-        self._noted.extend(reversed(revisions))
+        self._samples.extend(reversed(revisions))
 
 
 class Revision:
-    """etcd's v3compactor.Revision."""
+    """The revision policy (etcd's v3compactor.Revision)."""
 
     mode = "revision"
 
@@ -123,7 +124,7 @@ class Revision:
 
     @property
     def next_run(self) -> float | None:
-        """When the interval has passed."""
+        """The end of the current interval; None before the first poll."""
         return self.next_poll or None
 
     def notes(self) -> list[int]:
@@ -131,12 +132,12 @@ class Revision:
         return [int(self.next_poll * _MILLISECONDS)]
 
     def resume(self, notes: Sequence[int]) -> None:
-        """See AutoCompaction."""
+        """Implement `AutoCompaction.resume`."""
         self.next_poll = notes[0] / _MILLISECONDS
 
 
 def policy(seconds: float, revisions: int) -> AutoCompaction | None:
-    """Return the policy that keeps so many seconds, or so many revisions, of history; 0 is off."""
+    """Return the policy that retains the given seconds or revisions; None if both are 0."""
     if seconds > 0:
         return Periodic(seconds)
     return Revision(revisions) if revisions > 0 else None

@@ -1,7 +1,7 @@
-"""A raft entry's data: one batch of requests as one gateway sent it.
+"""The data of a Raft entry: one batch of requests from one gateway actor.
 
-The cost of consensus is paid per batch, so a batch is columns: a byte per request that says what
-it is, and the client's own bytes. Request number i has the id `first_id + i`.
+The cost of consensus is paid per batch. A batch is stored by column: one opcode byte per request,
+and the requests' bytes as the clients sent them. Request number i has the id `first_id + i`.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from trouped.base.records import message
 FIXARRAY: Final = 0x90
 """The high bits of the byte that begins a msgpack array of up to 15 fields."""
 HEAD_BYTES: Final = 1 + 3 * 9
-"""That byte and three integers, of 9 bytes at most each."""
+"""The length of the array byte plus three integers of at most 9 bytes each."""
 
 
 Caller: TypeAlias = tuple[str, int]
-"""A user's name and the auth revision it was found at; see kv.auth.state."""
+"""A user name and the auth revision at which it was authenticated; see kv.auth.state."""
 
 
 class Op(IntEnum):
-    """What a request is. Append-only: numbers are in the logs of living clusters."""
+    """The opcode of a request. The numbers are stored in Raft logs, so never change them."""
 
     OPEN_SESSION = 1
     """msgpack (member id, slot): open the batch's session."""
@@ -38,26 +38,28 @@ class Op(IntEnum):
     COMPACT = 5
     """CompactionRequest."""
     MEMBER_ATTRIBUTES = 6
-    """msgpack (member id, name, client URLs): what a member publishes of itself; and, if it knows,
-    what all members can do (kv.version.RELEASE)."""
+    """msgpack (member id, name, client URLs), as a member publishes them.
+
+    An optional fourth field is the feature level that all members support (kv.version.RELEASE).
+    """
     CLUSTER_VERSION = 7
     """UTF-8 text such as 3.7.0."""
     ALARM = 8
     """AlarmRequest."""
     LEASE_GRANT = 9
-    """LeaseGrantRequest, with its id and a TTL that is not below the least one."""
+    """LeaseGrantRequest, with the id already chosen and the minimum TTL applied."""
     LEASE_REVOKE = 10
     """LeaseRevokeRequest of a client."""
     LEASE_EXPIRE = 11
-    """A lessor's revocation of one lease: kv.lease_ops.encode_expiry. Fenced."""
+    """The lessor revokes an expired lease (kv.lease_ops.encode_expiry). Fenced by term."""
     LEASE_CHECKPOINT = 12
-    """A lessor's checkpoints: kv.lease_ops.encode_checkpoints. Fenced."""
+    """The lessor stores remaining TTLs (kv.lease_ops.encode_checkpoints). Fenced by term."""
     AUTH = 13
     """A change of users, roles or tokens: kv.auth.management.AuthOp and its request."""
     V2 = 14
     """A change by the v2 API: kv.v2.request.V2Request."""
     DOWNGRADE = 15
-    """UTF-8 text of the version to go to, such as 3.6.0; empty to stay."""
+    """The downgrade's target version as UTF-8, such as 3.6.0; empty to cancel the downgrade."""
 
 
 class BatchDecodeError(ValueError):
@@ -66,12 +68,15 @@ class BatchDecodeError(ValueError):
 
 @message
 class Batch:
-    """A decoded batch.
+    """A decoded batch of requests. `ops` has one opcode byte for each request.
 
-    Invariant: one byte of `ops` for each request. `session` 0 is a proposer whose requests are
-    idempotent by content; it is never deduplicated. Every request of the session with an id below
-    `mark` has been answered. A batch without requests only moves the mark. `callers` has who asked
-    for each request; None where the gateway took authentication to be off.
+    `session` 0 means that the requests are idempotent, so they are not deduplicated.
+
+    `mark` is the session's low-water mark: every request with a lower id has been answered. A batch
+    without requests only advances the mark.
+
+    `callers` identifies the user of each request. It is None if the gateway had authentication
+    disabled.
     """
 
     session: int
@@ -93,22 +98,22 @@ def encode_batch(
     """Return the data of an entry. See Batch for the fields."""
     assert len(ops) == len(requests), f"{len(ops)} ops for {len(requests)} requests"
     fields: tuple[Any, ...] = session, mark, first_id, ops, requests
-    if callers:  # each once, and a place among them for each request
+    if callers:  # store each caller once, plus an index into that list for each request
         if callers.count(callers[0]) == len(callers):
             fields += ([callers[0]], [0] * len(callers))
         else:
-            places = {caller: place for place, caller in enumerate(dict.fromkeys(callers))}
-            fields += (list(places), [places[caller] for caller in callers])
+            positions = {caller: position for position, caller in enumerate(dict.fromkeys(callers))}
+            fields += (list(positions), [positions[caller] for caller in callers])
     data: bytes = msgpack.packb(fields)
     return data
 
 
 def batch_name(data: bytes) -> bytes | None:
-    """Return what tells a batch of a session from all others, copies of it apart; None without one.
+    """Return a key that identifies a batch and its retransmissions; None for session 0.
 
-    Its first bytes, undecoded: they hold the session, the mark and the first id entirely, and a
-    session gives each number to one batch for ever. Openings and marks, which have no number, are
-    copies of each other if they are equal there. Batches of session 0 have no name.
+    The key is the batch's first bytes, undecoded. They contain the session, the mark and the first
+    id, and a session never reuses an id. Batches that only open a session or advance the mark have
+    no ids, and count as duplicates if these bytes are equal.
     """
     if len(data) < 2 or data[0] & 0xF0 != FIXARRAY or not data[1]:
         return None
@@ -116,7 +121,7 @@ def batch_name(data: bytes) -> bytes | None:
 
 
 def decode_batch(data: bytes) -> Batch:
-    """Return the batch that an entry carries; fields of a newer version are passed over.
+    """Decode the data of an entry, ignoring fields added by a newer release.
 
     Raises BatchDecodeError.
     """
@@ -127,7 +132,7 @@ def decode_batch(data: bytes) -> Batch:
         callers = None
         if more:
             known = [(name, revision) for name, revision in more[0]]
-            callers = [known[place] for place in more[1]]
+            callers = [known[position] for position in more[1]]
             if len(callers) != len(ops):
                 raise BatchDecodeError(f"{len(callers)} callers for {len(ops)} requests")
     except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:

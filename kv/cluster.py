@@ -1,12 +1,12 @@
-"""Members of the cluster as the state machine knows them, and changes to them.
+"""The cluster's members as the state machine records them, and changes to the membership.
 
-Raft decides that changes happen one after the other: a leader takes one only when it has applied
-all before it. So whoever checks a change against the members as the leader knows them then
-(`check_member_change`) checks it against what it will find when it is applied.
+Raft serializes membership changes: a leader accepts one only after it has applied all earlier ones.
+A change that `check_member_change` validates against the leader's members will therefore find the
+same members when it is applied.
 
-A change that a client asked for carries the number of its request, and that of the one before it:
-it holds for the members that were there when it was checked, and for no others. So a request that
-is made again is not carried out again. The last numbers are remembered for who waits for them.
+A client's change carries its own request id and that of the preceding change. It is valid only for
+the membership it was checked against, so a retried request is not applied twice. The latest request
+ids are recorded, so that a waiting gateway can see that its change was applied.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ REQUESTS_MAX: Final = 64
 
 @frozen
 class Member:
-    """A member, as MemberList tells it. An empty name: not started yet."""
+    """A member, as MemberList reports it. An empty name means that it has not started yet."""
 
     id: int
     name: str = ""
@@ -46,9 +46,10 @@ Kind: TypeAlias = Literal["add", "remove", "update", "promote"]
 
 @frozen
 class MemberChange:
-    """One change. Of the member only what `kind` is about counts; `request` 0: no client's.
+    """One membership change. Only the fields of `member` that `kind` concerns are used.
 
-    `after` is the newest request (Past.newest) that had been carried out when it was checked.
+    `request` is the id of the client's request, or 0 if no client asked for the change. `after` is
+    the newest applied request (Past.newest) at the time the change was validated.
     """
 
     kind: Kind
@@ -59,10 +60,10 @@ class MemberChange:
 
 @frozen
 class Past:
-    """What is remembered of earlier changes.
+    """The history of membership changes.
 
-    `removed` holds the peer URLs of members that are gone, by id: no id is ever used again.
-    `requests` are the newest ones that were carried out, the newest last.
+    `removed` maps the id of each removed member to its peer URLs; ids are never reused. `requests`
+    holds the ids of the latest applied requests, oldest first.
     """
 
     removed: Mapping[int, tuple[str, ...]]
@@ -70,12 +71,12 @@ class Past:
 
     @property
     def newest(self) -> int:
-        """The last request that was carried out; 0 if there was none."""
+        """The id of the last applied request; 0 if there was none."""
         return self.requests[-1] if self.requests else 0
 
 
 def encode_member_change(change: MemberChange) -> bytes:
-    """Return a change as the context of a configuration change."""
+    """Encode a change for the `context` field of a Raft configuration change."""
     member = change.member
     data: bytes = msgpack.packb(
         (
@@ -93,7 +94,7 @@ def encode_member_change(change: MemberChange) -> bytes:
 
 
 def decode_member_change(context: bytes) -> MemberChange | None:
-    """Return what encode_member_change was given; None for an empty context."""
+    """Decode the `context` of a Raft configuration change; None if it is empty."""
     if not context:
         return None
     kind, member_id, name, peer_urls, client_urls, is_learner, *more = msgpack.unpackb(context)
@@ -104,9 +105,9 @@ def decode_member_change(context: bytes) -> MemberChange | None:
 def check_member_change(
     members: Mapping[int, Member], past: Past, change: MemberChange, learners_max: int
 ) -> None:
-    """Raise EtcdError if a change can't be made to these members (ValidateConfigurationChange).
+    """Raise EtcdError if a change is invalid for these members (ValidateConfigurationChange).
 
-    The last voter can't be removed, whatever etcd's flags say: nobody would be left to agree.
+    The last voter can never be removed, regardless of flags, because no quorum would remain.
     """
     member, known = change.member, members.get(change.member.id)
     if member.id in past.removed:
@@ -136,15 +137,15 @@ def _check_urls(members: Mapping[int, Member], member: Member) -> None:
 
 
 def voters(members: Mapping[int, Member]) -> list[Member]:
-    """Return the members that are no learners."""
+    """Return the members that are not learners."""
     return [member for member in members.values() if not member.is_learner]
 
 
 def change_members(members: dict[int, Member], change: MemberChange) -> Member | None:
-    """Carry out a change; return the member as it is now, None if it is gone.
+    """Apply a change to `members`; return the resulting member, or None if there is none.
 
-    What a member has published of itself outlives an update and a promotion, as in etcd's
-    membership store. A change to a member that isn't there changes nothing.
+    A member's name and client URLs survive an update or a promotion, as in etcd. A change to an
+    unknown member has no effect.
     """
     member = change.member
     known = members.get(member.id)
@@ -164,7 +165,7 @@ def change_members(members: dict[int, Member], change: MemberChange) -> Member |
 
 
 def remember(past: Past, members: Mapping[int, Member], change: MemberChange) -> Past:
-    """Return the past after a change that is about to be made to `members`."""
+    """Return the history extended by a change that is about to be applied to `members`."""
     removed, requests = past.removed, past.requests
     gone = members.get(change.member.id) if change.kind == "remove" else None
     if gone is not None:

@@ -1,4 +1,4 @@
-"""What members count of changes: as etcd's storage does, operations and not requests."""
+"""Counters for the MVCC metrics. As in etcd, they count operations and not requests."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from trouped.base.records import slotted
 
 @slotted
 class Counts:
-    """Carried out so far, also in what was rolled back; whoever reads them begins anew.
+    """Operations applied since the counters were last reset, including rolled-back ones.
 
-    `puts` are keys put, in txns too, `put_bytes` their keys and values. `deletes` are deletions of
-    a key or a range, one for each key of a revoked lease. `txns` are requests of more than one
-    operation, a look at what was there before being one. `refused` has the kv.batch.Op of each
-    request that was not carried out.
+    - `puts` counts keys written, also in txns, and `put_bytes` the size of their keys and values.
+    - `deletes` counts deletions of a key or a range, and one for each key of a revoked lease.
+    - `txns` counts requests with more than one operation; reading the previous value is one.
+    - `refused` holds the kv.batch.Op of each refused request.
     """
 
     puts: int = 0

@@ -1,8 +1,8 @@
-"""etcd's errors: one number, one gRPC code and one text each (rpctypes/error.go's contract).
+"""etcd's errors, each with a number, a gRPC code and a text, as in rpctypes/error.go.
 
-Clients recognise an error by its text, so texts are verbatim. Numbers are ours: results travel
-through mailboxes and the database as negative numbers, so a number is never reused and new errors
-go to the end.
+Clients recognize an error by its text, so the texts are etcd's verbatim. The numbers are trouped's
+own. They appear, negated, as results in messages and in the database, so a number is never reused
+and new errors go at the end.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Code(IntEnum):
 
 @frozen
 class Status:
-    """How a refused request is answered: a gRPC code and etcd's text."""
+    """An error response: trouped's error number, the gRPC code and etcd's text."""
 
     number: int
     code: Code
@@ -63,7 +63,7 @@ def _error(number: int, code: Code, text: str) -> Status:
 
 
 def by_number(number: int) -> Status:
-    """Return the status of a result; KeyError means a newer member wrote it."""
+    """Return the status with this number. KeyError means that a newer release wrote it."""
     return _TABLE[number]
 
 
@@ -251,7 +251,7 @@ DEADLINE_EXCEEDED: Final = _error(
     "etcdserver: context deadline exceeded",
 )
 
-# Ours: never seen by a client, a gateway opens a new session or drops a late copy.
+# Internal, never sent to a client: the gateway opens a new session or drops the late duplicate.
 SESSION_CLOSED: Final = _error(64, Code.UNAVAILABLE, "etcdserver: session closed")
 ANSWERED_ALREADY: Final = _error(65, Code.UNAVAILABLE, "etcdserver: request already answered")
 UNKNOWN_METHOD: Final = _error(66, Code.UNKNOWN, "etcdserver: unknown method")
@@ -262,28 +262,28 @@ TIMEOUT_LEADER_TRANSFER: Final = _error(
     "etcdserver: request timed out, leader transfer took too long",
 )
 
-# Where etcd's gRPC fails to send what was carried out.
+# For an applied request whose response is too large; in etcd, gRPC fails to send it.
 RESPONSE_TOO_LARGE: Final = _error(
     68,
     Code.RESOURCE_EXHAUSTED,
     "etcdserver: response is too large",
 )
 
-# Where etcd has no bound.
+# etcd has no such limit.
 TOO_MANY_CHANGES: Final = _error(
     69,
     Code.RESOURCE_EXHAUSTED,
     "etcdserver: too many changes in one request",
 )
 
-# etcd's storage has these texts, and its API no code for them.
+# The text comes from etcd's auth store; etcd's API has no code for it.
 NO_PASSWORD_USER: Final = _error(
     70,
     Code.UNKNOWN,
     "auth: authentication failed, password was given for no password user",
 )
 
-# Ours: never seen by a client, a gateway looks at the password again.
+# Internal, never sent to a client: the gateway checks the password again.
 PASSWORD_CHECKED_EARLY: Final = _error(
     71,
     Code.UNAVAILABLE,
@@ -292,7 +292,7 @@ PASSWORD_CHECKED_EARLY: Final = _error(
 
 TIMEOUTS: Final = frozenset(
     {
-        LEADER_CHANGED,  # only told to a read that was retried until its time was over
+        LEADER_CHANGED,  # returned only for a read that was retried until its deadline
         TIMEOUT,
         TIMEOUT_DUE_TO_LEADER_FAIL,
         TIMEOUT_DUE_TO_CONNECTION_LOST,
@@ -300,8 +300,8 @@ TIMEOUTS: Final = frozenset(
         TIMEOUT_LEADER_TRANSFER,
     }
 )
-"""What a request is told that was given up because its time was over."""
+"""The errors returned for a request that was abandoned at its deadline."""
 
 
 class RevisionOverflowError(Exception):
-    """More changes in one revision, or more revisions, than the history's key can hold."""
+    """The revision, or the number of changes in one revision, no longer fits in a row id."""

@@ -1,7 +1,7 @@
 """Member and cluster IDs, computed as etcd computes them.
 
-The same flags give the same IDs on every member without any talk between them, so that members
-of one initial cluster agree on who they are before the first election.
+The IDs are derived from the flags alone. The initial members therefore agree on them before the
+first election, without communicating.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from hashlib import sha1
 def member_id(peer_urls: Sequence[str], token: str, now: int | None = None) -> int:
     """Return the 64-bit ID of a member with these peer URLs in the cluster named by `token`.
 
-    A member added later has token "" and `now`, the time in whole Unix seconds: added again with
-    the URLs of a removed one it must get another ID (etcd membership.NewMember).
+    For a member added later, `token` is "" and `now` is the Unix time in seconds. A member that
+    reuses the URLs of a removed one thus gets a new ID (etcd's membership.NewMember).
     """
     text = "".join(sorted(peer_urls)) + token
     if now is not None:
         text += str(now)
-    return _first_word(text.encode(errors="surrogateescape"))
+    return _hash64(text.encode(errors="surrogateescape"))
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
-    """Return the 64-bit ID of the cluster that these members founded (etcd RaftCluster.genID)."""
-    return _first_word(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
+    """Return the 64-bit ID of the cluster with these initial members (etcd RaftCluster.genID)."""
+    return _hash64(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
 
 
-def _first_word(data: bytes) -> int:
+def _hash64(data: bytes) -> int:
     return int.from_bytes(sha1(data, usedforsecurity=False).digest()[:8], "big")

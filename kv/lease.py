@@ -1,18 +1,19 @@
-"""The lessor: clocks of leases, who expires when. Pure: time comes in as nanoseconds.
+"""The lessor's logic: tracks when leases expire. The caller passes the time in nanoseconds.
 
-Rules (etcd's lessor):
-1. Only a primary lessor has clocks. It is promoted once per term, from the leases in the database;
-   that gives every lease its (checkpointed) TTL again and `extend` more, and spreads out those that
-   would expire together. Demoted, it knows nothing.
-2. A lease never expires early: its clock starts when its grant is known to be applied, and an
-   expiry is only ever moved back, for all leases when no keep-alive could be heard. It is proposed
-   for revocation, not removed: it is gone when the state machine says so.
-3. At most PENDING_MAX revocations are under way and REVOKE_RATE begin in a second; one without an
-   answer is begun again after RETRY_NS.
-4. A renewal of a lease with a stored checkpoint has that reset through the log first.
+Rules, following etcd's lessor:
+1. Only the primary lessor, on the leader, runs timers (`Clock`). It is promoted once per term and
+   loads the leases from the database. Promotion gives each lease its full or checkpointed TTL plus
+   `extend`, and spreads out leases that would expire together. Demotion discards all timers.
+2. A lease never expires early. Its timer starts once its grant is known to be applied, and an
+   expiry only ever moves later, for example after a period in which no keep-alive could be
+   received. An expired lease is proposed for revocation, and exists until the state machine revokes
+   it.
+3. At most PENDING_MAX revocations are in flight, and at most REVOKE_RATE start per second. An
+   unanswered one is retried after RETRY_NS.
+4. If a lease has a stored checkpoint, a renewal first resets it through the Raft log.
 
-The heap holds a time for each lease that is not later than its expiry; what comes up too early goes
-back in. So a renewal, by far the most frequent thing, only sets a number.
+The heap holds, for each lease, a time no later than its expiry; a lease that surfaces too early is
+pushed again. A renewal, by far the most frequent operation, thus only sets a number.
 """
 
 from __future__ import annotations
@@ -27,24 +28,25 @@ from trouped.kv.store import Lease
 SECOND_NS: Final = 1_000_000_000
 PENDING_MAX: Final = 16
 REVOKE_RATE: Final = 1000
-"""Per second, etcd's defaultLeaseRevokeRate; half of it may come at once."""
+"""Revocations per second (etcd's defaultLeaseRevokeRate), with bursts of half as many."""
 RETRY_NS: Final = 3 * SECOND_NS
 CHECKPOINT_NS: Final = 300 * SECOND_NS
 CHECKPOINTS_MAX: Final = 1000
 SPARE: Final = 1000
 
 UNKNOWN: Final = -1
-"""There is no such lease, or it has expired and its revocation is under way: look it up."""
+"""Result: the lease does not exist, or is being revoked. The caller checks the database."""
 AGAIN: Final = -2
-"""Not to be answered here and now: ask again."""
+"""Result: this lessor cannot answer yet. The caller retries."""
 EXPIRIES_LOOKED_AT: Final = 255
 
 
 @slotted(eq=False)
 class Clock:
-    """A lease as the primary lessor has it; `expiry` and `checkpoint_at` (0: none) in ns.
+    """The primary lessor's timer for one lease.
 
-    `slot` is for whoever keeps clocks.
+    `expiry` and `checkpoint_at` (0 for none) are in nanoseconds. `slot` is reserved for the
+    `Keeper`.
     """
 
     id: int
@@ -58,32 +60,35 @@ class Clock:
 
 
 class Keeper(Protocol):
-    """Keeps clocks where a successor finds them."""
+    """Stores lease timers where a restarted lessor can find them."""
 
     def keep(self, clock: Clock) -> None:
-        """Keep a clock that is new or has changed."""
+        """Store a new or changed timer."""
         ...
 
     def drop(self, clock: Clock) -> None:
-        """Forget a clock: the lease is gone."""
+        """Remove the timer of a lease that no longer exists."""
         ...
 
 
 class NoKeeper:
-    """Keeps nothing."""
+    """A `Keeper` that stores nothing."""
 
     def keep(self, clock: Clock) -> None:
-        """See Keeper."""
+        """Implement `Keeper.keep`."""
 
     def drop(self, clock: Clock) -> None:
-        """See Keeper."""
+        """Implement `Keeper.drop`."""
 
 
 class Lessor:
-    """See the module docstring. All times are ns of one clock that never goes back."""
+    """Tracks lease timers, and decides when to revoke or checkpoint each lease.
+
+    All times are nanoseconds on one monotonic clock.
+    """
 
     def __init__(self, keeper: Keeper | None = None, *, checkpoint_ns: int = 0) -> None:
-        """`checkpoint_ns` is the pause between checkpoints of a lease, 0 for none at all."""
+        """`checkpoint_ns` is the interval between checkpoints of a lease; 0 disables them."""
         self.clocks: dict[int, Clock] = {}
         self.primary = False
         self.renewed = 0
@@ -93,7 +98,7 @@ class Lessor:
         self._heap: list[tuple[int, int]] = []
         self._checkpoints: list[tuple[int, int]] = []
         self._pending: dict[int, int] = {}  # lease id -> when to try again
-        self._resets: dict[int, int] = {}  # the same for checkpoints to be reset
+        self._resets: dict[int, int] = {}  # lease id -> when to retry its checkpoint reset
         self._tokens = REVOKE_RATE / 2
         self._tokens_at = 0
 
@@ -106,10 +111,11 @@ class Lessor:
         extend: int,
         kept: dict[tuple[int, int], int] | None = None,
     ) -> None:
-        """Become primary with these leases.
+        """Become the primary lessor for these leases.
 
-        `extend` in ns is added to every TTL, for what a lessor before may have promised. `kept`
-        are expiries by (id, granted index) that a lessor of the same term has left: they hold.
+        `extend` (in ns) is added to every TTL, to cover renewals that the previous lessor may have
+        granted. `kept` maps (id, granted index) to the expiry saved by an earlier lessor process in
+        the same term; those expiries are used unchanged.
         """
         self.demote()
         self.primary = True
@@ -133,7 +139,7 @@ class Lessor:
             self._schedule_checkpoint(clock, now)
 
     def demote(self) -> None:
-        """Forget all clocks: somebody else has them now."""
+        """Stop being the primary lessor, and discard all timers."""
         self.primary = False
         self.clocks = {}
         self._heap = []
@@ -142,9 +148,9 @@ class Lessor:
         self._resets = {}
 
     def postpone(self, gap: int) -> None:
-        """Leave out a time in which no keep-alive could be heard: each lease has left what it had.
+        """Delay all expiries by `gap`, a period in which no keep-alive could be received.
 
-        A lease whose revocation is under way has expired for good.
+        Leases whose revocation is already in flight stay expired.
         """
         for clock in self.clocks.values():
             if not clock.pending:
@@ -154,7 +160,7 @@ class Lessor:
     # --- what the state machine did ---------------------------------------------------------------
 
     def granted(self, lease: Lease, now: int) -> None:
-        """A lease was granted: its clock starts."""
+        """Start the timer of a lease whose grant has been applied."""
         known = self.clocks.get(lease.id)
         if not self.primary or (known is not None and known.granted_index >= lease.granted_index):
             return
@@ -166,17 +172,17 @@ class Lessor:
         heapq.heappush(self._heap, (clock.expiry, lease.id))
         self._keeper.keep(clock)
         self._schedule_checkpoint(clock, now)
-        self._tidy()
+        self._compact_heaps()
 
     def revoked(self, lease_id: int, granted_index: int) -> None:
-        """A lease is gone."""
+        """Drop the timer of a lease whose revocation has been applied."""
         clock = self.clocks.get(lease_id)
         if clock is not None and clock.granted_index == granted_index:
             self.expired += clock.pending
             self._forget(clock)
 
     def checkpointed(self, lease_id: int, granted_index: int, seconds: int, now: int) -> None:
-        """A remaining TTL was stored, or (0) taken away."""
+        """Record that a remaining TTL was stored for a lease, or cleared if `seconds` is 0."""
         clock = self.clocks.get(lease_id)
         if clock is None or clock.granted_index != granted_index:
             return
@@ -185,7 +191,7 @@ class Lessor:
         self._schedule_checkpoint(clock, now)
 
     def reconcile(self, leases: Iterable[Lease], now: int) -> None:
-        """Take over what the database says, when what the state machine did was missed."""
+        """Resynchronize with the leases in the database, after lease events were missed."""
         gone = dict(self.clocks)
         for lease in leases:
             known = gone.get(lease.id)
@@ -197,8 +203,8 @@ class Lessor:
         for clock in gone.values():
             self.revoked(clock.id, clock.granted_index)
 
-    def _tidy(self) -> None:
-        """Throw out places of leases that are gone when they are most of a heap."""
+    def _compact_heaps(self) -> None:
+        """Rebuild a heap when most of its items belong to leases that no longer exist."""
         bound = 2 * len(self.clocks) + SPARE
         if len(self._heap) > bound:
             self._heap = [(c.expiry, c.id) for c in self.clocks.values() if not c.pending]
@@ -209,7 +215,7 @@ class Lessor:
             heapq.heapify(self._checkpoints)
 
     def _forget(self, clock: Clock) -> None:
-        """Drop a clock; its places in the heaps are passed over when they come up."""
+        """Drop a timer. Its heap items are skipped when they surface."""
         del self.clocks[clock.id]
         self._pending.pop(clock.id, None)
         self._resets.pop(clock.id, None)
@@ -218,7 +224,7 @@ class Lessor:
     # --- what clients ask -------------------------------------------------------------------------
 
     def renew(self, lease_id: int, now: int) -> int:
-        """Start a lease's clock anew; return its TTL in seconds, UNKNOWN or AGAIN."""
+        """Restart a lease's timer; return its TTL in seconds, UNKNOWN or AGAIN."""
         if not self.primary:
             return AGAIN
         clock = self.clocks.get(lease_id)
@@ -269,10 +275,10 @@ class Lessor:
         return found
 
     def next_expiries(self, count: int) -> list[Clock]:
-        """Return the clocks that run out first, soonest first. Any thread may ask; changes nothing.
+        """Return the timers that expire first, soonest first. Read-only, so any thread may call it.
 
-        Looks at the first EXPIRIES_LOOKED_AT places of the heap only: in there they are all, unless
-        very many leases were renewed since they came in.
+        Only the first EXPIRIES_LOOKED_AT items of the heap are examined. The result is exact unless
+        very many leases were renewed since they were pushed.
         """
         leases = {lease_id for _, lease_id in self._heap[:EXPIRIES_LOOKED_AT]}
         found = [clock for each in leases if (clock := self.clocks.get(each)) is not None]
@@ -291,15 +297,15 @@ class Lessor:
             clock = self.clocks.get(lease_id)
             if clock is None or clock.checkpoint_at != when or clock.expiry <= now:
                 continue
-            self._schedule_checkpoint(clock, now)  # once more, should this one be lost
+            self._schedule_checkpoint(clock, now)  # schedule another in case this one is lost
             seconds = -(-(clock.expiry - now) // SECOND_NS)
             if seconds < clock.ttl and lease_id not in self._resets:
-                clock.remaining_ttl = seconds  # from now on: it must not come after a renewal
+                clock.remaining_ttl = seconds  # set now, so it cannot follow a renewal
                 found.append((lease_id, clock.granted_index, seconds))
         return found
 
     def next_due(self, now: int) -> int | None:
-        """Return when to look again for what is due, None if there is nothing to wait for."""
+        """Return when the next revocation or checkpoint may be due; None if there is none."""
         if not self.primary:
             return None
         times = list(self._pending.values())
@@ -313,7 +319,7 @@ class Lessor:
         return max(now, min(times)) if times else None
 
     def retry_all(self) -> None:
-        """What was proposed may be lost: everything under way is due again."""
+        """Make all in-flight proposals due again, because they may have been lost."""
         self._pending = dict.fromkeys(self._pending, 0)
         self._resets = dict.fromkeys(self._resets, 0)
 
@@ -329,10 +335,10 @@ def _span(clock: Clock) -> int:
 
 
 def spread(clocks: list[Clock], now: int, extend: int) -> None:
-    """Move expiries that pile up apart, so that a promotion's do not use up the revoke rate.
+    """Spread out clustered expiries after a promotion, so they do not exhaust the revoke rate.
 
-    At most three quarters of the rate expire in a second; the others are moved by as many seconds
-    as it takes, and by as much less as they would have come later anyway (etcd's Promote).
+    At most three quarters of REVOKE_RATE expire in one second. The rest are delayed as far as
+    necessary, counting the time by which they were already later (etcd's Promote).
     """
     if len(clocks) < REVOKE_RATE:
         return

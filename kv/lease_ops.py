@@ -1,14 +1,16 @@
-"""Leases in the state machine: granted, revoked, checkpointed by entries of the log.
+"""Applies the Raft entries that grant, revoke and checkpoint leases.
 
 Rules:
-1. A lease is a row: id, TTL, remaining TTL of the last checkpoint, and the index of the entry that
-   granted it. Its keys are those whose newest row names it; nothing else has to be kept in step.
-2. What a lessor proposes by itself (expiries, checkpoints) names the term it leads and the granting
-   entry of the lease. It is dropped unless both are the entry's and the lease's own: neither a
-   deposed leader nor a late copy touches a lease granted again under the same id.
-3. A revocation deletes the lease's keys in one revision, in their order (etcd's lessor).
+1. A lease is one row: id, TTL, remaining TTL at the last checkpoint, and the index of the entry
+   that granted it. Its keys are those whose newest row names it, so there is no separate list to
+   maintain.
+2. Expiries and checkpoints, which the lessor proposes, are fenced. They name the leader's term and
+   the lease's granted index, and are ignored unless these match the entry's term and the stored
+   lease. So neither a deposed leader nor a late duplicate affects a lease that was granted again
+   with the same id.
+3. A revocation deletes the lease's keys in one revision, in key order, as etcd's lessor does.
 
-What an entry did to leases is noted in `facts`, for the lessor; they leave with the commit.
+Changes to leases are collected in `facts`, which the applier sends to the lessor after the commit.
 """
 
 from __future__ import annotations
@@ -35,12 +37,12 @@ LEASE_OPS: Final = frozenset(
 
 
 class LeaseEvent(IntEnum):
-    """What became of a lease. Append-only: it travels between actors."""
+    """A change to a lease. The numbers are sent between actors, so never change them."""
 
     GRANTED = 1
     """`seconds` is its TTL."""
     REVOKED = 2
-    """By a client or by its expiry; `seconds` is 0."""
+    """Revoked by a client or on expiry; `seconds` is 0."""
     CHECKPOINTED = 3
     """`seconds` is its remaining TTL; 0: none is stored."""
 
@@ -62,7 +64,7 @@ def encode_checkpoints(term: int, checkpoints: Sequence[tuple[int, int, int]]) -
 
 
 class Leases:
-    """The leases of a store, as the state machine changes them."""
+    """Applies lease requests to a store, and collects the resulting events for the lessor."""
 
     __slots__ = ("_store", "_writer", "facts")
 
@@ -72,12 +74,12 @@ class Leases:
         self.facts: list[LeaseFact] = []
 
     def take_facts(self) -> list[LeaseFact]:
-        """Return what happened since the last call, in order."""
+        """Return and clear the lease events since the last call, in order."""
         facts, self.facts = self.facts, []
         return facts
 
     def execute(self, op: int, data: bytes, progress: Progress) -> Result:
-        """Carry out a request of one of LEASE_OPS. Raises EtcdError; nothing has changed then."""
+        """Apply a request in LEASE_OPS. Raises EtcdError, in which case nothing has changed."""
         if op == Op.LEASE_GRANT:
             return self._grant(LeaseGrantRequest.FromString(data), progress)
         if op == Op.LEASE_REVOKE:
@@ -99,14 +101,14 @@ class Leases:
     def _fenced(
         self, term: int, lease_id: int, granted_index: int, progress: Progress
     ) -> Lease | None:
-        """Return the lease that a lessor means, if it is still that one and the term its own."""
+        """Return the lease if the proposal's term and granted index are current; else None."""
         if term != progress.applied_term:
             return None
         lease = self._store.lease(lease_id)
         return lease if lease is not None and lease.granted_index == granted_index else None
 
     def _grant(self, request: LeaseGrantRequest, progress: Progress) -> Result:
-        """The id is chosen and the least TTL applied before the request is logged."""
+        """Grant a lease. The proposer has already chosen the id and applied the minimum TTL."""
         if not request.ID:
             raise EtcdError(LEASE_NOT_FOUND)
         if request.TTL > TTL_MAX:

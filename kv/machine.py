@@ -1,15 +1,14 @@
-"""The replicated state machine: entries in, results out.
+"""The replicated state machine: applies Raft entries to a store and returns their results.
 
-The result of an entry depends on the store and the entry alone: no clock, no chance, no limits of
-this member. Deadlines, quota and overload are decided before an entry is proposed; here only the
-log decides. Whatever is not foreseen raises, and the transaction is rolled back: an entry is never
-skipped.
+An entry's result depends only on the entry and the store, never on a clock, randomness or this
+member's limits. Deadlines, quota and overload are checked before an entry is proposed. Any
+unexpected error is raised and the transaction is rolled back; an entry is never skipped.
 
 Invariants:
-- Entries come in order, each once: `index` is the applied index plus one.
-- Between `flush` and the next entry the store's transaction holds everything; before it, some is in
-  memory only. After a rollback `reload` forgets it.
-- The revision grows by one for each request that changes a key, by nothing for any other.
+- Entries arrive in order, exactly once: `index` is the applied index plus one.
+- After `flush`, the store's transaction holds all changes. Before it, some exist only in memory,
+  and `reload` must discard them after a rollback.
+- The revision grows by one for each request that changes a key, and not otherwise.
 """
 
 from __future__ import annotations
@@ -68,16 +67,19 @@ if TYPE_CHECKING:
 
 _KEY_OPS = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.COMPACT))
 V2_LARGE_BYTES = 64 << 20
-"""Of large results in an entry; behind them none of the v2 API is told: as JSON, which a gateway
-writes in one turn, they take it a second."""
+"""Once an entry's large results total this much, further large v2 results become errors.
+
+A gateway writes them as JSON in one event-loop iteration, and this much takes it a second.
+"""
 
 
 @message
 class Applied:
-    """What one entry came to.
+    """The outcome of applying one entry.
 
-    `results` has one element per request of the batch; None is a request that was dropped because
-    it is below its session's mark. Revisions in (first_revision, last_revision] are the entry's.
+    `results` has one element per request in the batch. None marks a request that was dropped
+    because it is below its session's low-water mark. The entry created the revisions in
+    (first_revision, last_revision].
     """
 
     session: int
@@ -88,7 +90,7 @@ class Applied:
 
 
 class Machine:
-    """Applies entries to a store. See the module docstring."""
+    """The state machine. Applies committed Raft entries to a store, in order."""
 
     __slots__ = (
         "_alarmed",
@@ -113,22 +115,22 @@ class Machine:
         begins: Callable[[bytes], None] | None = None,
         goes_on: Callable[[], None] | None = None,
     ) -> None:
-        """`begins(ops)` is told of each batch before it is carried out.
+        """`begins(ops)` is called with the opcodes of each batch before it is applied.
 
-        `goes_on()` is called before each request that may take long: any but a plain put. It is
-        also called before each range that a request reads.
+        `goes_on()` reports progress. It is called before each request that may take long, which is
+        any but a plain put, and before each range that a request reads.
         """
         self._begins = begins
         self._goes_on = goes_on
         self.counts = Counts()
         self.large_bytes = 0
-        """What the responses of the last entry take that are too big to be kept."""
+        """The total size of the last entry's responses that were too large to store for retries."""
         self._store = store
         self._big: dict[int, int] = {}
         self.reload()
 
     def reload(self) -> None:
-        """Forget everything since the last commit: the store has been rolled back."""
+        """Reload the state from the store, discarding uncommitted changes after a rollback."""
         self._state = self._store.load()
         self._progress = self._state.progress
         self._writer = HistoryWriter(self._store, self._progress.hash, self.counts, self._goes_on)
@@ -152,7 +154,7 @@ class Machine:
 
     @property
     def auth(self) -> int:
-        """Users and roles as a number: AuthState.packed."""
+        """The current auth state, as AuthState.packed."""
         return self._auth.state.packed
 
     @property
@@ -162,7 +164,7 @@ class Machine:
 
     @property
     def compact_revision(self) -> int:
-        """History below it is forgotten; -1 before the first compaction."""
+        """The revision below which history is compacted; -1 before the first compaction."""
         return self._progress.compact_revision
 
     @property
@@ -182,22 +184,22 @@ class Machine:
 
     @property
     def cluster_version(self) -> str | None:
-        """The decided version; None while undecided."""
+        """The cluster version; None until it has been decided."""
         return self._state.cluster_version
 
     @property
     def v2(self) -> tuple[int, int]:
-        """The index of the v2 store, and when its first node expires; 0 for none of either."""
+        """(index of the v2 store, time of its next expiry); each is 0 if there is none."""
         tree = self._v2
         return (tree.index, tree.next_expiry) if tree is not None else (0, 0)
 
     @property
     def v2_counts(self) -> list[int]:
-        """How many requests of the v2 API there were, see kv.v2.tree.COUNTED."""
+        """The v2 request counters, in the order of kv.v2.tree.COUNTED."""
         return self._v2.counts if self._v2 is not None else []
 
     def take_lease_facts(self) -> list[LeaseFact]:
-        """Return what happened to leases since the last call; to be told after the commit."""
+        """Return and clear the lease events, which the lessor must get only after the commit."""
         return self._leases.take_facts()
 
     # --- entries ----------------------------------------------------------------------------------
@@ -222,7 +224,7 @@ class Machine:
     def apply_conf_change(
         self, index: int, term: int, conf_state: ConfState, change: MemberChange | None
     ) -> None:
-        """Apply a configuration change and what it means for the list of members."""
+        """Apply a Raft configuration change and update the list of members."""
         progress = self._progress
         assert index == progress.applied_index + 1, f"{index} after {progress.applied_index}"
         progress.applied_index = index
@@ -244,7 +246,7 @@ class Machine:
             self._sessions.close_member(member.id)
 
     def flush(self) -> None:
-        """Bring everything into the store's transaction; commit follows."""
+        """Write all buffered changes into the store's transaction, ready for the commit."""
         self._writer.sync()
         self._progress.hash = self._writer.hash
         self._sessions.flush()
@@ -271,43 +273,43 @@ class Machine:
             return list(results)
         answers = sessions.seen(session, batch)
         return [
-            self._result_again(batch, place, answers[batch.first_id + place])
-            if batch.first_id + place in answers
-            else self._result_late(session, batch, place)
-            for place in range(len(batch.requests))
+            self._result_again(batch, position, answers[batch.first_id + position])
+            if batch.first_id + position in answers
+            else self._result_late(session, batch, position)
+            for position in range(len(batch.requests))
         ]
 
-    def _result_late(self, session: Session, batch: Batch, place: int) -> Result:
-        """Carry out a request that others with higher numbers have overtaken."""
-        one = slice(place, place + 1)
+    def _result_late(self, session: Session, batch: Batch, position: int) -> Result:
+        """Apply a request that arrived after requests with higher ids."""
+        one = slice(position, position + 1)
         callers = batch.callers and batch.callers[one]
         results = self._execute(batch.ops[one], batch.requests[one], callers)
-        self._sessions.keep(session, batch.first_id + place, self._kept(results))
+        self._sessions.keep(session, batch.first_id + position, self._kept(results))
         return results[0]
 
-    def _result_again(self, batch: Batch, place: int, kept: Kept | None) -> Result | None:
+    def _result_again(self, batch: Batch, position: int, kept: Kept | None) -> Result | None:
         if kept is None:
             return None
         if is_recalled(kept):
             self._writer.sync()
         compact = self._progress.compact_revision
-        return recall(self._store, batch.ops[place], batch.requests[place], kept, compact)
+        return recall(self._store, batch.ops[position], batch.requests[position], kept, compact)
 
     def _kept(self, results: list[Result]) -> list[Kept]:
-        """Return results as they are kept; `_big` says which are too big and where they began."""
+        """Return results in their stored form: a large one becomes (revision, start revision)."""
         if not self._big:
             return list(results)
         kept: list[Kept] = list(results)
-        for place, began in self._big.items():
-            result = results[place]
+        for position, began in self._big.items():
+            result = results[position]
             assert not isinstance(result, int)
-            kept[place] = (result[0], began)
+            kept[position] = (result[0], began)
         return kept
 
-    def _open_session(self, batch: Batch, place: int) -> Result:
-        if batch.ops[place] != Op.OPEN_SESSION:
+    def _open_session(self, batch: Batch, position: int) -> Result:
+        if batch.ops[position] != Op.OPEN_SESSION:
             return CLOSED
-        member_id, slot = msgpack.unpackb(batch.requests[place])[:2]
+        member_id, slot = msgpack.unpackb(batch.requests[position])[:2]
         opened = self._sessions.open(batch.session, member_id, slot)
         return self._progress.revision if opened else CLOSED
 
@@ -355,7 +357,7 @@ class Machine:
             progress.revision = revision
             result = self._execute_one(op, data, callers[len(results)] if callers else UNASKED)
             if not isinstance(result, int) and len(result[1]) > BODY_BYTES_MAX:
-                if op != Op.V2:  # kept whole: there is no history to find it in
+                if op != Op.V2:  # v2 has no history to replay, so its results are stored whole
                     self._big[len(results)] = revision
                 self.large_bytes += len(result[1])
             results.append(result)
@@ -369,7 +371,7 @@ class Machine:
         return results
 
     def _writable_ranges(self, callers: list[Caller] | None, count: int) -> list[Ranges] | None:
-        """Return what the caller of each request may put without another look; None: anything."""
+        """Return the writable ranges of each request's caller; None if auth is disabled."""
         auth = self._auth.state
         if not auth.enabled:
             return None
@@ -403,7 +405,7 @@ class Machine:
             return -error.status.number
 
     def _check_lease_op(self, op: int, data: bytes, caller: Caller) -> None:
-        """Refuse who may not do it; what a lessor proposes is its own."""
+        """Check permissions for a client's lease request. The lessor's own need no check."""
         auth = self._auth.state
         if op == Op.LEASE_GRANT:
             auth.check_known(caller)
@@ -417,11 +419,13 @@ class Machine:
         return partial(self._lease_key, caller)
 
     def _lease_key(self, caller: Caller, lease_id: int, key: bytes) -> bytes | None:
-        """Return the first key of a lease from `key` on that matters to who may write some.
+        """Return the lease's first key at or after `key`, for checking the caller's permissions.
 
-        What is noted is not written for each look: puts would no longer share that work. It matters
-        if somebody else has attached keys (what the caller has attached he may write; users change
-        when nothing is noted), or if it may have taken a key away for which he would be refused.
+        Flushing the pending changes for every lookup would defeat the batching of puts, so they are
+        flushed only when they can affect the check:
+        - Another user has attached keys to the lease. Keys that the caller attached are writable,
+          because permissions change only when nothing is pending.
+        - The key found would cause a refusal, and a pending change may have detached it.
         """
         writer, store = self._writer, self._store
         if writer.attached.get(lease_id, set()) - {caller[0]}:
@@ -436,11 +440,11 @@ class Machine:
         writer, progress = self._writer, self._progress
         if self._alarmed:
             self._refuse_alarmed(op, data)
-        if op == Op.COMPACT:  # the gateway has asked who it is; a compactor is nobody
+        if op == Op.COMPACT:  # the gateway has checked permissions; the compactor has no user
             return apply_compact(progress, CompactionRequest.FromString(data))
         auth = self._auth.state
         writer.start(progress.revision, caller[0])
-        # Small ones are always answered: not by them does an entry's response get too large.
+        # Small responses are always allowed, since they cannot make an entry's results too large.
         tally = Tally(max(BODY_BYTES_MAX, RESPONSE_BYTES_MAX - self.large_bytes))
         result: Result
         if op == Op.PUT:
@@ -462,7 +466,7 @@ class Machine:
         return result
 
     def _refuse_alarmed(self, op: int, data: bytes) -> None:
-        """Change nothing any more if members are corrupt, add nothing if one has no space."""
+        """Refuse all changes under the CORRUPT alarm, and those that add data under NOSPACE."""
         kinds = {kind for _, kind in self._state.alarms}
         if AlarmType.CORRUPT in kinds:
             raise EtcdError(CORRUPT)
@@ -494,14 +498,14 @@ class Machine:
         raise AssertionError(f"op {op} is unknown: a newer member proposed it")
 
     def _execute_v2(self, data: bytes) -> Result:
-        """Carry out a change by the v2 API, whoever serves that: all members have the same tree."""
+        """Apply a v2 request. Every member does, even if it does not serve the v2 API."""
         if self._v2 is None:
             self._open_v2(self._store.v2_rows(make=True))
         assert self._v2 is not None
         body = self._v2.execute(data, guarded=self._auth.state.enabled)
         limit = RESPONSE_BYTES_MAX if self.large_bytes < V2_LARGE_BYTES else BODY_BYTES_MAX
         if len(body) > limit:
-            raise EtcdError(RESPONSE_TOO_LARGE)  # small requests may be told of a large value each
+            raise EtcdError(RESPONSE_TOO_LARGE)  # each small request can return a large value
         return (self._progress.revision, body) if body else self._progress.revision
 
     def _open_v2(self, rows: Rows | None) -> None:

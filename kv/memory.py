@@ -1,6 +1,6 @@
-"""A store in memory: the same interface as the database, for scripts and tests.
+"""An in-memory implementation of `Store`, for golden scripts and tests.
 
-Nothing here is clever: it is the measure that the database is compared with.
+It is deliberately naive, because it is the reference that the SQLite store is compared with.
 """
 
 from __future__ import annotations
@@ -54,27 +54,27 @@ class MemoryStore:
     # --- transactions -----------------------------------------------------------------------------
 
     def load(self) -> State:
-        """See Store."""
+        """Implement `Store.load`."""
         return copy.deepcopy(self._committed.state)
 
     def begin(self) -> None:
-        """See Store."""
+        """Implement `Store.begin`."""
         assert self._data is self._committed, "a transaction is open"
         self._data = copy.deepcopy(self._committed)
 
     def commit(self) -> None:
-        """See Store."""
+        """Implement `Store.commit`."""
         assert self._data is not self._committed, "no transaction is open"
         self._committed = self._data
 
     def rollback(self) -> None:
-        """See Store."""
+        """Implement `Store.rollback`."""
         self._data = self._committed
 
     # --- reads ------------------------------------------------------------------------------------
 
     def get(self, key: bytes, revision: int = 0) -> KV | None:
-        """See Reads."""
+        """Implement `Reads.get`."""
         if key not in self._data.latest:
             return None
         row = self._data.latest[key][0]
@@ -89,7 +89,7 @@ class MemoryStore:
     def scan(
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
     ) -> Sequence[KV]:
-        """See Reads."""
+        """Implement `Reads.scan`."""
         keys = sorted(self._data.latest)
         last = len(keys) if end is None else bisect_left(keys, end)
         found = (self.get(k, revision) for k in keys[bisect_left(keys, key) : last])
@@ -97,76 +97,76 @@ class MemoryStore:
         return kvs[:limit] if limit else kvs
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
-        """See Reads."""
+        """Implement `Reads.count`."""
         return len(self.scan(key, end, revision))
 
     def latest(self, keys: Collection[bytes]) -> dict[bytes, Latest]:
-        """See Store."""
+        """Implement `Store.latest`."""
         return {key: self._data.latest[key] for key in keys if key in self._data.latest}
 
     # --- writes -----------------------------------------------------------------------------------
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
-        """See Store."""
+        """Implement `Store.write`."""
         for row in history:
             assert row[0] > max(self._data.history, default=0), "row ids ascend"
             self._data.history[row[0]] = row
         self._data.latest.update(latest)
 
     def save_progress(self, progress: Progress) -> None:
-        """See Store."""
+        """Implement `Store.save_progress`."""
         self._data.state.progress = copy.copy(progress)
 
     def save_conf_state(self, conf_state: ConfState) -> None:
-        """See Store."""
+        """Implement `Store.save_conf_state`."""
         self._data.state.conf_state = conf_state
 
     def save_cluster_version(self, version: str) -> None:
-        """See Store."""
+        """Implement `Store.save_cluster_version`."""
         self._data.state.cluster_version = version
 
     def save_downgrade(self, target: str) -> None:
-        """See Store."""
+        """Implement `Store.save_downgrade`."""
         self._data.state.downgrade = target
 
     def save_release(self, release: int) -> None:
-        """See Store."""
+        """Implement `Store.save_release`."""
         self._data.state.release = release
 
     def save_member(self, member: Member) -> None:
-        """See Store."""
+        """Implement `Store.save_member`."""
         self._data.state.members[member.id] = member
 
     def delete_member(self, member_id: int) -> None:
-        """See Store."""
+        """Implement `Store.delete_member`."""
         self._data.state.members.pop(member_id, None)
 
     def save_past(self, past: Past) -> None:
-        """See Store."""
+        """Implement `Store.save_past`."""
         self._data.state.past = past
 
     def save_alarms(self, alarms: Iterable[tuple[int, int]]) -> None:
-        """See Store."""
+        """Implement `Store.save_alarms`."""
         self._data.state.alarms = set(alarms)
 
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
-        """See AuthRows."""
+        """Implement `AuthRows.auth_rows`."""
         return {name: row for name, row in self._data.auth.items() if name.startswith(prefix)}
 
     def save_auth(self, name: str, value: bytes) -> None:
-        """See AuthRows."""
+        """Implement `AuthRows.save_auth`."""
         self._data.auth[name] = value
 
     def delete_auth(self, name: str) -> None:
-        """See AuthRows."""
+        """Implement `AuthRows.delete_auth`."""
         del self._data.auth[name]
 
     def save_auth_state(self, packed: int) -> None:
-        """See AuthRows."""
+        """Implement `AuthRows.save_auth_state`."""
         self._data.state.auth = packed
 
     def v2_rows(self, *, make: bool = False) -> Rows | None:
-        """See Store."""
+        """Implement `Store.v2_rows`."""
         from trouped.kv.v2.memory import MemoryRows, TreeData
 
         if make and self._data.v2 is None:
@@ -174,28 +174,28 @@ class MemoryStore:
         return MemoryRows(lambda: self._data.v2 or TreeData()) if self._data.v2 else None
 
     def lease(self, lease_id: int) -> Lease | None:
-        """See Store."""
+        """Implement `Store.lease`."""
         return self._data.leases.get(lease_id)
 
     def lease_keys(self, lease_id: int) -> Sequence[bytes]:
-        """See Store."""
+        """Implement `Store.lease_keys`."""
         latest = self._data.latest
         return sorted(key for key, row in latest.items() if row[2] and row[3] == lease_id)
 
     def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
-        """See Store."""
+        """Implement `Store.lease_key`."""
         return next((found for found in self.lease_keys(lease_id) if found >= key), None)
 
     def save_lease(self, lease: Lease) -> None:
-        """See Store."""
+        """Implement `Store.save_lease`."""
         self._data.leases[lease.id] = lease
 
     def delete_lease(self, lease_id: int) -> None:
-        """See Store."""
+        """Implement `Store.delete_lease`."""
         self._data.leases.pop(lease_id, None)
 
     def save_session(self, session: Session) -> None:
-        """See Store."""
+        """Implement `Store.save_session`."""
         self._data.state.sessions[session.id] = copy.copy(session)
         kept = self._data.kept.setdefault(session.id, {})
         for first_id, runs in list(kept.items()):
@@ -204,18 +204,18 @@ class MemoryStore:
                 del kept[first_id]
 
     def delete_session(self, session_id: int) -> None:
-        """See Store."""
+        """Implement `Store.delete_session`."""
         self._data.state.sessions.pop(session_id, None)
         self._data.kept.pop(session_id, None)
 
     def keep_results(self, session: Session, results: KeptResults) -> None:
-        """See Store."""
+        """Implement `Store.keep_results`."""
         self.save_session(session)
         first_id = min(first for first, _ in results)
         self._data.kept[session.id][first_id] = copy.deepcopy(results)
 
     def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
-        """See Store."""
+        """Implement `Store.results`."""
         return {
             request_id: result
             for runs in self._data.kept.get(session_id, {}).values()
@@ -227,7 +227,7 @@ class MemoryStore:
     # --- pruning ----------------------------------------------------------------------------------
 
     def prune(self) -> None:
-        """Remove all history that the compact revision makes needless, at once."""
+        """Remove all history that the compact revision makes obsolete, in one step."""
         data = self._data
         compact = data.state.progress.compact_revision
         bound = row_id(compact + 1)

@@ -1,6 +1,7 @@
-"""Which operations of clients a batch holds, as 16 bits: cheap to note, and without their content.
+"""Summarizes the kinds of operations in a batch as 16 bits, for the flight recorder.
 
-A bit is an operation as operators know it; several ops of the log may share one.
+The summary is cheap to record and contains no keys or values. Each bit is an operation as operators
+know it, so several opcodes (`Op`) may share one.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from trouped.kv.batch import Op
 
 
 class Operation(IntFlag):
-    """A set of operations. At most 16: the flight recorder has so many bits for them."""
+    """A set of operation kinds. The flight recorder has 16 bits for it."""
 
     PUT = 1 << 0
     DELETE_RANGE = 1 << 1
@@ -23,18 +24,18 @@ class Operation(IntFlag):
     LEASE_REVOKE = 1 << 6
     LEASE_TIME_TO_LIVE = 1 << 7
     LEASE_EXPIRY = 1 << 8
-    """A lessor's own: revocations and checkpoints."""
+    """Revocations and checkpoints that the lessor proposes."""
     ALARM = 1 << 9
     MEMBERSHIP = 1 << 10
-    """What a member publishes of itself, and the cluster's version."""
+    """A member's published attributes, and the cluster version."""
     SESSION = 1 << 11
     """A gateway opens its session."""
     AUTH = 1 << 12
     """Users, roles and tokens."""
     V2 = 1 << 13
-    """Changes by the v2 API, and what expired there."""
+    """Changes through the v2 API, and expiry of its nodes."""
     AHEAD = 1 << 14
-    """Not a client's operation: entries sent to the applier before a quorum has them."""
+    """Not a client operation: marks entries applied speculatively, before they are committed."""
     OTHER = 1 << 15
 
 
@@ -62,7 +63,7 @@ NAMES_MAX: Final = 3
 
 
 def operations_of(ops: bytes) -> int:
-    """Return the operations of a batch. It looks once at each kind of op, not at each request."""
+    """Return the `Operation` bits of a batch, in one step per distinct opcode."""
     found = 0
     while ops:
         found |= _BITS[ops[0]]

@@ -1,4 +1,4 @@
-"""What a request costs of the space quota (etcd's BackendQuota, an estimate in bytes)."""
+"""Estimates the bytes that a request adds to the database, as etcd's BackendQuota does."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TAKES_SPACE: Final = frozenset((Op.PUT, Op.TXN, Op.LEASE_GRANT))
 
 
 def cost(op: int, request: bytes) -> int:
-    """Return what a request adds at most; 0 if it adds nothing and so is never refused."""
+    """Return a request's cost against the quota; 0 if it adds nothing and is never refused."""
     if op == Op.PUT:
         return _put_cost(PutRequest.FromString(request))
     if op == Op.TXN:
@@ -23,10 +23,10 @@ def cost(op: int, request: bytes) -> int:
 
 
 def hides_puts(request: TxnRequest) -> bool:
-    """Tell whether a txn puts keys in nested ones alone.
+    """Return whether a txn has puts only in its nested txns.
 
-    Those the state machine carries out while the NOSPACE alarm is raised, as members of all
-    releases must: whoever proposes them sees to it that it isn't.
+    The state machine applies such a txn even under the NOSPACE alarm, because all releases must
+    behave alike. The gateway must therefore refuse it before it is proposed.
     """
     return not takes_space(request) and _txn_cost(request) > 0
 
@@ -36,7 +36,7 @@ def _put_cost(request: PutRequest) -> int:
 
 
 def _txn_cost(request: TxnRequest) -> int:
-    """The dearer of the two branches."""
+    """Return the cost of the more expensive branch."""
     return max(sum(map(_op_cost, request.success)), sum(map(_op_cost, request.failure)))
 
 

@@ -1,11 +1,13 @@
-"""Range requests: which keys, in which order, how many of them (etcd 3.5's applyV3 Range).
+"""Range requests: selects, filters, sorts and limits keys, as etcd 3.5's applyV3 Range does.
 
 Rules:
-1. `count` is the number of keys in the range at the revision, whatever filters and limit do.
-2. Filters and any order but the keys' own need every key first: the limit cuts afterwards.
-3. A target without an order sorts ascending, but only what the limit let through (as etcd does).
-4. Revision 0 or below is the newest; above the current one is the future; below the compact
-   revision is gone.
+1. `count` is the number of keys in the range at the revision, regardless of filters and limit.
+2. With a filter, or any order other than key order, all keys are read first and the limit is
+   applied afterwards.
+3. A sort target without a sort order sorts ascending, but only the keys within the limit (as in
+   etcd).
+4. A revision of 0 or below means the newest. One above the current revision or below the compact
+   revision is an error.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ def range_bounds(range_end: bytes) -> bytes | None:
 
 
 def is_small(request: RangeRequest) -> bool:
-    """Tell whether a request takes a bounded time: one key, as it is now."""
+    """Return whether a request takes bounded time: it reads one key at the newest revision."""
     return not request.range_end and request.revision <= 0
 
 
@@ -53,7 +55,7 @@ def check_revision(revision: int, current: int, compact: int) -> int:
 
 
 def has_filters(request: RangeRequest) -> bool:
-    """Tell whether revisions are filtered."""
+    """Return whether a request filters by create or mod revision."""
     return bool(
         request.min_mod_revision
         or request.max_mod_revision
@@ -63,14 +65,14 @@ def has_filters(request: RangeRequest) -> bool:
 
 
 def is_in_key_order(request: RangeRequest) -> bool:
-    """Tell whether no other order than the keys' own is asked for; a target alone is none."""
+    """Return whether keys can be read in key order; a sort target alone does not prevent it."""
     return request.sort_order == RangeRequest.NONE or (
         request.sort_order == RangeRequest.ASCEND and request.sort_target == RangeRequest.KEY
     )
 
 
 def fetch_limit(request: RangeRequest) -> int:
-    """Return how many keys to read, 0 for all: one more than asked for tells `more`."""
+    """Return how many keys to read (0 for all). One beyond the limit determines `more`."""
     if request.limit <= 0 or has_filters(request):
         return 0
     if is_in_key_order(request):
@@ -93,7 +95,7 @@ def keeps(request: RangeRequest) -> Callable[[KV], bool] | None:
 
 
 def sort_key(request: RangeRequest) -> tuple[Callable[[KV], Any], bool] | None:
-    """Return (key function, descending); None where the keys' own order will do."""
+    """Return (sort key function, descending); None if key order suffices."""
     order, target = request.sort_order, request.sort_target
     if order != RangeRequest.DESCEND and target == RangeRequest.KEY:
         return None
@@ -102,7 +104,7 @@ def sort_key(request: RangeRequest) -> tuple[Callable[[KV], Any], bool] | None:
 
 
 def arrange(request: RangeRequest, kvs: Sequence[KV]) -> tuple[Sequence[KV], bool]:
-    """Filter, sort and cut what was read; return it and whether there is more."""
+    """Filter, sort and limit key-value pairs; return them and whether any were cut off."""
     passes = keeps(request)
     if passes is not None:
         kvs = [kv for kv in kvs if passes(kv)]
@@ -115,7 +117,7 @@ def arrange(request: RangeRequest, kvs: Sequence[KV]) -> tuple[Sequence[KV], boo
 
 
 def merged(request: RangeRequest, runs: Iterable[Sequence[KV]]) -> Iterator[KV]:
-    """Yield what consecutive runs of a range hold, each arranged, in the request's order."""
+    """Merge consecutive runs of a range, each already sorted, into the requested order."""
     order = sort_key(request)
     if order is None:
         return chain.from_iterable(runs)
@@ -139,7 +141,10 @@ def add_kvs(kvs: Any, rows: Sequence[KV], *, keys_only: bool = False) -> None:
 def range_response(
     reads: Reads, request: RangeRequest, current: int, compact: int, tally: Tally | None = None
 ) -> RangeResponse:
-    """Return a response without header; what is over a tally is left out. Raises EtcdError."""
+    """Return a RangeResponse without header. Raises EtcdError.
+
+    Keys are omitted if they would exceed the size limit in `tally`.
+    """
     revision = check_revision(request.revision, current, compact)
     response = RangeResponse()
     key, range_end = request.key, request.range_end

@@ -1,8 +1,8 @@
-"""Changes of members that would endanger the quorum (`--strict-reconfig-check`).
+"""Refuses membership changes that would endanger the quorum (`--strict-reconfig-check`).
 
-etcd refuses them where they are asked for, by what that member sees of the others: who has told its
-name is *started*, who has answered for HEALTH_SECONDS is *connected*. They are checked once, before
-the change is proposed.
+As in etcd, the member that receives the request checks it once, before proposing it, using its own
+view of its peers. A member is *started* once it has published its name, and *connected* once it has
+been reachable for HEALTH_SECONDS.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from trouped.kv.cluster import Member, MemberChange, voters
 from trouped.kv.errors import LEARNER_NOT_READY, MEMBER_NOT_ENOUGH_STARTED, UNHEALTHY, EtcdError
 
 HEALTH_SECONDS: Final = 5.0
-"""For how long a member must have answered to count as connected."""
+"""How long a member must have been reachable to count as connected."""
 READY_SHARE: Final = 0.9
-"""A learner is ready when it has so much of its leader's log."""
+"""The fraction of the leader's Raft log that a learner needs before it can be promoted."""
 
 
 def quorum(count: int) -> int:
-    """Return how many of `count` voters decide."""
+    """Return the size of a majority of `count` voters."""
     return count // 2 + 1
 
 
@@ -31,19 +31,19 @@ def check_quorum(
     connected: Collection[int],
     answering: Collection[int],
 ) -> None:
-    """Raise EtcdError if a change would leave too few members that work.
+    """Raise EtcdError if a change would leave too few working members for a quorum.
 
-    `answering` are the members that answer now, `connected` those that have for long enough; this
-    one is in both.
+    `answering` are the members reachable now, and `connected` those that have been for long enough.
+    This member is in both.
     """
     member = members.get(change.member.id, change.member)
     present = voters(members)
     started = sum(bool(voter.name) for voter in present)
     count = len(present)
     if change.kind == "add":
-        # A lone member may be joined by a second one: so a lost cluster grows again.
-        lone = count == 1 and started == 1
-        if not member.is_learner and not lone and started < quorum(count + 1):
+        # A single member may add a second one, so that a recovered cluster can grow again.
+        single = count == 1 and started == 1
+        if not member.is_learner and not single and started < quorum(count + 1):
             raise EtcdError(MEMBER_NOT_ENOUGH_STARTED)
         if count > 1 and _connected(present, connected) < quorum(count + 1):
             raise EtcdError(UNHEALTHY)
@@ -62,6 +62,6 @@ def _connected(present: Collection[Member], connected: Collection[int]) -> int:
 
 
 def check_learner(index: int, leader_index: int) -> None:
-    """Raise EtcdError unless a learner's log has come near its leader's."""
+    """Raise EtcdError unless a learner has nearly caught up with the leader's Raft log."""
     if index < READY_SHARE * leader_index:
         raise EtcdError(LEARNER_NOT_READY)

@@ -1,9 +1,11 @@
-"""How large a response may become, counted alike by every member.
+"""Limits the size of responses, in the same way on every member.
 
-A message of protobuf ends at 2 GiB, and memory mostly before. What all members carry out must not
-fail on one of them: so the size that is refused is counted from what was found, which is the same
-everywhere. What the request writes is written all the same, as by etcd, where sending the response
-fails. The large responses of an entry together are bounded likewise (machine.py).
+A protobuf message cannot exceed 2 GiB, and memory usually runs out before that. A request that all
+members apply must not fail on only some of them, so the limit is checked against the size of the
+rows read, which is the same everywhere.
+
+The request's writes still take effect, as in etcd, where sending the response fails. machine.py
+applies the same limit to the total of an entry's large responses.
 """
 
 from __future__ import annotations
@@ -15,25 +17,25 @@ from trouped.kv.store import KV
 
 RESPONSE_BYTES_MAX: Final = 512 << 20
 ROW_BYTES: Final = 64
-"""What a KeyValue takes at most besides its key and its value."""
+"""The maximum encoded size of a KeyValue, excluding its key and value."""
 
 
 class Tally:
-    """Of one response: what may still be added to it."""
+    """The remaining size budget of one response."""
 
     __slots__ = ("_left",)
 
     def __init__(self, limit: int | None = None) -> None:
-        """`limit` is in bytes, RESPONSE_BYTES_MAX without one."""
+        """`limit` is in bytes, and defaults to RESPONSE_BYTES_MAX."""
         self._left = RESPONSE_BYTES_MAX if limit is None else limit
 
     @property
     def is_over(self) -> bool:
-        """Whether it has become too large: nothing more is to be collected for it."""
+        """Whether the response has exceeded its limit, so that no more rows should be collected."""
         return self._left < 0
 
     def takes(self, rows: Sequence[KV], *, keys_only: bool = False) -> bool:
-        """Count rows; False if the response is too large with them."""
+        """Charge rows against the budget; return False if the response is now too large."""
         values = 0 if keys_only else sum([len(row[1]) for row in rows])
         self._left -= sum([len(row[0]) for row in rows]) + values + ROW_BYTES * len(rows)
         return self._left >= 0

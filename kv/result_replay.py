@@ -1,8 +1,8 @@
-"""Results too big to be kept: given again from history.
+"""Recomputes results that were too large to store, when their request is retried.
 
-Of such a result only its revision is kept, and the revision at which the request began. Carrying
-the request out once more over the state of that time, with its changes kept aside, gives the same
-response, as long as that state has not been compacted.
+Only two numbers are stored for such a result: its revision, and the revision at which the request
+started. Executing the request again on the state at that revision, without writing its changes,
+gives the same response. This works until that revision is compacted.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ LOST: Final = -ANSWERED_ALREADY.number
 
 
 def is_recalled(kept: Kept) -> bool:
-    """Tell whether what was kept is not the result but where to find it."""
+    """Return whether a stored result is only a reference, which must be recomputed."""
     return not isinstance(kept, int) and isinstance(kept[1], int)
 
 
 def recall(store: Store, op: int, data: bytes, kept: Kept, compact: int) -> Result:
-    """Return the first result of a request again; "already answered" if history is gone."""
+    """Return a request's original result; "already answered" if its history is compacted."""
     if isinstance(kept, int):
         return kept
     revision, began = kept
@@ -37,7 +37,7 @@ def recall(store: Store, op: int, data: bytes, kept: Kept, compact: int) -> Resu
         return revision, began
     if began < compact:
         return LOST
-    past = _Past(store, began)
+    past = _ReplayWriter(store, began)
     result: Result
     tally = Tally()
     try:
@@ -47,50 +47,50 @@ def recall(store: Store, op: int, data: bytes, kept: Kept, compact: int) -> Resu
             result = apply_delete_range(past, DeleteRangeRequest.FromString(data), tally)
         else:
             result = apply_txn(past, TxnRequest.FromString(data), compact, tally)
-    except EtcdError:  # it succeeded once; what a txn read at an older revision is gone
+    except EtcdError:  # it succeeded once, so an older revision that it read has been compacted
         return LOST
     assert not isinstance(result, int), "a big result came back small"
     assert result[0] == revision, f"revision {revision} came back as {result[0]}"
     return result
 
 
-class _Past(HistoryWriter):
-    """A writer at an old revision whose changes go nowhere but into its own reads."""
+class _ReplayWriter(HistoryWriter):
+    """A writer at an old revision. Its changes are visible to its own reads, but never stored."""
 
-    __slots__ = ("_aside", "_past", "_reads")
+    __slots__ = ("_overlay", "_past", "_reads")
 
     def __init__(self, store: Store, revision: int) -> None:
         super().__init__(store, 0)
         self._reads = store
         self._past = revision
-        self._aside: dict[bytes, KV | None] = {}
+        self._overlay: dict[bytes, KV | None] = {}
         self.start(revision)
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
-        """See HistoryWriter."""
+        """Implement `HistoryWriter.put`."""
         before = self.get(key)
         super().put(key, value, lease)
         create_revision = before[2] if before else self.next_revision
         version = before[4] + 1 if before else 1
-        self._aside[key] = (key, value, create_revision, self.next_revision, version, lease)
+        self._overlay[key] = (key, value, create_revision, self.next_revision, version, lease)
 
     def delete(self, key: bytes) -> None:
-        """See HistoryWriter."""
+        """Implement `HistoryWriter.delete`."""
         super().delete(key)
-        self._aside[key] = None
+        self._overlay[key] = None
 
     def get(self, key: bytes, revision: int = 0) -> KV | None:
-        """See Reads."""
-        if not revision and key in self._aside:
-            return self._aside[key]
+        """Implement `Reads.get`."""
+        if not revision and key in self._overlay:
+            return self._overlay[key]
         return self._reads.get(key, revision or self._past)
 
     def scan(
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
     ) -> Sequence[KV]:
-        """See Reads."""
+        """Implement `Reads.scan`."""
         found = {kv[0]: kv for kv in self._reads.scan(key, end, revision or self._past)}
-        for name, kv in self._aside.items() if not revision else ():
+        for name, kv in self._overlay.items() if not revision else ():
             if key <= name and (end is None or name < end):
                 found.pop(name, None)
                 if kv is not None:
@@ -99,11 +99,11 @@ class _Past(HistoryWriter):
         return kvs[:limit] if limit else kvs
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
-        """See Reads."""
+        """Implement `Reads.count`."""
         return len(self.scan(key, end, revision))
 
     def has_lease(self, lease: int) -> bool:
-        """It was there: the request succeeded once."""
+        """Return True: the lease existed, because the request succeeded originally."""
         return True
 
     def sync(self) -> None:

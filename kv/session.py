@@ -1,16 +1,22 @@
-"""Exactly once: sessions, numbered requests and a mark below which everything is answered (RIFL).
+"""Makes each request take effect exactly once, using sessions as in RIFL.
 
-Rules, for every batch, a retry or not, since a retry may be ordered before the first copy:
-1. The session is not open: every request is dropped, "session closed".
-2. A request below the mark is dropped: it was answered, nobody waits.
-3. A request above the highest seen in the session is new. This is the hot path: one comparison
-   for a whole batch.
-4. Any other is looked up: its first result again, or, if there is none, it is new.
+A gateway actor opens a session and numbers its requests. Each batch carries the session's low-water
+*mark*: all requests with lower ids have been answered.
 
-Results are kept per transaction and session, in the transaction that gave them, at least until the
-mark passes them; of a big one only where to find it again (result_replay.py). Opening a session closes
-every earlier one of the same member and slot for ever, the removal of a member all of its; the last
-few closed ones are remembered, so that a late copy of their opening opens nothing.
+These rules apply to every batch, because a retry may be ordered before the original:
+1. If the session is not open, every request fails with "session closed".
+2. A request below the mark is dropped, since it has been answered.
+3. A request above the highest id seen in the session is new. This is the hot path, with one
+   comparison for a whole batch.
+4. Any other request is looked up. It gets its original result if there is one, and is new
+   otherwise.
+
+Results are stored in the transaction that produced them, and kept at least until the mark passes
+them. For a large result only a reference is stored (result_replay.py).
+
+Opening a session permanently closes earlier ones of the same member and gateway slot. Removing a
+member closes all of its sessions. The last few closed sessions are remembered, so that a late
+duplicate of an open request does not reopen one.
 """
 
 from __future__ import annotations
@@ -26,7 +32,7 @@ CLOSED: Final = -SESSION_CLOSED.number
 
 
 class Sessions:
-    """The sessions of a store, and what the open transaction changes of them."""
+    """The store's sessions, and their changes in the open transaction."""
 
     __slots__ = ("_changed", "_sessions", "_store")
 
@@ -36,12 +42,12 @@ class Sessions:
         self._changed: dict[int, KeptResults] = {}
 
     def get(self, session_id: int) -> Session | None:
-        """Return an open session."""
+        """Return the session with this id if it is open; else None."""
         session = self._sessions.get(session_id)
         return None if session is None or session.closed else session
 
     def open(self, session_id: int, member_id: int, slot: int) -> bool:
-        """Open a session, closing those before it; False if it has been closed already."""
+        """Open a session and close its predecessors; return False if it is already closed."""
         known = self._sessions.get(session_id)
         if known is not None:
             return not known.closed
@@ -61,8 +67,8 @@ class Sessions:
     def close_member(self, member_id: int) -> None:
         """Close the sessions of a removed member.
 
-        They are remembered like others: copies of an opening and of what came after it may still be
-        under way, or in the log behind the removal.
+        They are remembered like other closed sessions, because duplicates of their requests may
+        still be in flight or follow the removal in the Raft log.
         """
         for session in self._sessions.values():
             if session.member_id == member_id:
@@ -79,13 +85,13 @@ class Sessions:
         self._store.delete_session(session_id)
 
     def move_mark(self, session: Session, mark: int) -> None:
-        """Everything below `mark` has been answered."""
+        """Advance the session's low-water mark; all requests below it have been answered."""
         if mark > session.mark:
             session.mark = mark
             self._changed.setdefault(session.id, [])
 
     def seen(self, session: Session, batch: Batch) -> dict[int, Kept | None]:
-        """Return the answers of the requests that must not be carried out (None: dropped)."""
+        """Return the results of a batch's duplicate requests, by id; None if below the mark."""
         first, last = batch.first_id, batch.first_id + len(batch.requests) - 1
         answers: dict[int, Kept | None] = dict(
             self._store.results(session.id, first, min(last, session.highest))
@@ -99,7 +105,7 @@ class Sessions:
         return answers
 
     def keep(self, session: Session, first_id: int, results: list[Kept]) -> None:
-        """Keep results of requests just carried out."""
+        """Record the results of requests that were just applied, for retries."""
         session.highest = max(session.highest, first_id + len(results) - 1)
         changed = self._changed.get(session.id)
         if changed is None:
@@ -108,7 +114,7 @@ class Sessions:
             changed.append((first_id, results))
 
     def flush(self) -> None:
-        """Write what the transaction changed."""
+        """Write the changed sessions and their results to the store."""
         for session_id, runs in self._changed.items():
             session = self._sessions[session_id]
             runs = [run for run in runs if run[0] + len(run[1]) > session.mark]

@@ -1,11 +1,11 @@
-"""What the state machine asks of the store it lives in.
+"""The storage interface of the state machine, and the types that it stores.
 
-The history is append-only: one row per change of a key, keyed by `row id`, an integer that
-ascends with revision and place within it. A row names the previous row of its key, so a read at
-an old revision walks back. The newest row of every key is found through the *key table*.
+The history is append-only, with one row per change of a key. A row's *row id* combines the revision
+and the change's position within it. Each row points to the previous row of its key, so a read at an
+old revision walks backwards. The *key table* points to the newest row of each key.
 
-The store is transactional: between `begin` and `commit` everything written is seen by the store's
-own reads and by nobody else; `rollback` throws all of it away.
+The store is transactional. Between `begin` and `commit`, writes are visible only to the store's own
+reads; `rollback` discards them.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ HistoryRow: TypeAlias = tuple[int, bytes, int, int, int, int, bytes]
 """Row id, key, previous row id of the key (0: none), create revision, version, lease, value."""
 
 Result: TypeAlias = int | tuple[int, bytes]
-"""What a request came to: its revision (empty body), (revision, body), or -Status.number."""
+"""A request's result: its revision (empty body), (revision, body), or -Status.number."""
 
 Kept: TypeAlias = Result | tuple[int, int]
-"""A result as it is kept; of a big one only its revision and the one its request began at."""
+"""A result as stored for retries. A large one is only (revision, starting revision)."""
 
 KeptResults: TypeAlias = list[tuple[int, list[Kept]]]
 """Runs of results of consecutive ids: (first id, results)."""
@@ -52,7 +52,7 @@ def row_id(revision: int, sub: int = 0) -> int:
 
 @slotted
 class Progress:
-    """What changes with every transaction."""
+    """The applied index and term, revisions and hash, which every transaction updates."""
 
     applied_index: int = 0
     applied_term: int = 0
@@ -63,9 +63,10 @@ class Progress:
 
 @slotted
 class Session:
-    """A gateway's session (RIFL, section 3).
+    """A gateway actor's session, used to deduplicate its requests (RIFL, section 3).
 
-    Invariants: `mark` and `highest` never fall; a closed session is never opened again.
+    `mark` is the low-water mark of answered requests, and `highest` the highest request id applied.
+    Neither ever decreases, and a closed session is never reopened.
     """
 
     id: int
@@ -78,9 +79,9 @@ class Session:
 
 @frozen
 class Lease:
-    """A lease: TTLs in seconds, `remaining_ttl` is the last checkpoint's, 0 if there is none.
+    """A stored lease. TTLs are in seconds; `remaining_ttl` is the last checkpoint's, or 0.
 
-    `granted_index` is the index of the entry that granted it: with the id it names the lease.
+    `granted_index` is the index of the granting entry. It distinguishes leases that reuse an id.
     """
 
     id: int
@@ -91,7 +92,7 @@ class Lease:
 
 @slotted
 class State:
-    """Everything but the keys: small, and held in memory by the state machine."""
+    """The small part of the replicated state, which the state machine keeps in memory."""
 
     progress: Progress = field(default_factory=Progress)
     conf_state: ConfState = field(default_factory=ConfState)
@@ -101,15 +102,15 @@ class State:
     alarms: set[tuple[int, int]] = field(default_factory=set)
     sessions: dict[int, Session] = field(default_factory=dict)
     release: int = 0
-    """What all members can do, see kv.version.RELEASE."""
+    """The feature level that all members support (kv.version.RELEASE)."""
     auth: int = FRESH
-    """AuthState.packed."""
+    """The auth revision and enabled flag, as AuthState.packed."""
     downgrade: str = ""
-    """The version to go down to, "" for none."""
+    """The target version of a cluster downgrade; "" if there is none."""
 
 
 class Reads(Protocol):
-    """Reads of keys. `revision` 0 is the newest state. An end of None is "no end"."""
+    """Reads of keys. A `revision` of 0 means the newest, and an `end` of None is unbounded."""
 
     def get(self, key: bytes, revision: int = 0) -> KV | None:
         """Return a key as it was at a revision, or None."""
@@ -127,7 +128,7 @@ class Reads(Protocol):
 
 
 class AuthRows(Protocol):
-    """Users, roles and tokens: rows with names (kv.auth.state), in the store's transaction."""
+    """Stores users, roles and tokens as named rows (kv.auth.state), within the transaction."""
 
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
         """Return the rows whose names begin with a prefix."""
@@ -142,15 +143,15 @@ class AuthRows(Protocol):
         ...
 
     def save_auth_state(self, packed: int) -> None:
-        """Save what is State.auth."""
+        """Save the auth revision and enabled flag (State.auth)."""
         ...
 
 
 class Store(Reads, AuthRows, Protocol):
-    """The state machine's store: one writer."""
+    """The transactional store that the state machine writes to. It has a single writer."""
 
     def load(self) -> State:
-        """Return what is committed."""
+        """Return the committed state."""
         ...
 
     def begin(self) -> None:
@@ -158,11 +159,11 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def commit(self) -> None:
-        """Make the transaction visible to others, all of it at once."""
+        """Commit the transaction, making it visible to readers atomically."""
         ...
 
     def rollback(self) -> None:
-        """Forget the transaction."""
+        """Discard the transaction."""
         ...
 
     def latest(self, keys: Collection[bytes]) -> dict[bytes, Latest]:
@@ -174,23 +175,23 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def save_progress(self, progress: Progress) -> None:
-        """Save what changes with every transaction."""
+        """Save the applied index and term, the revisions and the hash."""
         ...
 
     def save_conf_state(self, conf_state: ConfState) -> None:
-        """Save raft's configuration."""
+        """Save the Raft configuration."""
         ...
 
     def save_cluster_version(self, version: str) -> None:
-        """Save the decided version of the cluster."""
+        """Save the cluster version."""
         ...
 
     def save_downgrade(self, target: str) -> None:
-        """Save which version the cluster is to go down to, "" for none."""
+        """Save the target version of a cluster downgrade; "" for none."""
         ...
 
     def save_release(self, release: int) -> None:
-        """Save what all members can do."""
+        """Save the feature level that all members support."""
         ...
 
     def save_member(self, member: Member) -> None:
@@ -202,7 +203,7 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def save_past(self, past: Past) -> None:
-        """Save what is remembered of changes to the members."""
+        """Save the membership history: removed members and recent change requests."""
         ...
 
     def save_alarms(self, alarms: Iterable[tuple[int, int]]) -> None:
@@ -210,9 +211,9 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def v2_rows(self, *, make: bool = False) -> Rows | None:
-        """Return the tables of the v2 API; None while there are none, unless they are to be made.
+        """Return the v2 API's tables, or None if they do not exist.
 
-        They are made in the open transaction.
+        With `make`, missing tables are created in the open transaction.
         """
         ...
 
@@ -221,11 +222,11 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def lease_keys(self, lease_id: int) -> Sequence[bytes]:
-        """Return the keys attached to a lease, in their order."""
+        """Return the keys attached to a lease, sorted."""
         ...
 
     def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
-        """Return the first key attached to a lease from `key` on, or None."""
+        """Return the lease's first key at or after `key`, or None."""
         ...
 
     def save_lease(self, lease: Lease) -> None:
@@ -237,7 +238,7 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def save_session(self, session: Session) -> None:
-        """Add a session or change it; if it is closed, its results go."""
+        """Add or update a session. If it is closed, its stored results are deleted."""
         ...
 
     def delete_session(self, session_id: int) -> None:
@@ -245,15 +246,15 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def keep_results(self, session: Session, results: KeptResults) -> None:
-        """Keep results of a session that was saved, and its mark and highest request.
+        """Store results for an already saved session, and update its mark and highest id.
 
-        Results all of whose runs are below a session's mark may go.
+        Earlier results may be deleted once all their runs are below the session's low-water mark.
         """
         ...
 
     def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
-        """Return the kept results of a session with ids in [first_id, last_id].
+        """Return a session's stored results for request ids in [first_id, last_id].
 
-        Those below the mark may be there or not.
+        Results below the low-water mark may or may not be included.
         """
         ...

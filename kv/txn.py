@@ -1,14 +1,15 @@
-"""Transactions: compare, choose a branch, do its operations at one revision.
+"""Txn requests: evaluate the compares, choose a branch, and apply it at one revision.
 
-Rules (etcd 3.5's applierV3backend Txn):
-1. All compares, nested ones too, see the state before the transaction; they fix every branch.
-2. Then the chosen operations are checked: first all puts, then all ranges. One refused operation
-   refuses the transaction, and nothing has changed. That order is what all releases of a cluster
-   have in common; clients are told what etcd 3.7 finds first (`check_in_order`).
-3. Then they are carried out in order; each sees what those before it did.
-4. Responses carry a revision in their header: a put the transaction's, a range and a delete the
-   one they saw. A nested txn's header is there but empty. The outermost header is the gateway's.
-5. A response that gets too large (response_size.py) is refused after all is carried out.
+Rules, following Txn in etcd 3.5's applierV3backend:
+1. All compares, including nested ones, see the state before the txn. They determine every branch in
+   advance.
+2. The chosen operations are then checked: first all puts, then all ranges. One failure refuses the
+   txn, and nothing changes. All releases must use this order; the error reported to the client is
+   the one that etcd 3.7 would find first (`check_in_order`).
+3. The operations are applied in order, and each sees the effects of the earlier ones.
+4. Each response's header has a revision: the txn's for a put, and the one it saw for a range or a
+   delete. A nested txn has an empty header. The gateway adds the outermost header.
+5. A response that is too large (response_size.py) becomes an error, after the txn has been applied.
 """
 
 from __future__ import annotations
@@ -41,16 +42,16 @@ _INTEGER_COLUMN: Final = {
 }
 EMPTY_HEADER: Final = ResponseHeader()
 CHECKS: Final = frozenset((KEY_NOT_FOUND, LEASE_NOT_FOUND, FUTURE_REV, COMPACTED))
-"""What a txn's operations may be refused for."""
+"""The errors that checking a txn's operations can raise."""
 
 
 def is_read_only(request: TxnRequest) -> bool:
-    """Tell whether both branches are ranges only; a nested txn counts as a write, as in etcd."""
+    """Return whether both branches are ranges only; a nested txn counts as a write, as in etcd."""
     return all(op.HasField("request_range") for op in _both_branches(request))
 
 
 def is_serializable(request: TxnRequest) -> bool:
-    """Tell whether both branches are serializable ranges only."""
+    """Return whether both branches are serializable ranges only."""
     return all(
         op.HasField("request_range") and op.request_range.serializable
         for op in _both_branches(request)
@@ -58,7 +59,7 @@ def is_serializable(request: TxnRequest) -> bool:
 
 
 def is_small_txn(request: TxnRequest) -> bool:
-    """Tell whether a read-only txn takes a bounded time: single keys, as they are now."""
+    """Return whether a read-only txn takes bounded time: single keys at the newest revision."""
     return not any(compare.range_end for compare in request.compare) and all(
         is_small(op.request_range) for op in _both_branches(request)
     )
@@ -86,7 +87,7 @@ def _branch(request: TxnRequest, succeeded: bool) -> Any:
 
 
 def _holds_for_range(reads: Reads, compare: Compare) -> bool:
-    """Every key of the range must compare; a range without keys compares as one empty key."""
+    """Return whether a compare holds for every key in its range, or for a missing key."""
     kvs: list[KV] = []
     if compare.range_end:
         kvs += reads.scan(compare.key, range_bounds(compare.range_end))
@@ -96,13 +97,13 @@ def _holds_for_range(reads: Reads, compare: Compare) -> bool:
 
 
 def holds_for_none(compare: Compare) -> bool:
-    """Compare a range without keys."""
-    # There is no way to name a missing value: comparing it fails (etcd applyCompare).
+    """Evaluate a compare whose range has no keys."""
+    # A missing value cannot be expressed, so comparing it fails (etcd's applyCompare).
     return compare.target != Compare.VALUE and holds(compare, _MISSING)
 
 
 def holds(compare: Compare, kv: KV) -> bool:
-    """Compare one key of a range; all must hold."""
+    """Evaluate a compare against one key-value pair."""
     order = 0
     if compare.target == Compare.VALUE:
         value = compare.value
@@ -135,7 +136,11 @@ def _chosen(request: TxnRequest, path: Iterator[bool]) -> Iterator[RequestOp]:
 
 
 def _check_writes(writer: HistoryWriter, request: TxnRequest, path: list[bool]) -> None:
-    """What one operation puts no other deletes (api/v3/validate.py): their numbers add up."""
+    """Check the chosen puts, and that all changes fit into one revision.
+
+    The counts can be summed because no operation deletes a key that another puts
+    (api/v3/validate.py).
+    """
     changes = 0
     for op in _chosen(request, iter(path)):
         if op.HasField("request_put"):
@@ -160,7 +165,7 @@ def _check_ranges(request: TxnRequest, path: list[bool], current: int, compact: 
 
 
 def _check_range(request: RangeRequest, current: int, compact: int) -> None:
-    """Unlike a range of its own, one in a txn may not ask for a negative revision."""
+    """Check a range's revision. Unlike in a standalone range, a negative one is not "newest"."""
     if request.revision > current:
         raise EtcdError(FUTURE_REV)
     if request.revision and request.revision < compact:
@@ -174,10 +179,10 @@ def check_in_order(
     current: int,
     compact: int,
 ) -> None:
-    """Check the operations as etcd 3.7 does: one after the other, and a put's lease before its key.
+    """Check the operations as etcd 3.7 does: in order, and a put's lease before its key.
 
-    Raises the EtcdError of the first at fault. Compares that read ranges would take too long here:
-    such a txn is not checked.
+    Raises the EtcdError of the first failure. A txn with a compare over a range is not checked,
+    because that could take too long.
     """
     if compares_ranges(request):
         return
@@ -193,7 +198,7 @@ def check_in_order(
 
 
 def compares_ranges(request: TxnRequest) -> bool:
-    """Tell whether a compare, of a nested txn too, is over a range."""
+    """Return whether any compare, including those of nested txns, covers a range of keys."""
     return any(compare.range_end for compare in request.compare) or any(
         op.HasField("request_txn") and compares_ranges(op.request_txn)
         for op in _both_branches(request)
@@ -204,7 +209,7 @@ def compares_ranges(request: TxnRequest) -> bool:
 
 
 def apply_txn(writer: HistoryWriter, request: TxnRequest, compact: int, tally: Tally) -> Result:
-    """Carry out a txn. Raises EtcdError; nothing has changed then."""
+    """Apply a txn. Raises EtcdError, in which case nothing has changed."""
     path = choose(writer, request)
     _check_writes(writer, request, path)
     _check_ranges(request, path, writer.revision, compact)

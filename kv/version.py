@@ -1,4 +1,4 @@
-"""The versions a client is told: etcd's, because it is etcd's API that is spoken here."""
+"""The versions reported to clients. They are etcd's, because trouped implements etcd's API."""
 
 from __future__ import annotations
 
@@ -12,11 +12,14 @@ CLUSTER_VERSION: Final = "3.7.0"
 """Cluster and storage version of a fresh cluster: major.minor of VERSION, patch 0."""
 
 RELEASE: Final = 2
-"""What members of trouped can do that older ones can't: 0 nothing, 1 users, permissions and etcd's
-HashKV, 2 carry out changes by the v2 API, and downgrades. Beside versions, which are etcd's."""
+"""The feature level of this release of trouped, independent of the etcd version it reports.
+
+Level 0 is the base. Level 1 adds users, permissions and etcd's HashKV. Level 2 adds v2 writes and
+downgrades.
+"""
 
 MIN_CLUSTER_VERSION: Final = "3.0.0"
-"""Oldest cluster a member of this version joins."""
+"""The oldest cluster version that a member of this version can join."""
 
 
 _NUMBER_MAX: Final = (1 << 63) - 1
@@ -24,9 +27,10 @@ _TARGET: Final = r"(\d+)\.(\d+)(?:\.(\d+)(?:-[0-9a-z.-]*)?(?:\+[0-9a-z.-]*)?)?"
 
 
 def downgrade_target(text: str) -> tuple[int, int]:
-    """Return (major, minor) of the version a client wants to go to, as `3.6` or a whole one.
+    """Parse a downgrade target, such as `3.6` or `3.6.0`, into (major, minor).
 
-    ValueError if it is none; as etcd's, which ignores the patch version and what follows it.
+    Raises ValueError if it is not a version. As in etcd, the patch version and any suffix are
+    ignored.
     """
     found = re.fullmatch(_TARGET, text, re.ASCII | re.IGNORECASE)
     if found is None or any(int(part or 0) > _NUMBER_MAX for part in found.groups()):
@@ -35,7 +39,7 @@ def downgrade_target(text: str) -> tuple[int, int]:
 
 
 def packed(version: str) -> int:
-    """Return `major << 16 | minor << 8 | patch` of a version; ValueError if it is none."""
+    """Return a version as `major << 16 | minor << 8 | patch`. Raises ValueError if invalid."""
     major, minor, patch = map(int, version.split("."))
     if not all(0 <= part < 256 for part in (major, minor, patch)):
         raise ValueError(f"version {version!r}")
@@ -43,12 +47,13 @@ def packed(version: str) -> int:
 
 
 def next_cluster_version(decided: str | None, lowest: int, target: str = "") -> str | None:
-    """Return the cluster version a leader should propose; None to leave it as it is.
+    """Return the cluster version that a leader should propose; None to leave it unchanged.
 
-    `lowest` is the packed lowest server version of all members, 0 while any is unknown. An
-    undecided version becomes the lowest, or the oldest there is while that is unknown; a decided
-    one is only ever raised, within its major version, and when all members are known
-    (etcd's decideClusterVersion). During a downgrade to `target` it becomes that.
+    `lowest` is the lowest server version of all members, packed, or 0 while any is unknown.
+
+    An undecided version becomes `lowest`, or MIN_CLUSTER_VERSION while that is unknown. A decided
+    version is only raised, within its major version, and only when all members are known (etcd's
+    decideClusterVersion). During a downgrade it becomes `target`.
     """
     if not lowest:
         return MIN_CLUSTER_VERSION if decided is None else None

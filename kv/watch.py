@@ -1,10 +1,10 @@
-"""Watchers and events without I/O: who watches which keys, and the bytes of what they are told.
+"""The I/O-free part of watches: matches keys to watchers and encodes their events.
 
-Facts of etcd's watch (server/storage/mvcc) that clients can see and that are kept here:
-1. An event of a put carries the whole key-value pair, one of a delete only key and revision.
-2. An event's previous pair is the key's value one revision before; none if the key did not exist
-   then, or if that revision is compacted.
-3. A filtered event is as if it had not happened, but a revision is never torn.
+These behaviours of etcd's watch (server/storage/mvcc) are visible to clients and preserved:
+1. A put event carries the whole key-value pair; a delete event has only the key and revision.
+2. An event's previous pair is the key's value one revision earlier. It is absent if the key did not
+   exist then, or if that revision is compacted.
+3. A filtered event is simply omitted, but a revision's events are never split.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ def watched_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
 
 
 class Event:
-    """One change of one key; its encodings are made once, for all who watch it.
+    """One change of one key. It is encoded once and shared by all its watchers.
 
-    `previous` is the row id of the key's row before this one, 0 for none.
+    `previous` is the row id of the key's preceding row, or 0 if there is none.
     """
 
     __slots__ = ("_kv", "_plain", "_previous_kv", "is_delete", "previous", "revision")
@@ -79,7 +79,7 @@ class Event:
         self._previous_kv = b""
 
     def follows(self, key: bytes, row: HistoryRow) -> None:
-        """Give the previous row, for those who ask for it; a tombstone is none."""
+        """Attach the key's previous row, for watchers that want `prev_kv`. Ignores a tombstone."""
         _, _, _, create_revision, version, lease, value = row
         if version:
             self._previous_kv = KeyValue(
@@ -103,23 +103,27 @@ class Event:
 
 
 class Sink(Protocol):
-    """Where a watcher's events go: one client's stream, or something inside the gateway."""
+    """The destination of a watcher's events: a client's stream, or a consumer in the gateway."""
 
     def take(self, watcher: Watcher, revision: int, events: list[bytes], size: int) -> bool:
-        """Take whole revisions of encoded events (`size` bytes); all up to `revision` is in.
+        """Accept encoded events of `size` bytes, completing all revisions up to `revision`.
 
-        False, and nothing taken, when the client has too much to read: resumed later.
+        Returns False and accepts nothing if the client has too much unread data. The watcher then
+        resumes later (backpressure).
         """
 
     def flush(self) -> None:
-        """Know that this round of events is over."""
+        """Handle the end of a round of event deliveries."""
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
-        """Know that what the watcher wants next is compacted: it is cancelled. Never refused."""
+        """Cancel a watcher whose next revision has been compacted. This cannot be refused."""
 
 
 class Watcher:
-    """One watcher: the keys [key, end) from `next` on. `start` is what was asked for, 0 is now."""
+    """A watch on the keys [key, end). `next` is the next revision to deliver.
+
+    `start` is the revision that the client requested; 0 means the current one.
+    """
 
     __slots__ = (
         "end",
@@ -153,13 +157,13 @@ class Watcher:
         self.options = options
         self.fragment = fragment
         self.wants_progress = wants_progress
-        self.progress = wants_progress  # due unless events come before
+        self.progress = wants_progress  # a notification is due unless events arrive first
         self.next = start
         self.index: WatcherIndex | None = None
 
 
 class Group:
-    """The watchers of one interval, by their options; what one takes all of equal options take."""
+    """The watchers of one key interval, grouped by options so that they share encodings."""
 
     __slots__ = ("begin", "end", "events", "members")
 
@@ -167,22 +171,22 @@ class Group:
         self.begin = begin
         self.end = end
         self.members: dict[int, dict[Watcher, None]] = {}
-        self.events: list[Event] = []  # collected by the pass under way
+        self.events: list[Event] = []  # collected by the history scan in progress
 
     def size(self) -> int:
         """Return how many watchers there are."""
         return sum(map(len, self.members.values()))
 
     def wants_previous(self) -> bool:
-        """Whether anybody here asks for previous pairs."""
+        """Return whether any watcher in the group wants `prev_kv`."""
         return any(options & PREV_KV for options in self.members)
 
 
 class WatcherIndex:
-    """Finds the groups that watch a key: by name, by half-open interval, from a key on.
+    """Finds the groups that watch a key, whether as a single key, a range or an open range.
 
-    Intervals stand in a static tree, sorted by their beginnings, each node knowing the highest end
-    below it; new ones wait in a short list until a rebuild pays.
+    Bounded ranges are in a static interval tree: sorted by start, with each node storing the
+    highest end below it. New ranges wait in a short list until a rebuild is worthwhile.
     """
 
     __slots__ = ("_dead", "_highest", "_open", "_ranges", "_recent", "_singles", "_size", "_tree")
@@ -207,7 +211,7 @@ class WatcherIndex:
                     yield from members
 
     def add(self, watcher: Watcher) -> None:
-        """Put a watcher in."""
+        """Add a watcher to the index."""
         assert watcher.index is None, "a watcher is in one index only"
         watcher.index = self
         self._size += 1
@@ -215,7 +219,7 @@ class WatcherIndex:
         group.members.setdefault(watcher.options, {})[watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
-        """Take a watcher out."""
+        """Remove a watcher from the index."""
         assert watcher.index is self, "the watcher is not in this index"
         watcher.index = None
         self._size -= 1
@@ -320,13 +324,13 @@ def _begin(group: Group) -> bytes:
 
 
 def _holds(group: Group, key: bytes) -> bool:
-    """Whether a bounded interval holds a key and anybody is left to watch it."""
+    """Return whether a group's bounded interval contains a key and still has watchers."""
     assert group.end is not None
     return group.begin <= key < group.end and bool(group.members)
 
 
 def encode_all(events: Iterable[Event], options: int) -> list[bytes]:
-    """Return what watchers with these options see of events, encoded."""
+    """Encode events for watchers with these options, omitting the filtered ones."""
     pieces = [event.encoded(options) for event in events]
     if options & (NO_PUT | NO_DELETE):
         return [piece for piece in pieces if piece]
@@ -334,9 +338,9 @@ def encode_all(events: Iterable[Event], options: int) -> list[bytes]:
 
 
 def fragments(pieces: list[bytes], overhead: int, limit: int) -> list[list[bytes]]:
-    """Cut a response's events so that each part stays below `limit` bytes, or has one event.
+    """Split events into fragments that stay below `limit` bytes or hold a single event.
 
-    `overhead` is the size of everything else in a response.
+    `overhead` is the size of the rest of a response.
     """
     parts: list[list[bytes]] = []
     size = 0

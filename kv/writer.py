@@ -1,14 +1,14 @@
-"""Changes on their way into the history.
+"""Buffers changes to keys and writes them to the history in bulk.
 
-A plain put is noted in a list and nothing is read for it: its result is its revision. What the new
-row must say of the key's past is looked up for all noted changes at once, when somebody wants to
-read, and at the latest at the end of the transaction. That is what makes puts cheap.
+A plain put is only appended to a list. Its result is its revision, so nothing has to be read. The
+previous state of all pending keys is looked up at once, before the next read or at the end of the
+transaction. This is what makes puts cheap.
 
 Invariants:
-- Row ids of noted changes ascend.
-- Everything noted is in the store before anything is read through the writer.
-- The hash covers each row but not its link to the previous one, which depends on pruning; it
-  rolls from row to row, so it does not depend on how entries came in batches.
+- The row ids of pending changes ascend.
+- All pending changes are written to the store before anything is read through the writer.
+- The hash covers each row except its link to the previous row, which depends on pruning. It rolls
+  from row to row, so it does not depend on how entries were grouped into transactions.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class HistoryWriter:
     """Collects the changes of the open transaction. Implements kv.store.Reads."""
 
     __slots__ = (
-        *("_base", "_note_progress", "_store", "_sub", "_who"),
+        *("_base", "_note_progress", "_store", "_sub", "_user"),
         *("attached", "changes", "counts", "hash"),
     )
 
@@ -45,53 +45,53 @@ class HistoryWriter:
         counts: Counts | None = None,
         note_progress: Callable[[], None] | None = None,
     ) -> None:
-        """`note_progress()` is called before each read of a range.
+        """`note_progress()` is called before each read of a range, to satisfy the watchdog.
 
-        One nested txn can hold 100,000 of them. An applier that is killed as stuck in the middle
-        would be killed again after every restart, on every member.
+        One nested txn can hold 100,000 ranges. An applier that is killed as stuck in the middle of
+        it would be killed again after every restart, on every member.
         """
         self._note_progress = note_progress or (lambda: None)
         self.counts = counts or Counts()
         self._store = store
         self._base = 0
         self._sub = 0
-        self._who = ""
+        self._user = ""
         self.hash = rolling_hash
         self.changes: list[Change] = []
         self.attached: dict[int, set[str]] = {}
-        """Lease -> who has noted puts that name it."""
+        """Maps each lease to the users who have pending puts with that lease."""
 
     # --- one request that may change several keys -------------------------------------------------
 
-    def start(self, revision: int, who: str = "") -> None:
-        """Start a user's request while the store is at `revision`: its changes make the next."""
+    def start(self, revision: int, user: str = "") -> None:
+        """Start a user's request at store revision `revision`; its changes get the next one."""
         if revision >= REVISION_MAX:
             raise RevisionOverflowError(f"revision {revision} is the last one")
         self._base = revision
         self._sub = 0
-        self._who = who
+        self._user = user
 
     @property
     def revision(self) -> int:
-        """The store's revision with what this request has changed so far."""
+        """The store's revision, including this request's changes so far."""
         return self._base + 1 if self._sub else self._base
 
     @property
     def next_revision(self) -> int:
-        """The revision that this request's changes have."""
+        """The revision assigned to this request's changes."""
         return self._base + 1
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
-        """Note a put."""
+        """Buffer a put."""
         if lease:
-            self.attached.setdefault(lease, set()).add(self._who)
-        self._note(key, value, lease)
+            self.attached.setdefault(lease, set()).add(self._user)
+        self._append(key, value, lease)
 
     def delete(self, key: bytes) -> None:
-        """Note a delete of a key that is there."""
-        self._note(key, None, 0)
+        """Buffer the deletion of an existing key."""
+        self._append(key, None, 0)
 
-    def _note(self, key: bytes, value: bytes | None, lease: int) -> None:
+    def _append(self, key: bytes, value: bytes | None, lease: int) -> None:
         if self._sub > SUB_MAX:
             raise RevisionOverflowError(f"more than {SUB_MAX + 1} changes in one revision")
         self.changes.append((self._base + 1 << SUB_BITS | self._sub, key, value, lease))
@@ -100,32 +100,32 @@ class HistoryWriter:
     # --- kv.store.Reads ---------------------------------------------------------------------------
 
     def get(self, key: bytes, revision: int = 0) -> KV | None:
-        """See Reads."""
+        """Implement `Reads.get`."""
         self.sync()
         return self._store.get(key, revision)
 
     def scan(
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
     ) -> Sequence[KV]:
-        """See Reads."""
+        """Implement `Reads.scan`."""
         self._note_progress()
         self.sync()
         return self._store.scan(key, end, revision, limit)
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
-        """See Reads."""
+        """Implement `Reads.count`."""
         self._note_progress()
         self.sync()
         return self._store.count(key, end, revision)
 
     def has_lease(self, lease: int) -> bool:
-        """Whether a put may name a lease: there is such a lease, or 0 for none."""
+        """Return whether a put may use this lease id: the lease exists, or the id is 0."""
         return not lease or self._store.lease(lease) is not None
 
     # --- towards the store ------------------------------------------------------------------------
 
     def sync(self) -> None:
-        """Write what is noted into the store's transaction."""
+        """Write the pending changes into the store's transaction. This is not a disk sync."""
         if not self.changes:
             return
         changes, self.changes = self.changes, []

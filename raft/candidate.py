@@ -1,4 +1,4 @@
-"""What a candidate or pre-candidate does, one function per message."""
+"""Message handlers for a candidate or pre-candidate."""
 
 from __future__ import annotations
 
@@ -22,37 +22,37 @@ from trouped.raft.roles import CANDIDATE, PRE_CANDIDATE, CampaignType
 
 
 def on_prop(r: Raft, _: MsgProp) -> None:
-    """Nobody leads. Raises ProposalDroppedError."""
+    """Drop the proposal, because there is no leader. Raises ProposalDroppedError."""
     r.trace(INFO, f"{r.id:x} no leader at term {r.term}; dropping proposal")
     raise ProposalDroppedError
 
 
 def on_app(r: Raft, message: MsgApp) -> None:
-    """Somebody else has won this term."""
+    """Follow the sender, which has won this term, and handle its entries."""
     r.become_follower(message.term, message.from_)
     follower.handle_append_entries(r, message)
 
 
 def on_heartbeat(r: Raft, message: MsgHeartbeat) -> None:
-    """Somebody else has won this term."""
+    """Follow the sender, which has won this term, and handle its heartbeat."""
     r.become_follower(message.term, message.from_)
     follower.handle_heartbeat(r, message)
 
 
 def on_snap(r: Raft, message: MsgSnap) -> None:
-    """Somebody else has won this term."""
+    """Follow the sender, which has won this term, and handle its snapshot."""
     r.become_follower(message.term, message.from_)
     follower.handle_snapshot(r, message)
 
 
 def on_vote_resp(r: Raft, message: MsgVoteResp) -> None:
-    """Count a vote for the leadership; a late one of an earlier role is ignored."""
+    """Count a vote. It is ignored if this node is only a pre-candidate."""
     if r.state is CANDIDATE:
         _count(r, message)
 
 
 def on_pre_vote_resp(r: Raft, message: MsgPreVoteResp) -> None:
-    """Count a promise of a vote."""
+    """Count a pre-vote."""
     if r.state is PRE_CANDIDATE:
         _count(r, message)
 
@@ -73,15 +73,15 @@ def _count(r: Raft, message: MsgVoteResp | MsgPreVoteResp) -> None:
         elif r.id in r.tracker.votes:
             r.become_leader()
             bcast_append(r)
-        # Else its own term and vote are not durable: one that leads without and forgets them could
-        # be elected a second time for the same term, and give an index another entry.
+        # Otherwise our own term and vote are not durable yet. A node that led and then lost them in
+        # a crash could win the same term again, and write a different entry at the same index.
     elif result is VoteResult.LOST:
-        # In a pre-election the term is still the old one, and its leader may live.
+        # A pre-election has not changed the term, and that term's leader may still be alive.
         r.become_follower(r.term, NONE)
 
 
 def on_timeout_now(r: Raft, message: MsgTimeoutNow) -> None:
-    """Already at it."""
+    """Ignore the request to campaign, because this node is already campaigning."""
     r.trace(
         DEBUG,
         f"{r.id:x} [term {r.term} state {r.state}] ignored MsgTimeoutNow from {message.from_:x}",

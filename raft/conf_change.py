@@ -1,11 +1,12 @@
-"""Configuration changes carried out: simple, or through a joint configuration (raft paper, 6).
+"""Computes configuration changes, simple or through joint consensus (Raft paper, 6).
 
 Rules:
-1. A simple change touches at most one voter: any majority before and any after then overlap.
-2. More goes through a joint configuration, in which both majorities must agree.
-3. A voter that is demoted while joint stays a voter of the outgoing half; it is a "learner next"
-   until the joint configuration is left.
-4. A refused change leaves everything as it was.
+1. A simple change affects at most one voter, so any old majority overlaps any new one.
+2. A larger change goes through a joint configuration, in which the old (outgoing) and the new
+   (incoming) majority must both agree.
+3. A voter that is demoted in a joint configuration remains a voter of the outgoing half. It is in
+   `learners_next` until the joint configuration is left.
+4. A refused change has no effect.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ Configured = tuple[TrackerConfig, ProgressMap]
 
 
 class Changer:
-    """Derives the next configuration from one; never changes what it is given."""
+    """Computes the next configuration from the current one, without modifying its inputs."""
 
     __slots__ = ("_config", "_last_index", "_max_inflight", "_max_inflight_bytes", "_progress")
 
@@ -81,7 +82,7 @@ class Changer:
         self._max_inflight_bytes = max_inflight_bytes
 
     def apply(self, change: ConfChangeV2) -> Configured:
-        """Carry out any change, however it asks to be. Raises ConfChangeError."""
+        """Apply a simple, entering or leaving change, as it specifies. Raises ConfChangeError."""
         if leaves_joint(change):
             return self.leave_joint()
         joint, auto_leave = enters_joint(change)
@@ -102,7 +103,7 @@ class Changer:
     def enter_joint(
         self, changes: Sequence[ConfChangeSingle], *, auto_leave: bool = False
     ) -> Configured:
-        """Enter the joint configuration of now and of what `changes` lead to.
+        """Enter a joint configuration of the current voters and those after `changes`.
 
         Raises ConfChangeError.
         """
@@ -116,7 +117,7 @@ class Changer:
         return draft.finish(auto_leave=auto_leave)
 
     def leave_joint(self) -> Configured:
-        """Drop the outgoing half. Raises ConfChangeError."""
+        """Leave the joint configuration by dropping its outgoing half. Raises ConfChangeError."""
         draft = self._draft()
         if not draft.voters_outgoing:
             raise ConfChangeError("can't leave a non-joint config")
@@ -134,14 +135,14 @@ class Changer:
         return _Draft(
             self._config,
             self._progress,
-            # A new member is probed from the end of the log: it will say where to begin.
+            # A new member is probed from the end of the log; its rejection shows where to start.
             next_=max(self._last_index, 1),
             inflights=(self._max_inflight, self._max_inflight_bytes),
         )
 
 
 class _Draft:
-    """A configuration being changed."""
+    """A mutable copy of a configuration, used while a change is applied."""
 
     def __init__(
         self,
@@ -159,7 +160,7 @@ class _Draft:
         self._inflights = inflights
 
     def change(self, changes: Iterable[ConfChangeSingle]) -> None:
-        """Carry out each operation on the incoming half."""
+        """Apply each operation to the incoming half."""
         for each in changes:
             if each.node_id == NONE or each.type is ConfChangeType.UPDATE_NODE:
                 continue
@@ -173,8 +174,8 @@ class _Draft:
             raise ConfChangeError("removed all voters")
 
     def _init_progress(self, id_: int, *, is_learner: bool) -> None:
-        # Counts as active, so that the next check of the quorum does not depose a leader that
-        # had no time yet to hear of a new member.
+        # A new member starts as active, so that the next quorum check does not depose a leader that
+        # has had no time to hear from it.
         window = Inflights(*self._inflights)
         self.progress[id_] = Progress(
             0, self._next, window, is_learner=is_learner, recent_active=True
@@ -212,7 +213,7 @@ class _Draft:
             self.progress.pop(id_, None)
 
     def finish(self, *, auto_leave: bool) -> Configured:
-        """Return the result, checked."""
+        """Return the resulting configuration and progress, after checking their invariants."""
         config = TrackerConfig(
             frozenset(self.voters),
             frozenset(self.voters_outgoing),
@@ -225,7 +226,7 @@ class _Draft:
 
 
 def check_invariants(config: TrackerConfig, progress: Mapping[int, Progress]) -> None:
-    """Assert what TrackerConfig promises, and that progress agrees. Raises InvariantError."""
+    """Check TrackerConfig's invariants and that `progress` matches. Raises InvariantError."""
     for id_ in config.all_voters() | config.learners | config.learners_next:
         if id_ not in progress:
             raise InvariantError(f"no progress for {id_}")
@@ -257,8 +258,8 @@ def restore(
 ) -> Configured:
     """Return the configuration that `conf_state` describes. Raises ConfChangeError.
 
-    It is reached by the changes that lead there from nothing, so that whatever can be restored
-    could also have come about: first the outgoing voters one by one, then one joint change.
+    It is rebuilt from an empty configuration by ordinary changes, so only reachable configurations
+    can be restored. The outgoing voters are added one by one, followed by one joint change.
     """
 
     def changer(configured: Configured) -> Changer:

@@ -1,8 +1,8 @@
-"""Configuration changes and their bytes in Entry.data, which are raftpb's.
+"""Configuration change types, and their encoding in Entry.data, which matches raftpb.
 
-A ConfChange (version 1) changes one member, without joint consensus. A ConfChangeV2 changes many:
-through a joint configuration if there is more than one change or the transition asks for it. An
-empty one leaves the joint configuration. `context` belongs to the application.
+A ConfChange (version 1) changes one member, without joint consensus. A ConfChangeV2 can change
+several, and uses a joint configuration if it has more than one change or its transition requires
+it. An empty ConfChangeV2 leaves the joint configuration. `context` is opaque to Raft.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class ConfChangeDecodeError(ValueError):
 
 
 class ConfChangeType(IntEnum):
-    """raftpb.ConfChangeType."""
+    """The operation of a configuration change (raftpb.ConfChangeType)."""
 
     ADD_NODE = 0
     REMOVE_NODE = 1
@@ -38,9 +38,9 @@ class ConfChangeTransition(IntEnum):
     AUTO = 0
     """Simple if it is a single change, else as JOINT_IMPLICIT."""
     JOINT_IMPLICIT = 1
-    """Joint; the leader leaves it by itself as soon as it is applied."""
+    """Use a joint configuration, which the leader leaves automatically once it is applied."""
     JOINT_EXPLICIT = 2
-    """Joint; the application proposes to leave it."""
+    """Use a joint configuration, which lasts until the application proposes to leave it."""
 
     def __str__(self) -> str:
         return "ConfChangeTransition" + "".join(w.capitalize() for w in self.name.split("_"))
@@ -48,7 +48,7 @@ class ConfChangeTransition(IntEnum):
 
 @message
 class ConfChangeSingle:
-    """One operation. Node 0 changes nothing: how an application refuses what it has committed."""
+    """One operation on one node. Node 0 is a no-op, used to reject a committed change."""
 
     type: ConfChangeType
     node_id: int
@@ -56,7 +56,7 @@ class ConfChangeSingle:
 
 @message
 class ConfChange:
-    """raftpb.ConfChange. `id` is the application's."""
+    """A change of a single member (raftpb.ConfChange). `id` is opaque to Raft."""
 
     type: ConfChangeType
     node_id: int
@@ -66,7 +66,7 @@ class ConfChange:
 
 @message
 class ConfChangeV2:
-    """raftpb.ConfChangeV2."""
+    """A change of any number of members (raftpb.ConfChangeV2)."""
 
     changes: tuple[ConfChangeSingle, ...] = ()
     transition: ConfChangeTransition = ConfChangeTransition.AUTO
@@ -77,20 +77,20 @@ Change: TypeAlias = ConfChange | ConfChangeV2
 
 
 def removes(change: Change, id_: int) -> bool:
-    """Tell whether a change takes a member out of the configuration."""
+    """Return whether a change takes a member out of the configuration."""
     removed = ConfChangeType.REMOVE_NODE
     return any(each.type is removed and each.node_id == id_ for each in as_v2(change).changes)
 
 
 def as_v2(change: Change) -> ConfChangeV2:
-    """Return the change in its general form."""
+    """Convert any configuration change to a ConfChangeV2."""
     if isinstance(change, ConfChangeV2):
         return change
     return ConfChangeV2((ConfChangeSingle(change.type, change.node_id),), context=change.context)
 
 
 def leaves_joint(change: ConfChangeV2) -> bool:
-    """Tell whether the change only leaves a joint configuration."""
+    """Return whether the change only leaves a joint configuration."""
     return change.transition == ConfChangeTransition.AUTO and not change.changes
 
 
@@ -102,7 +102,7 @@ def enters_joint(change: ConfChangeV2) -> tuple[bool, bool]:
 
 
 def encode(change: Change | None) -> tuple[EntryType, bytes]:
-    """Return (type, data) of an entry that carries the change; None leaves a joint one."""
+    """Return (type, data) of the entry for a change; None means leaving a joint configuration."""
     if change is None:
         return EntryType.CONF_CHANGE_V2, b""
     if isinstance(change, ConfChange):
@@ -172,31 +172,31 @@ def _bytes_field(number: int, value: bytes) -> bytes:
     return bytes((number << 3 | 2,)) + varint(len(value)) + value if value else b""
 
 
-def _read_varint(data: bytes, place: int) -> tuple[int, int]:
+def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
     value = shift = 0
     while True:
-        byte = data[place]
-        place += 1
+        byte = data[offset]
+        offset += 1
         value |= (byte & 0x7F) << shift
         if byte < 0x80:
             if value >> 64:
                 raise ValueError("varint is larger than 64 bits")
-            return value, place
+            return value, offset
         shift += 7
 
 
 def _parse(data: bytes) -> Iterator[tuple[int, int | bytes]]:
-    place = 0
-    while place < len(data):
-        key, place = _read_varint(data, place)
-        value, place = _read_varint(data, place)
+    offset = 0
+    while offset < len(data):
+        key, offset = _read_varint(data, offset)
+        value, offset = _read_varint(data, offset)
         if key & 7 == 0:
             yield key >> 3, value
         elif key & 7 == 2:
-            if place + value > len(data):
+            if offset + value > len(data):
                 raise ValueError("field is cut short")
-            yield key >> 3, data[place : place + value]
-            place += value
+            yield key >> 3, data[offset : offset + value]
+            offset += value
         else:
             raise ValueError(f"unknown wire type {key & 7}")
 
@@ -225,5 +225,5 @@ def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
 
 
 def describe_changes(changes: Sequence[ConfChangeSingle]) -> str:
-    """Return what parse_changes reads."""
+    """Format changes in the short form that `parse_changes` reads."""
     return " ".join(f"{_NAMES[change.type]}{change.node_id}" for change in changes)

@@ -1,4 +1,4 @@
-"""How a raft node is set up."""
+"""The settings of a Raft node."""
 
 from __future__ import annotations
 
@@ -20,66 +20,66 @@ WARN: Final = 2
 ERROR: Final = 3
 
 Trace: TypeAlias = Callable[[int, str], None]
-"""Takes (level, text). The texts are those of etcd-io/raft, without a time or a prefix."""
+"""A logging callback that takes (level, text). The texts are those of etcd-io/raft."""
 
 
 def ignore(level: int, text: str) -> None:
-    """Take a trace and do nothing with it."""
+    """Discard a trace message; the default `Trace`."""
 
 
 class ReadOnlyOption(IntEnum):
-    """How a leader makes sure that it still leads before it answers a MsgReadIndex."""
+    """How a leader confirms its leadership before it answers a MsgReadIndex."""
 
     SAFE = 0
-    """By a heartbeat a quorum has answered."""
+    """Wait until a quorum has answered a heartbeat."""
     LEASE_BASED = 1
-    """By its lease: wrong when clocks drift. Needs check_quorum."""
+    """Rely on the leader lease, which is unsafe if clocks drift. Requires check_quorum."""
 
 
 @slotted(kw_only=True)
 class Config:
-    """Settings of one node. `validate` fills in what follows from others."""
+    """The settings of one Raft node. `validate` fills in the derived ones."""
 
     id: int
-    """This member. Never 0."""
+    """The id of this member; never 0."""
     election_tick: int
     """Ticks without a leader before a follower campaigns; it waits up to twice as long."""
     heartbeat_tick: int
     """Ticks between heartbeats of a leader."""
     storage: Storage
-    """What was durable at the start."""
+    """Read access to the durable Raft log and state."""
     rng: Callable[[int], int]
-    """Returns an integer in [0, n). The only chance in the core."""
+    """Returns a random integer in [0, n). This is the core's only source of randomness."""
     applied: int = 0
-    """Last index applied. It may exceed HardState.commit, never the log."""
+    """The last applied index. It may exceed HardState.commit, but not the last log index."""
     async_storage_writes: bool = False
     """Ready then holds MsgStorageAppend and MsgStorageApply; advance() must not be called."""
     max_size_per_msg: int = NO_LIMIT
-    """Bytes of entries in a MsgApp; 0 means at most one entry."""
+    """The most bytes of entries in one MsgApp; 0 means at most one entry."""
     max_committed_size_per_ready: int = 0
-    """Bytes of entries being applied at any time. 0: as max_size_per_msg."""
+    """The most bytes of entries being applied at a time; 0 uses max_size_per_msg."""
     max_uncommitted_entries_size: int = 0
     """Bytes of data a leader holds uncommitted before it drops proposals. 0: no limit."""
     max_inflight_msgs: int = 256
-    """MsgApps under way to one follower."""
+    """The most MsgApps in flight to one follower."""
     max_inflight_bytes: int = 0
-    """Bytes under way to one follower. 0: no limit."""
+    """The most bytes in flight to one follower; 0 means no limit."""
     check_quorum: bool = False
     """A leader steps down when no quorum was active for an election timeout."""
     pre_vote: bool = False
-    """Ask before campaigning, so that a cut-off member can't disturb (Raft thesis, 9.6)."""
+    """Run a pre-vote first, so that a partitioned member cannot disrupt (Raft thesis, 9.6)."""
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
     disable_proposal_forwarding: bool = False
-    """A follower drops proposals rather than pass them on."""
+    """A follower drops proposals instead of forwarding them to the leader."""
     disable_conf_change_validation: bool = False
     """The application checks configuration changes when it applies them."""
     step_down_on_removal: bool = False
     """A leader removed or demoted steps down as soon as that is applied."""
     trace: Trace = ignore
-    """Is told what happens, in etcd's words."""
+    """Receives log messages, with etcd's texts."""
 
     def validate(self) -> None:
-        """Fill in what follows from other settings. Raises ConfigError."""
+        """Check the settings and fill in the derived ones. Raises ConfigError."""
         if self.id == NONE:
             raise ConfigError("cannot use none as id")
         if is_local_target(self.id):
@@ -95,7 +95,7 @@ class Config:
             self.max_committed_size_per_ready or self.max_size_per_msg
         )
         self.max_inflight_bytes = self.max_inflight_bytes or NO_LIMIT
-        # A window without a limit holds any message, also one that itself has no limit.
+        # An unlimited window fits any message, even if the message size is unlimited too.
         if self.max_inflight_bytes < self.max_size_per_msg:
             raise ConfigError("max inflight bytes must be >= max message size")
         if self.read_only_option == ReadOnlyOption.LEASE_BASED and not self.check_quorum:

@@ -1,4 +1,4 @@
-"""etcd-io/raft's way of writing states and messages down, for traces and golden tests."""
+"""Formats states and messages as etcd-io/raft does, for traces and golden tests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from trouped.raft.roles import SoftState
 from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot
 
 EntryFormatter: TypeAlias = Callable[[bytes], str]
-"""Writes down the data of a normal entry."""
+"""Formats the data of a normal entry."""
 
 _ENTRY_TYPES = {
     EntryType.NORMAL: "EntryNormal",
@@ -49,7 +49,7 @@ def _shown(char: str) -> str:
 
 
 def describe_target(id_: int) -> str:
-    """Return who a message goes to or comes from."""
+    """Format the id of a message's sender or recipient."""
     if id_ == LOCAL_APPEND_THREAD:
         return "AppendThread"
     if id_ == LOCAL_APPLY_THREAD:
@@ -114,14 +114,14 @@ def describe_entry(entry: Entry, formatter: EntryFormatter = quote) -> str:
 
 
 def describe_entries(entries: Sequence[Entry], formatter: EntryFormatter = quote) -> str:
-    """Return one line per entry, each ended."""
+    """Format entries, one per line, each with a trailing newline."""
     return "".join(describe_entry(entry, formatter) + "\n" for entry in entries)
 
 
 def describe_message(
     message: Message, formatter: EntryFormatter = quote, *, indent: str = ""
 ) -> str:
-    """Return a message in one line, or more when it carries much."""
+    """Format a message, on several lines if it has several entries, a snapshot or responses."""
     from_, to = describe_target(message.from_), describe_target(message.to)
     log_term, index = getattr(message, "log_term", 0), getattr(message, "index", 0)
     text = (
@@ -163,7 +163,7 @@ def _describe_carried(entries: Sequence[Entry], formatter: EntryFormatter, inden
 
 
 def describe_ready(ready: Ready, formatter: EntryFormatter = quote) -> str:
-    """Return all that a Ready asks for."""
+    """Format the complete content of a Ready."""
     text = ""
     if ready.soft_state is not None:
         text += describe_soft_state(ready.soft_state) + "\n"

@@ -1,21 +1,24 @@
-"""What raft raises. Nothing here ends a correct program but InvariantError."""
+"""The errors of the Raft core. Only InvariantError is fatal."""
 
 from __future__ import annotations
 
 
 class RaftError(Exception):
-    """Any refusal of the raft core."""
+    """The base class of the Raft core's recoverable errors."""
 
 
 class ProposalDroppedError(RaftError):
-    """No leader, a leadership transfer under way, or too much that is not committed: try later."""
+    """The proposal was dropped and can be retried.
+
+    There is no leader, a leadership transfer is in progress, or too much data is uncommitted.
+    """
 
     def __init__(self) -> None:
         super().__init__("raft proposal dropped")
 
 
 class StepLocalMessageError(RaftError):
-    """A peer sent a message that is local by nature."""
+    """A peer sent a message type that is only valid within a member."""
 
     def __init__(self) -> None:
         super().__init__("raft: cannot step raft local message")
@@ -33,22 +36,22 @@ class ConfChangeError(RaftError):
 
 
 class ConfigError(RaftError, ValueError):
-    """A setting of Config makes no sense."""
+    """A setting in Config is invalid."""
 
 
 class StorageError(RaftError):
-    """Storage can't give what was asked for."""
+    """Storage cannot provide the requested entry or snapshot."""
 
 
 class CompactedError(StorageError):
-    """The index is below the first one kept."""
+    """The requested index has been compacted."""
 
     def __init__(self) -> None:
         super().__init__("requested index is unavailable due to compaction")
 
 
 class UnavailableError(StorageError):
-    """The index is above the last one."""
+    """The requested index is beyond the end of the Raft log."""
 
     def __init__(self) -> None:
         super().__init__("requested entry at index is unavailable")
@@ -62,14 +65,14 @@ class SnapshotOutOfDateError(StorageError):
 
 
 class SnapshotTemporarilyUnavailableError(StorageError):
-    """A snapshot is being made; raft asks again later."""
+    """A snapshot is still being created; Raft will request it again later."""
 
     def __init__(self) -> None:
         super().__init__("snapshot is temporarily unavailable")
 
 
 class InvariantError(AssertionError):
-    """Something raft relies on does not hold: the log is damaged, or the caller broke the rules.
+    """A Raft invariant is violated: the Raft log is damaged, or the caller misused the API.
 
-    The member must stop. An AssertionError that `python -O` can't switch off.
+    The member must stop. Unlike an `assert`, this is not disabled by `python -O`.
     """

@@ -1,4 +1,4 @@
-"""What a follower does, one function per message."""
+"""Message handlers for a follower."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from trouped.raft.state import Snapshot
 
 
 def on_prop(r: Raft, message: MsgProp) -> None:
-    """Pass it on to the leader. Raises ProposalDroppedError."""
+    """Forward a proposal to the leader. Raises ProposalDroppedError."""
     if r.lead == NONE:
         r.trace(INFO, f"{r.id:x} no leader at term {r.term}; dropping proposal")
         raise ProposalDroppedError
@@ -41,19 +41,19 @@ def on_prop(r: Raft, message: MsgProp) -> None:
 
 
 def on_app(r: Raft, message: MsgApp) -> None:
-    """Take entries from the leader."""
+    """Reset the election timer and handle the leader's entries."""
     _hear_of_leader(r, message.from_)
     handle_append_entries(r, message)
 
 
 def on_heartbeat(r: Raft, message: MsgHeartbeat) -> None:
-    """Note that the leader lives."""
+    """Reset the election timer and handle the leader's heartbeat."""
     _hear_of_leader(r, message.from_)
     handle_heartbeat(r, message)
 
 
 def on_snap(r: Raft, message: MsgSnap) -> None:
-    """Take a snapshot: the leader's log no longer holds what we need."""
+    """Handle a snapshot, sent because the leader has compacted entries that we need."""
     _hear_of_leader(r, message.from_)
     handle_snapshot(r, message)
 
@@ -64,7 +64,7 @@ def _hear_of_leader(r: Raft, lead: int) -> None:
 
 
 def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
-    """Pass it on to the leader."""
+    """Forward a leadership transfer request to the leader."""
     if r.lead == NONE:
         r.trace(INFO, f"{r.id:x} no leader at term {r.term}; dropping leader transfer msg")
         return
@@ -72,7 +72,7 @@ def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
 
 
 def on_forget_leader(r: Raft, _: MsgForgetLeader) -> None:
-    """Be ready to vote, without a new term. Leases forbid it."""
+    """Forget the leader without changing term, so as to vote. Not with lease-based reads."""
     if r.read_only.option is ReadOnlyOption.LEASE_BASED:
         r.trace(ERROR, "ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
         return
@@ -82,7 +82,7 @@ def on_forget_leader(r: Raft, _: MsgForgetLeader) -> None:
 
 
 def on_timeout_now(r: Raft, message: MsgTimeoutNow) -> None:
-    """Campaign, as the leader has chosen us: no pre-vote, and leases don't count."""
+    """Campaign at the leader's request, skipping the pre-vote and overriding leader leases."""
     r.trace(
         INFO,
         f"{r.id:x} [term {r.term}] received MsgTimeoutNow from {message.from_:x} and starts "
@@ -92,7 +92,7 @@ def on_timeout_now(r: Raft, message: MsgTimeoutNow) -> None:
 
 
 def on_read_index(r: Raft, message: MsgReadIndex) -> None:
-    """Pass it on to the leader; without one it is dropped and asked again."""
+    """Forward a ReadIndex request to the leader. Without one it is dropped; the caller retries."""
     if r.lead == NONE:
         r.trace(INFO, f"{r.id:x} no leader at term {r.term}; dropping index reading msg")
         return
@@ -103,10 +103,11 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
 
 
 def on_read_index_resp(r: Raft, message: MsgReadIndexResp) -> None:
-    """Note the leader's answer to a read of ours, and what it says of others' reads.
+    """Record the leader's answer to our read, and the position of its newest pending read.
 
-    Unlike in etcd's raft it is as good as a heartbeat: what we say next of those reads tells the
-    leader that until then we had heard of it, and that its lease has begun anew.
+    Unlike in etcd-io/raft, this also resets the election timer, like a heartbeat. Our next
+    ReadIndex request echoes that position, which tells the leader that we still followed it and
+    that its lease was renewed.
     """
     r.election_elapsed = 0
     if message.newest:
@@ -115,10 +116,10 @@ def on_read_index_resp(r: Raft, message: MsgReadIndexResp) -> None:
 
 
 def handle_append_entries(r: Raft, message: MsgApp) -> None:
-    """Append if the logs agree just before; else say where they may."""
+    """Append the entries if the preceding entry matches; otherwise reject with a hint."""
     log = r.log
     if message.index < log.committed:
-        # Out of date: what is committed equals the leader's.
+        # The message is outdated; our committed entries already match the leader's.
         _acknowledge(r, message.from_, log.committed)
         return
     last = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
@@ -130,7 +131,7 @@ def handle_append_entries(r: Raft, message: MsgApp) -> None:
         f"{r.id:x} [logterm: {log.term_or_zero(message.index)}, index: {message.index}] rejected "
         f"MsgApp [logterm: {message.log_term}, index: {message.index}] from {message.from_:x}",
     )
-    # The leader's entries at and before `index` have at most log_term: ours with more can't match.
+    # The leader's terms up to `index` are at most log_term, so our higher ones cannot match.
     hint = min(message.index, log.last_index())
     hint, hint_term = log.find_conflict_by_term(hint, message.log_term)
     r.msgs_after_append.append(
@@ -139,13 +140,13 @@ def handle_append_entries(r: Raft, message: MsgApp) -> None:
 
 
 def handle_heartbeat(r: Raft, message: MsgHeartbeat) -> None:
-    """Learn the commit index and answer."""
+    """Advance the commit index and answer the heartbeat."""
     r.log.commit_to(message.commit)
     r.send(MsgHeartbeatResp(message.from_, r.id, r.term, message.context))
 
 
 def handle_snapshot(r: Raft, message: MsgSnap) -> None:
-    """Begin anew behind the snapshot, if we need it."""
+    """Restore the snapshot if it is needed, and acknowledge it."""
     metadata = message.snapshot.metadata
     restored = restore(r, message.snapshot)
     r.trace(
@@ -161,14 +162,14 @@ def _acknowledge(r: Raft, to: int, index: int) -> None:
 
 
 def restore(r: Raft, snapshot: Snapshot) -> bool:
-    """Replace log and configuration by the snapshot's; False if it is of no use."""
+    """Replace the log and configuration with a snapshot's; return False if it is not needed."""
     metadata = snapshot.metadata
     conf_state = metadata.conf_state
     log = r.log
     if metadata.index <= log.committed:
         return False
     if r.state is not FOLLOWER:
-        # A leader would not follow itself; make sure it does not go on as one.
+        # Only a follower should get here. Step down to be safe.
         r.trace(WARN, f"{r.id:x} attempted to restore snapshot as leader; should never happen")
         r.become_follower(r.term + 1, NONE)
         return False

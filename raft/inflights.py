@@ -9,12 +9,13 @@ from trouped.raft.size import NO_LIMIT
 
 
 class Inflights:
-    """Messages under way, each by the index of its last entry and its bytes.
+    """The MsgApps in flight to one follower, each as (index of its last entry, bytes).
 
     Invariants:
-    - count <= max_messages.
+    - There are at most max_messages.
     - Indexes ascend.
-    - bytes is the sum over the window; a single message may pass max_bytes, none is added after.
+    - `bytes` is the sum over the window. One message may take it above max_bytes, but then no more
+      are added.
     """
 
     __slots__ = ("_window", "bytes", "max_bytes", "max_messages")
@@ -29,11 +30,11 @@ class Inflights:
         return len(self._window)
 
     def full(self) -> bool:
-        """Tell whether nothing more may be sent."""
+        """Return whether the window is full, so that no more entries may be sent."""
         return len(self._window) >= self.max_messages or self.bytes >= self.max_bytes
 
     def add(self, index: int, size: int) -> None:
-        """Note a message sent: its last entry is at `index`, it has `size` bytes of data."""
+        """Record a sent message whose last entry is at `index` and whose data has `size` bytes."""
         if self.full():
             raise InvariantError("cannot add into a Full inflights")
         if self._window and self._window[-1][0] > index:
@@ -42,13 +43,13 @@ class Inflights:
         self.bytes += size
 
     def free_le(self, index: int) -> None:
-        """Drop all messages up to `index`: they have arrived."""
+        """Remove the acknowledged messages, up to and including `index`."""
         window = self._window
         while window and window[0][0] <= index:
             self.bytes -= window.popleft()[1]
 
     def reset(self) -> None:
-        """Forget all."""
+        """Empty the window."""
         self._window.clear()
         self.bytes = 0
 

@@ -1,4 +1,4 @@
-"""What a leader does, one function per message."""
+"""Message handlers for a leader."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def on_beat(r: Raft, _: MsgBeat) -> None:
 
 
 def on_check_quorum(r: Raft, _: MsgCheckQuorum) -> None:
-    """Step down if no quorum was heard of since the last time."""
+    """Step down unless a quorum has been active since the last check."""
     if not r.tracker.quorum_active():
         r.trace(WARN, f"{r.id:x} stepped down to follower since quorum is not active")
         r.become_follower(r.term, NONE)
@@ -52,11 +52,11 @@ def on_check_quorum(r: Raft, _: MsgCheckQuorum) -> None:
 
 
 def on_forget_leader(r: Raft, _: MsgForgetLeader) -> None:
-    """Ignore it: a leader knows who leads."""
+    """Ignore the message, which applies only to followers."""
 
 
 def on_prop(r: Raft, message: MsgProp) -> None:
-    """Append and replicate. Raises ProposalDroppedError."""
+    """Append proposed entries and replicate them. Raises ProposalDroppedError."""
     entries = message.entries
     if not entries:
         raise InvariantError(f"{r.id:x} stepped empty MsgProp")
@@ -95,7 +95,7 @@ def _check_conf_change(r: Raft, place: int, entry: Entry) -> Entry:
 
 
 def _refusal(r: Raft, change: ConfChangeV2) -> str:
-    """Return why a change may not be proposed now, else nothing."""
+    """Return why a configuration change may not be proposed now; "" if it may."""
     joint = bool(r.tracker.config.voters_outgoing)
     if r.pending_conf_index > r.log.applied:
         return (
@@ -121,10 +121,10 @@ def _trace_refusal(r: Raft, change: Change, refusal: str) -> None:
 
 
 def on_app_resp(r: Raft, message: MsgAppResp) -> None:
-    """Learn that a follower, or our own disk, has taken entries or refused them."""
+    """Handle an acknowledgement or rejection of entries, from a follower or our own disk."""
     progress = r.tracker.progress.get(message.from_)
     if progress is None:
-        _trace_stranger(r, message)
+        _trace_unknown_peer(r, message)
         return
     progress.recent_active = True
     if message.reject:
@@ -134,7 +134,7 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
         r.trace(INFO, f"{r.id:x} ignoring an acknowledgement of what was not sent: {message}")
         return
     if not progress.maybe_update(message.index) and not (
-        # A probe that found the logs equal: nothing is new, but now it is known.
+        # A probe that finds the logs equal advances nothing, but still ends the probing.
         progress.match == message.index and progress.state is PROBE
     ):
         return
@@ -146,7 +146,7 @@ def on_app_resp(r: Raft, message: MsgAppResp) -> None:
         send_append(r, message.from_)
     if message.from_ == r.id:
         return
-    # The window may have room for more than one message now.
+    # The inflight window may now have space for several messages.
     while maybe_send_append(r, message.from_, send_if_empty=False):
         pass
     if message.from_ == r.lead_transferee and progress.match == r.log.last_index():
@@ -163,7 +163,7 @@ def _advance_state(r: Raft, progress: Progress, message: MsgAppResp) -> None:
     elif progress.state is PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= r.log.first_index():
-        # Caught up to where our log begins, by whatever snapshot.
+        # The follower has caught up to the start of our log, by whichever snapshot.
         r.trace(
             DEBUG,
             f"{r.id:x} recovered from needing snapshot, resumed sending replication messages "
@@ -174,7 +174,7 @@ def _advance_state(r: Raft, progress: Progress, message: MsgAppResp) -> None:
 
 
 def _on_app_rejected(r: Raft, progress: Progress, message: MsgAppResp) -> None:
-    """Go back to where the logs may agree, skipping whole terms that can't."""
+    """Move the follower's next index back to a possible match, skipping whole terms."""
     r.trace(
         DEBUG,
         f"{r.id:x} received MsgAppResp(rejected, hint: (index {message.reject_hint}, term "
@@ -191,24 +191,24 @@ def _on_app_rejected(r: Raft, progress: Progress, message: MsgAppResp) -> None:
 
 
 def on_heartbeat_resp(r: Raft, message: MsgHeartbeatResp) -> None:
-    """Note that a follower lives: it may be sent to again, and reads may be confirmed."""
+    """Mark the follower as active, resume replication to it, and confirm pending reads."""
     progress = r.tracker.progress.get(message.from_)
     if progress is None:
-        _trace_stranger(r, message)
+        _trace_unknown_peer(r, message)
         return
     progress.recent_active = True
     progress.msg_app_flow_paused = False
-    # A probe goes out even when nothing is missing: its answer ends the probing.
+    # Send a probe even if the follower lacks nothing, because its answer ends the probing.
     if progress.match < r.log.last_index() or progress.state is PROBE:
         send_append(r, message.from_)
     _acknowledge_reads(r, message.from_, message.context)
 
 
 def on_snap_status(r: Raft, message: MsgSnapStatus) -> None:
-    """End the sending of a snapshot: probe behind it, or again where we were."""
+    """Resume probing after a snapshot transfer: past the snapshot, or as before if it failed."""
     progress = r.tracker.progress.get(message.from_)
     if progress is None:
-        _trace_stranger(r, message)
+        _trace_unknown_peer(r, message)
         return
     if progress.state is not SNAPSHOT:
         return
@@ -225,10 +225,10 @@ def on_snap_status(r: Raft, message: MsgSnapStatus) -> None:
 
 
 def on_unreachable(r: Raft, message: MsgUnreachable) -> None:
-    """Messages to a follower are being lost: stop streaming."""
+    """Switch an unreachable follower from pipelined replication back to probing."""
     progress = r.tracker.progress.get(message.from_)
     if progress is None:
-        _trace_stranger(r, message)
+        _trace_unknown_peer(r, message)
         return
     if progress.state is REPLICATE:
         progress.become_probe()
@@ -240,10 +240,10 @@ def on_unreachable(r: Raft, message: MsgUnreachable) -> None:
 
 
 def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
-    """Hand the leadership over: no more proposals, bring the successor up to date, tell it."""
+    """Start a leadership transfer: stop proposals, catch the target up, and have it campaign."""
     progress = r.tracker.progress.get(message.from_)
     if progress is None:
-        _trace_stranger(r, message)
+        _trace_unknown_peer(r, message)
         return
     if progress.is_learner:
         r.trace(DEBUG, f"{r.id:x} is learner. Ignored transferring leadership")
@@ -264,7 +264,7 @@ def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
         r.trace(DEBUG, f"{r.id:x} is already leader. Ignored transferring leadership to self")
         return
     r.trace(INFO, f"{where} starts to transfer leadership to {successor:x}")
-    # It has one election timeout to succeed.
+    # The transfer must complete within one election timeout.
     r.election_elapsed = 0
     r.lead_transferee = successor
     if progress.match == r.log.last_index():
@@ -282,10 +282,10 @@ def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
 
 
 def on_read_index(r: Raft, message: MsgReadIndex) -> None:
-    """Answer with the commit index once it is certain that it is the newest.
+    """Answer a ReadIndex request with the commit index, once leadership is confirmed.
 
-    Until an entry of this term is committed the commit index may be older than what an earlier
-    leader has committed (Raft thesis, 6.4): reads wait, also with a single voter.
+    Until an entry of this term is committed, the commit index may be behind what an earlier leader
+    committed (Raft thesis, 6.4). Reads wait for that, even with a single voter.
     """
     if message.follows == r.term:
         _acknowledge_reads(r, message.from_, message.acknowledges)
@@ -296,7 +296,7 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
 
 
 def release_pending_reads(r: Raft) -> None:
-    """Take up the reads that waited for the first commit of this term."""
+    """Process the reads that were waiting for the first commit of this term."""
     if r.pending_read_index_messages and r.committed_entry_in_current_term():
         waiting, r.pending_read_index_messages = r.pending_read_index_messages, []
         for message in waiting:
@@ -304,7 +304,7 @@ def release_pending_reads(r: Raft) -> None:
 
 
 def needs_round(r: Raft, message: MsgReadIndex) -> bool:
-    """Tell whether a quorum's word for this read is still to come (see read_only.py)."""
+    """Return whether this read needs a heartbeat round to confirm leadership (read_only.py)."""
     if r.tracker.singleton == r.id or r.read_only.option is ReadOnlyOption.LEASE_BASED:
         return False
     if message.follows != r.term:
@@ -331,7 +331,7 @@ def _acknowledge_reads(r: Raft, from_: int, position: bytes) -> None:
 
 
 def respond_to_read(r: Raft, request: MsgReadIndex, index: int) -> None:
-    """Give the index to whoever asked."""
+    """Deliver a confirmed read index to the requester, which is this node or a follower."""
     if request.from_ in (NONE, r.id):
         r.read_states.append(ReadState(index, request.context))
     else:
@@ -339,5 +339,5 @@ def respond_to_read(r: Raft, request: MsgReadIndex, index: int) -> None:
         r.send(MsgReadIndexResp(request.from_, r.id, r.term, index, request.context, newest))
 
 
-def _trace_stranger(r: Raft, message: Message) -> None:
+def _trace_unknown_peer(r: Raft, message: Message) -> None:
     r.trace(DEBUG, f"{r.id:x} no progress available for {message.from_:x}")

@@ -1,11 +1,11 @@
-"""The raft log: what Storage holds, the unstable tail behind it, and three marks.
+"""The Raft log: the stable entries in Storage, followed by an unstable tail in memory.
 
          first_index                       offset              last_index
              | ... stable (Storage) ........ | ... unstable ..... |
                     applied <= applying <= committed
 
-`slice`, `term` and friends make the two halves look like one. Terms are the only thing that is
-ever compared: two logs that agree on (index, term) agree on everything before (raft paper, 5.3).
+Methods such as `slice` and `term` present the two parts as one log. Entries are compared only by
+term: two logs that agree on an (index, term) agree on everything before it (Raft paper, 5.3).
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from trouped.raft.unstable import Unstable
 
 
 class RaftLog:
-    """See the module.
+    """A node's Raft log, with its committed, applying and applied indexes.
 
     Invariants:
     - applied <= applying <= committed <= last_index().
-    - What is committed is never replaced.
-    - At most max_applying_size bytes (and one entry more) are being applied.
+    - Committed entries are never replaced.
+    - At most max_applying_size bytes, plus one entry, are being applied.
     """
 
     __slots__ = (
@@ -67,10 +67,10 @@ class RaftLog:
         if not self.applied <= self.applying <= self.committed <= self.last_index():
             raise InvariantError(f"marks out of order: {self}, lastIndex={self.last_index()}")
 
-    # Places
+    # Indexes and terms
 
     def first_index(self) -> int:
-        """Return the index of the first entry that can be had."""
+        """Return the index of the first entry that has not been compacted."""
         snapshot = self.unstable.snapshot
         if snapshot is not None:
             return snapshot.metadata.index + 1
@@ -102,7 +102,7 @@ class RaftLog:
             return 0
 
     def match_term(self, index: int, term: int) -> bool:
-        """Tell whether the entry at `index` is there and has this term."""
+        """Return whether the entry at `index` is there and has this term."""
         if index > self.last_index():
             return False
         try:
@@ -120,18 +120,19 @@ class RaftLog:
             ) from error
 
     def is_up_to_date(self, index: int, term: int) -> bool:
-        """Tell whether a log that ends there holds all that ours does (raft paper, 5.4.1)."""
+        """Return whether a log ending at (index, term) is at least as new (Raft paper, 5.4.1)."""
         last_term = self.last_term()
         return term > last_term or (term == last_term and index >= self.last_index())
 
-    # Growing
+    # Appending
 
     def maybe_append(
         self, prev_index: int, prev_term: int, entries: Sequence[Entry], commit: int
     ) -> int | None:
-        """Add what a leader sent and learn its commit index; None if `prev` doesn't match.
+        """Append a leader's entries and advance the commit index, if the previous entry matches.
 
-        Returns the index up to which the log now equals the leader's.
+        Returns the index up to which this log now equals the leader's, or None if it does not
+        match.
         """
         if not self.match_term(prev_index, prev_term):
             return None
@@ -147,7 +148,7 @@ class RaftLog:
         return last
 
     def append(self, entries: Sequence[Entry]) -> int:
-        """Add entries, replacing what is uncommitted and in the way; return last_index()."""
+        """Append entries, replacing any uncommitted ones that overlap; return last_index()."""
         if entries:
             after = entries[0].index - 1
             if after < self.committed:
@@ -173,10 +174,10 @@ class RaftLog:
         return 0
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return the last place at or before `index` whose term is at most `term`.
+        """Return (index, term) of the last entry at or before `index` with at most `term`.
 
-        The answer is (index, term); the term is 0 where it is not known, since compacted away.
-        Skips whole terms that can't match instead of probing entry by entry.
+        The returned term is 0 if it is unknown because of compaction. This lets a leader skip whole
+        terms that cannot match, instead of probing entry by entry.
         """
         while index > 0:
             try:
@@ -189,7 +190,7 @@ class RaftLog:
         return 0, 0
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Begin anew behind `snapshot`."""
+        """Replace the log with `snapshot`; the next entry follows it."""
         metadata = snapshot.metadata
         self.trace(
             INFO,
@@ -214,16 +215,16 @@ class RaftLog:
             self.committed = index
 
     def maybe_commit(self, index: int, term: int) -> bool:
-        """Commit up to `index` if the entry there is of the leader's `term` (raft paper, 5.4.2)."""
+        """Commit up to `index` if the entry there is of the leader's `term` (Raft paper, 5.4.2)."""
         if index > self.committed and term != 0 and self.match_term(index, term):
             self.commit_to(index)
             return True
         return False
 
-    # Handing out
+    # Applying
 
     def has_next_or_in_progress_snapshot(self) -> bool:
-        """Tell whether a snapshot is yet to be installed: nothing is applied before that."""
+        """Return whether a snapshot is waiting to be installed, which blocks applying entries."""
         return self.unstable.snapshot is not None
 
     def max_appliable_index(self, allow_unstable: bool) -> int:
@@ -233,7 +234,7 @@ class RaftLog:
         return min(self.committed, self.unstable.offset - 1)
 
     def has_next_committed_entries(self, allow_unstable: bool) -> bool:
-        """Tell whether next_committed_entries() would return any."""
+        """Return whether next_committed_entries() would return any."""
         if self.applying >= self.committed or self.applying_paused:
             return False
         if self.unstable.snapshot is not None:
@@ -241,18 +242,18 @@ class RaftLog:
         return self.applying < self.max_appliable_index(allow_unstable)
 
     def next_committed_entries(self, allow_unstable: bool) -> tuple[Entry, ...]:
-        """Return committed entries not handed out yet, within what may be in progress."""
+        """Return the next committed entries to apply, within the limit on bytes being applied."""
         if not self.has_next_committed_entries(allow_unstable):
             return ()
-        room = self.max_applying_size
-        if room < NO_LIMIT:
-            room -= self.applying_size
-            if room < 0:
-                raise InvariantError(f"applying entry size is {-room} above its limit")
-        return self.slice(self.applying + 1, self.max_appliable_index(allow_unstable) + 1, room)
+        budget = self.max_applying_size
+        if budget < NO_LIMIT:
+            budget -= self.applying_size
+            if budget < 0:
+                raise InvariantError(f"applying entry size is {-budget} above its limit")
+        return self.slice(self.applying + 1, self.max_appliable_index(allow_unstable) + 1, budget)
 
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
-        """Entries up to `index`, `size` bytes of them new, are being applied."""
+        """Record that entries up to `index`, another `size` bytes, are now being applied."""
         if self.committed < index:
             raise InvariantError(
                 f"applying({index}) is out of range "
@@ -260,14 +261,14 @@ class RaftLog:
             )
         self.applying = index
         self.applying_size += size
-        # When the limit cut the entries short, more would only make many small batches.
+        # If the size limit truncated the batch, pause, to avoid a series of tiny batches.
         self.applying_paused = (
             self.applying_size >= self.max_applying_size
             or index < self.max_appliable_index(allow_unstable)
         )
 
     def applied_to(self, index: int, size: int) -> None:
-        """Entries up to `index` are applied; `size` bytes of them were in progress."""
+        """Record that entries up to `index` are applied, releasing `size` in-progress bytes."""
         if self.committed < index or index < self.applied:
             raise InvariantError(
                 f"applied({index}) is out of range "
@@ -292,7 +293,7 @@ class RaftLog:
         return self.slice(index, self.last_index() + 1, max_size)
 
     def slice(self, lo: int, hi: int, max_size: int) -> tuple[Entry, ...]:
-        """Return entries [lo, hi), cut to `max_size` bytes but never to nothing.
+        """Return entries [lo, hi), limited to `max_size` bytes but at least one.
 
         Raises CompactedError.
         """
@@ -318,10 +319,10 @@ class RaftLog:
             return stable
         unstable = self.unstable.slice(offset, hi)
         if max_size < NO_LIMIT:
-            room = max_size - entries_size(stable)
-            unstable = limit_size(unstable, room) if room > 0 else ()
-            # limit_size always leaves one entry, which here must not exceed the whole.
-            if len(unstable) == 1 and entries_size(unstable) > room:
+            budget = max_size - entries_size(stable)
+            unstable = limit_size(unstable, budget) if budget > 0 else ()
+            # limit_size always keeps one entry, but here that must not exceed the total limit.
+            if len(unstable) == 1 and entries_size(unstable) > budget:
                 unstable = ()
         return stable + unstable
 

@@ -1,4 +1,4 @@
-"""Putting configurations into force: from storage, from a snapshot, from an applied change."""
+"""Activates a configuration on a node: from storage, from a snapshot or from an applied change."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def restore(r: Raft, conf_state: ConfState) -> None:
-    """Begin anew with a stored configuration. Raises ConfChangeError."""
+    """Replace the node's configuration with a stored one. Raises ConfChangeError."""
     r.tracker = Tracker(r.tracker.max_inflight, r.tracker.max_inflight_bytes)
     configured = restore_configuration(
         conf_state,
@@ -30,7 +30,7 @@ def restore(r: Raft, conf_state: ConfState) -> None:
 
 
 def apply_conf_change(r: Raft, change: Change) -> ConfState:
-    """Put an applied change into force. Raises ConfChangeError and then changes nothing."""
+    """Activate an applied change. Raises ConfChangeError, in which case nothing changes."""
     changer = Changer(
         r.tracker.config,
         r.tracker.progress,
@@ -42,7 +42,7 @@ def apply_conf_change(r: Raft, change: Change) -> ConfState:
 
 
 def switch_to_config(r: Raft, configured: Configured) -> ConfState:
-    """Put a configuration into force and draw the consequences."""
+    """Activate a configuration. A leader then commits, probes or steps down as needed."""
     tracker = r.tracker
     tracker.switch(*configured)
     r.trace(INFO, f"{r.id:x} switched to configuration {tracker.config}")
@@ -52,8 +52,8 @@ def switch_to_config(r: Raft, configured: Configured) -> ConfState:
     if r.state is not LEADER:
         return conf_state
     if ours is None or r.is_learner:
-        # A leader that is removed goes on until its removal is known to a quorum, unless told
-        # otherwise: it doesn't count itself meanwhile (raft paper, 6).
+        # Unless step_down_on_removal is set, a removed leader keeps leading until a quorum knows of
+        # its removal. Meanwhile it does not count itself (Raft paper, 6).
         if r.step_down_on_removal:
             r.become_follower(r.term, NONE)
         return conf_state

@@ -1,14 +1,14 @@
-"""raft's messages: one class each, named as in raftpb.
+"""Raft's messages, with one class for each, named as in raftpb.
 
-Every message begins with `to`, `from_` and `term`. Ids and terms are unsigned 64-bit integers;
-id 0 is "none". Term 0 marks a message that is local, or one that is passed on to the leader
-whatever its term (MsgProp, MsgReadIndex, MsgTransferLeader).
+Every message starts with `to`, `from_` and `term`. Ids and terms are unsigned 64-bit integers, and
+id 0 means "none". Term 0 marks a local message, or one that is forwarded to the leader regardless
+of term (MsgProp, MsgReadIndex, MsgTransferLeader).
 
-Rules a receiver may rely on:
-1. A message with a term is only ever sent by a member that was in that term.
-2. What AFTER_APPEND names must not leave before the entries and the hard state of its Ready are
-   durable; everything else may leave before that.
-3. Fields only ever grow at the end, with a default, so that an older peer can ignore them.
+A receiver can rely on these rules:
+1. A message with a term is sent only by a member that was in that term.
+2. The types in AFTER_APPEND are sent only after the entries and hard state of their Ready are
+   durable. All others may be sent earlier.
+3. New fields are added only at the end and with a default, so that an older peer can ignore them.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from trouped.raft.state import Entry, HardState, Snapshot
 
 NONE: Final = 0
 LOCAL_APPEND_THREAD: Final = (1 << 64) - 1
-"""Target of MsgStorageAppend: whoever writes the log of this member."""
+"""The recipient of MsgStorageAppend: the thread that writes this member's Raft log."""
 LOCAL_APPLY_THREAD: Final = (1 << 64) - 2
-"""Target of MsgStorageApply: whoever applies the committed entries of this member."""
+"""The recipient of MsgStorageApply: the thread or actor that applies committed entries."""
 CAMPAIGN_TRANSFER: Final = b"CampaignTransfer"
-"""`context` of a MsgVote whose sender the leader itself has chosen: it overrules leases."""
+"""The `context` of a MsgVote in a leadership transfer. It overrides leader leases."""
 
 
 @message
@@ -47,7 +47,7 @@ class MsgBeat:
 
 @message
 class MsgCheckQuorum:
-    """Local: the leader asks itself whether a quorum was active for an election timeout."""
+    """Local: the leader must check that a quorum was active in the last election timeout."""
 
     to: int
     from_: int
@@ -56,7 +56,7 @@ class MsgCheckQuorum:
 
 @message
 class MsgProp:
-    """Append `entries`; their term and index are the leader's to set. Followers pass it on."""
+    """A proposal to append `entries`. Followers forward it; the leader sets term and index."""
 
     to: int
     from_: int
@@ -79,10 +79,10 @@ class MsgApp:
 
 @message
 class MsgAppResp:
-    """The log matches the leader's up to `index`, or not: then the hint says where to look.
+    """The answer to MsgApp: the log matches the leader's up to `index`, unless `reject` is set.
 
-    A rejection names in `index` the place it rejects, and in (`reject_hint`, `log_term`) the
-    last place at or before it whose term is not above the leader's for the rejected place.
+    In a rejection, `index` is the rejected index. (`reject_hint`, `log_term`) is the follower's
+    last entry at or before it whose term does not exceed the leader's term at that index.
     """
 
     to: int
@@ -118,7 +118,7 @@ class MsgVoteResp:
 
 @message
 class MsgPreVote:
-    """Would you vote for me in `term`? Changes nobody's term (Raft thesis, 9.6)."""
+    """Asks whether the recipient would vote in `term`; changes no term (Raft thesis, 9.6)."""
 
     to: int
     from_: int
@@ -130,7 +130,7 @@ class MsgPreVote:
 
 @message
 class MsgPreVoteResp:
-    """Granted: `term` is the one asked for. Rejected: it is the term of the one who answers."""
+    """The answer to MsgPreVote. `term` is the requested one, or the sender's own if rejected."""
 
     to: int
     from_: int
@@ -140,7 +140,7 @@ class MsgPreVoteResp:
 
 @message
 class MsgSnap:
-    """InstallSnapshot. `snapshot.data` is what the application put there, often only a name."""
+    """InstallSnapshot. `snapshot.data` is opaque to Raft, and often only names a file."""
 
     to: int
     from_: int
@@ -150,7 +150,7 @@ class MsgSnap:
 
 @message
 class MsgHeartbeat:
-    """The leader lives. `commit` never exceeds what the receiver is known to hold."""
+    """The leader's heartbeat. `commit` never exceeds what the receiver is known to hold."""
 
     to: int
     from_: int
@@ -161,7 +161,7 @@ class MsgHeartbeat:
 
 @message
 class MsgHeartbeatResp:
-    """`context` is the heartbeat's own."""
+    """The answer to MsgHeartbeat, which echoes its `context`."""
 
     to: int
     from_: int
@@ -190,7 +190,7 @@ class MsgSnapStatus:
 
 @message
 class MsgTransferLeader:
-    """`from_` is the member that is to become the leader."""
+    """A request to transfer leadership to the member `from_`."""
 
     to: int
     from_: int
@@ -208,7 +208,7 @@ class MsgTimeoutNow:
 
 @message
 class MsgForgetLeader:
-    """Local: forget who leads, so that this follower may grant pre-votes at once."""
+    """Local: forget the leader, so that this follower can grant pre-votes immediately."""
 
     to: int
     from_: int
@@ -217,10 +217,11 @@ class MsgForgetLeader:
 
 @message
 class MsgReadIndex:
-    """Ask for a commit index no older than now. `context` is unique for ever.
+    """A request for a commit index that is safe for a linearizable read.
 
-    From another member: in term `follows` it followed when it sent this (0: unknown), and then it
-    knew of the leader's reads up to `acknowledges` (ReadOnly.newest).
+    `context` identifies the request and is never reused. A follower also sets `follows`, its term
+    when it sent the request (0 if unknown), and `acknowledges`, the newest of the leader's pending
+    reads that it had heard of (ReadOnly.newest).
     """
 
     to: int
@@ -233,7 +234,11 @@ class MsgReadIndex:
 
 @message
 class MsgReadIndexResp:
-    """`index` answers the MsgReadIndex of `context`; `newest` is for the next one's word."""
+    """The answer to the MsgReadIndex with this `context`.
+
+    `newest` is the position of the leader's newest pending read. The follower echoes it in its next
+    request.
+    """
 
     to: int
     from_: int
@@ -245,9 +250,9 @@ class MsgReadIndexResp:
 
 @message
 class MsgStorageAppendResp:
-    """From the append thread: the log is durable up to (`index`, `log_term`); index 0 says nothing.
+    """From the append thread: the Raft log is durable up to (`index`, `log_term`).
 
-    With `snapshot`, that snapshot is durable and applied as well.
+    Index 0 confirms no entries. If `snapshot` is set, that snapshot is also durable and applied.
     """
 
     to: int
@@ -312,7 +317,7 @@ PeerMessage: TypeAlias = (
     | MsgReadIndex
     | MsgReadIndexResp
 )
-"""What travels between members."""
+"""The messages that are sent between members."""
 LocalMessage: TypeAlias = (
     MsgHup
     | MsgBeat
@@ -325,7 +330,7 @@ LocalMessage: TypeAlias = (
     | MsgStorageApply
     | MsgStorageApplyResp
 )
-"""What never leaves the member."""
+"""The messages that never leave a member."""
 Message: TypeAlias = PeerMessage | LocalMessage
 
 PEER_MESSAGES: Final[tuple[type[PeerMessage], ...]] = (
@@ -375,5 +380,5 @@ RESPONSES: Final[frozenset[type[Message]]] = frozenset(
 
 
 def is_local_target(id_: int) -> bool:
-    """Tell whether `id_` is one of this member's own storage threads."""
+    """Return whether `id_` is one of this member's own storage threads."""
     return id_ >= LOCAL_APPLY_THREAD

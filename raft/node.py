@@ -1,10 +1,10 @@
-"""The state of one raft node, and the transitions between its roles.
+"""The state of one Raft node, and the transitions between its roles.
 
     follower -> (pre-candidate ->) candidate -> leader -> follower
 
-What a node does with a message is in step.py (the rule of terms) and, by role, in leader.py,
-candidate.py and follower.py. Nothing here knows of time, chance or I/O: `tick` is called, `rng`
-is injected, and messages pile up in `msgs` until a Ready takes them.
+Messages are handled in step.py, which compares terms, and then by role in leader.py, candidate.py
+and follower.py. There is no clock, randomness or I/O here: the driver calls `tick`, `rng` is
+injected, and outgoing messages collect in `msgs` until a Ready takes them.
 """
 
 from __future__ import annotations
@@ -48,18 +48,18 @@ WAITING: Final = frozenset({MsgAppResp, MsgVoteResp, MsgPreVoteResp})
 
 
 class Raft:
-    """See the module.
+    """The state of one Raft node: its term, vote, role, log and view of the other members.
 
     Invariants:
-    - A node votes once per term; its term never goes back.
-    - lead is self exactly when the role is leader.
-    - pending_conf_index: while leader, no configuration change is appended unless everything up
-      to it is applied. It is at least the index of the last one in the log, and within the log.
-    - uncommitted_size: bytes of data proposed in this term and not applied yet; at most
-      max_uncommitted_size, but for one proposal (append_entries is the only door).
-    - msgs_after_append holds what must wait for the disk, msgs what need not.
+    - A node votes once per term, and its term never decreases.
+    - `lead` is this node's id exactly when its role is leader.
+    - A leader appends no configuration change until everything up to `pending_conf_index` is
+      applied. That index is within the log, and at least that of the last configuration change.
+    - `uncommitted_size` is the bytes proposed in this term and not yet applied. It exceeds
+      max_uncommitted_size by at most one proposal; only append_entries increases it.
+    - `msgs_after_append` holds the messages that must wait for the disk, and `msgs` the rest.
 
-    check() asserts them before every Ready, and those of the parts.
+    check() verifies these, and the invariants of the components, before every Ready.
     """
 
     __slots__ = (
@@ -140,10 +140,10 @@ class Raft:
         )
 
     def _load(self, hard_state: HardState, applied: int) -> None:
-        """Take over what was stored.
+        """Load the stored hard state and applied index.
 
-        A commit index alone is not synced, so HardState may lag behind: what is applied or
-        compacted away was committed, whatever it says.
+        A change of only the commit index is not synced, so HardState.commit may lag. Entries that
+        are applied or compacted count as committed regardless.
         """
         log = self.log
         if hard_state != HardState():
@@ -175,11 +175,11 @@ class Raft:
                 raise InvariantError(f"a {type(waiting).__name__} need not wait for the disk")
 
     def soft_state(self) -> SoftState:
-        """Return who leads and the role."""
+        """Return the current leader and this node's role."""
         return SoftState(self.lead, self.state)
 
     def hard_state(self) -> HardState:
-        """Return what must be durable."""
+        """Return the state that must be durable: term, vote and commit index."""
         return HardState(self.term, self.vote, self.log.committed)
 
     def send(self, message: Message) -> None:
@@ -195,7 +195,7 @@ class Raft:
     # Roles
 
     def reset(self, term: int) -> None:
-        """Begin `term`, or begin again in it, knowing nothing of the others."""
+        """Enter `term`, or restart within it, forgetting the leader, votes and progress."""
         if self.term != term:
             if term < self.term:
                 raise InvariantError(f"term {self.term} would go back to {term}")
@@ -217,11 +217,11 @@ class Raft:
             )
         self.pending_conf_index = self.uncommitted_size = 0
         self.read_only = ReadOnly(self.read_only.option)
-        # Who asked asks again: answering from a later leadership would need unbounded memory.
+        # The requesters retry. Keeping their reads for a later term would need unbounded memory.
         self.pending_read_index_messages = []
 
     def become_follower(self, term: int, lead: int) -> None:
-        """Follow `lead`, or nobody yet."""
+        """Become a follower of `lead`, which is NONE if the leader is unknown."""
         self.reset(term)
         self.lead = lead
         self.state = FOLLOWER
@@ -237,7 +237,7 @@ class Raft:
         self.trace(INFO, f"{self.id:x} became candidate at term {self.term}")
 
     def become_pre_candidate(self) -> None:
-        """Ask around before a campaign; neither term nor vote change."""
+        """Become a pre-candidate. The term and the vote do not change."""
         if self.state is LEADER:
             raise InvariantError("invalid transition [leader -> pre-candidate]")
         self.tracker.reset_votes()
@@ -246,7 +246,7 @@ class Raft:
         self.trace(INFO, f"{self.id:x} became pre-candidate at term {self.term}")
 
     def become_leader(self) -> None:
-        """Lead, and append an empty entry: it commits what earlier terms have left."""
+        """Become the leader and append an empty entry, which commits earlier terms' entries."""
         if self.state is FOLLOWER:
             raise InvariantError("invalid transition [follower -> leader]")
         self.reset(self.term)
@@ -255,7 +255,7 @@ class Raft:
         ours = self.tracker.progress[self.id]
         ours.become_replicate()
         ours.recent_active = True
-        # There may be a change in the log that is not applied: assume so.
+        # Conservatively assume that the log holds an unapplied configuration change.
         self.pending_conf_index = self.log.last_index()
         if not self.append_entries((Entry(0, 0),)):
             raise InvariantError("empty entry was dropped")
@@ -264,14 +264,14 @@ class Raft:
     # Campaigning
 
     def promotable(self) -> bool:
-        """Tell whether this node may become the leader."""
+        """Return whether this node may become the leader."""
         progress = self.tracker.progress.get(self.id)
         if progress is None or progress.is_learner:
             return False
         return not self.log.has_next_or_in_progress_snapshot()
 
     def hup(self, campaign_type: CampaignType) -> None:
-        """Campaign, unless there is a reason not to."""
+        """Start a campaign, unless this node leads, is not promotable or has unapplied changes."""
         if self.state is LEADER:
             self.trace(DEBUG, f"{self.id:x} ignoring MsgHup because already leader")
         elif not self.promotable():
@@ -294,7 +294,7 @@ class Raft:
         return any(entry.type != TYPE_NORMAL for page in pages for entry in page)
 
     def campaign(self, campaign_type: CampaignType) -> None:
-        """Ask all voters. Our own vote counts when it is durable."""
+        """Request votes from all voters. Our own vote counts once it is durable."""
         pre = campaign_type is CampaignType.PRE_ELECTION
         if pre:
             self.become_pre_candidate()
@@ -319,7 +319,10 @@ class Raft:
     # The log
 
     def append_entries(self, entries: tuple[Entry, ...]) -> bool:
-        """As leader: give entries their place; False if there is too much uncommitted."""
+        """Append entries as the leader, assigning their term and index.
+
+        Returns False if they would exceed the limit on uncommitted data.
+        """
         size = payload_size(entries)
         if not self._increase_uncommitted_size(size):
             self.trace(
@@ -340,7 +343,7 @@ class Raft:
         return True
 
     def _increase_uncommitted_size(self, size: int) -> bool:
-        """Empty proposals always pass, and so does any when nothing is uncommitted."""
+        """Reserve `size` bytes if they fit. An empty proposal or the only one always does."""
         total = self.uncommitted_size + size
         if self.uncommitted_size > 0 and size > 0 and total > self.max_uncommitted_size:
             return False
@@ -348,11 +351,11 @@ class Raft:
         return True
 
     def reduce_uncommitted_size(self, size: int) -> None:
-        """`size` bytes were applied; some of them may be from before this leadership."""
+        """Release `size` applied bytes, some of which may predate this leadership."""
         self.uncommitted_size = max(self.uncommitted_size - size, 0)
 
     def committed_entry_in_current_term(self) -> bool:
-        """Tell whether the commit index is known to be no older than our leadership."""
+        """Return whether an entry of the current term has been committed."""
         return self.log.term_or_zero(self.log.committed) == self.term
 
     def applied_to(self, index: int, size: int) -> None:
@@ -360,7 +363,7 @@ class Raft:
         self.log.applied_to(max(index, self.log.applied), size)
 
     def may_leave_joint(self) -> bool:
-        """Tell whether it is on us to leave a joint configuration, and possible now."""
+        """Return whether this leader should now leave a joint configuration automatically."""
         return (
             self.state is LEADER
             and self.tracker.config.auto_leave

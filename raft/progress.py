@@ -1,13 +1,15 @@
-"""What a leader knows of one follower's log.
+"""A leader's record of how far one follower's log matches its own.
 
-probe      one MsgApp at a time: it is not known where the logs part
-replicate  a stream of MsgApps within the inflight window
-snapshot   nothing is sent: the follower needs what the log no longer holds
+Replication to a follower is in one of three states:
 
-          reject                            MsgSnap sent
-probe <------------ replicate     probe ------------------> snapshot
-probe ------------> replicate     probe <------------------ snapshot
-          accept                      the snapshot's end
+    probe      one MsgApp at a time, until the point where the logs match is found
+    replicate  MsgApps are pipelined, within the inflight window
+    snapshot   no MsgApps are sent, because the follower needs compacted entries
+
+              reject                            MsgSnap sent
+    probe <------------ replicate     probe ------------------> snapshot
+    probe ------------> replicate     probe <------------------ snapshot
+              accept                           transfer ended
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from trouped.raft.inflights import Inflights
 
 
 class ProgressState(IntEnum):
-    """See the module."""
+    """How a leader replicates to a follower: by probing, by pipelining or with a snapshot."""
 
     PROBE = 0
     REPLICATE = 1
@@ -36,12 +38,12 @@ SNAPSHOT: Final = ProgressState.SNAPSHOT
 
 
 class Progress:
-    """See the module.
+    """The replication state of one follower, as the leader sees it.
 
     Invariants:
-    - match < next: what is acknowledged is never sent again.
-    - Inflights hold something only in replicate.
-    - pending_snapshot is not 0 only in snapshot.
+    - match < next, so acknowledged entries are never sent again.
+    - `inflights` is empty except in the replicate state.
+    - `pending_snapshot` is 0 except in the snapshot state.
     """
 
     __slots__ = (
@@ -66,18 +68,18 @@ class Progress:
         recent_active: bool = False,
     ) -> None:
         self.match = match
-        """Highest index known to equal the leader's."""
+        """The highest index at which the follower's log is known to match the leader's."""
         self.next = next_
-        """Index of the next entry to send; those between were sent and not acknowledged."""
+        """The index of the next entry to send. Entries between `match` and it are in flight."""
         self.sent_commit = 0
         """Highest commit index sent."""
         self.state: ProgressState = PROBE
         self.pending_snapshot = 0
-        """Index of the snapshot under way."""
+        """The index of the snapshot being sent."""
         self.recent_active = recent_active
-        """Was heard of since the last check of the quorum."""
+        """Whether the follower has responded since the last quorum check."""
         self.msg_app_flow_paused = False
-        """Nothing more is sent until an answer or a heartbeat's comes."""
+        """Whether sending is paused until the follower answers a MsgApp or a heartbeat."""
         self.inflights = inflights
         self.is_learner = is_learner
         self._check()
@@ -116,19 +118,19 @@ class Progress:
         self.inflights.reset()
 
     def become_probe(self) -> None:
-        """Find out anew where the logs part; after a snapshot, begin behind it."""
+        """Enter the probe state, starting after the matched entries or the pending snapshot."""
         self.next = max(self.match, self.pending_snapshot) + 1
         self._reset_state(PROBE)
         self.sent_commit = min(self.sent_commit, self.next - 1)
         self._check()
 
     def become_replicate(self) -> None:
-        """Stream what follows `match`."""
+        """Enter the replicate state, pipelining the entries after `match`."""
         self._reset_state(REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """Send nothing: a snapshot at `index` is on its way."""
+        """Enter the snapshot state, while the snapshot at `index` is being sent."""
         self._reset_state(SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
@@ -136,7 +138,7 @@ class Progress:
         self._check()
 
     def sent_entries(self, count: int, size: int) -> None:
-        """Note a MsgApp sent, with `count` entries of `size` bytes of data."""
+        """Record a sent MsgApp with `count` entries and `size` bytes of data."""
         if self.state is REPLICATE:
             if count > 0:
                 self.next += count
@@ -149,11 +151,11 @@ class Progress:
             raise InvariantError(f"sending append in unhandled state {self.state}")
 
     def can_bump_commit(self, index: int) -> bool:
-        """Tell whether sending the commit index `index` could tell the follower anything."""
+        """Return whether sending the commit index `index` could advance the follower's."""
         return self.sent_commit < index and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
-        """Take the follower's acknowledgement up to `index`; False if that was known."""
+        """Record an acknowledgement up to `index`; return False if it is not new."""
         if index <= self.match:
             return False
         self.match = index
@@ -163,7 +165,7 @@ class Progress:
         return True
 
     def maybe_decr_to(self, rejected: int, match_hint: int) -> bool:
-        """Take the rejection of `rejected` and its hint; False if that is out of date."""
+        """Lower `next` after a rejection, using its hint; return False if it is outdated."""
         if self.state is REPLICATE:
             if rejected <= self.match:
                 return False
@@ -178,7 +180,7 @@ class Progress:
         return True
 
     def is_paused(self) -> bool:
-        """Tell whether MsgApps are held back."""
+        """Return whether MsgApps are held back."""
         return self.msg_app_flow_paused or self.state is SNAPSHOT
 
     def __str__(self) -> str:

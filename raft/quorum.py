@@ -1,7 +1,8 @@
-"""What a majority has agreed on, also in a joint configuration (raft paper, 6).
+"""Computes commit indexes and vote results for majority and joint quorums (Raft paper, 6).
 
-A majority configuration is a set of voter ids; a joint one is two of them, and agrees on what
-both agree on. An empty one agrees on everything, which makes half a joint configuration neutral.
+A majority configuration is a set of voter ids. A joint configuration is two such sets, and needs a
+majority in both. An empty set agrees to everything, so a joint configuration with an empty half
+behaves like its other half.
 """
 
 from __future__ import annotations
@@ -80,16 +81,16 @@ def describe_ids(voters: Collection[int]) -> str:
 
 
 def describe(voters: Collection[int], acked: Mapping[int, int]) -> str:
-    """Draw for each voter how many others are behind it."""
+    """Return a text bar chart that shows, for each voter, how many others are behind it."""
     count = len(voters)
     if count == 0:
         return "<empty majority quorum>"
     ranked = sorted((acked.get(voter, 0), voter) for voter in voters)
     bars: dict[int, int] = {}
-    for place, (index, voter) in enumerate(ranked):
-        before = ranked[place - 1]
-        tied = place == 0 or before[0] == index
-        bars[voter] = (bars[before[1]] if place else 0) if tied else place
+    for rank, (index, voter) in enumerate(ranked):
+        before = ranked[rank - 1]
+        tied = rank == 0 or before[0] == index
+        bars[voter] = (bars[before[1]] if rank else 0) if tied else rank
     lines = [" " * count + "    idx"]
     for voter in sorted(voters):
         bar = bars[voter]

@@ -1,4 +1,4 @@
-"""The core as its driver sees it: put messages in, take a Ready out, say when it is done.
+"""The public interface of the Raft core: feed in events, take out a Ready, report completion.
 
     node.tick() / step(message) / propose(datas) / read_index(context) ...
     while node.has_ready():
@@ -6,7 +6,7 @@
         ...                      # see Ready
         node.advance(ready)      # not with async_storage_writes
 
-Nothing is repeated: what a Ready has told is taken as known. Not thread-safe.
+A Ready never repeats what an earlier one contained. Not thread-safe.
 """
 
 from __future__ import annotations
@@ -51,11 +51,13 @@ __all__ = ["RawNode", "Ready"]
 
 
 class RawNode:
-    """See the module.
+    """A Raft node as its driver uses it, like etcd-io/raft's RawNode.
 
     Invariants:
-    - Without async_storage_writes: at most one Ready is out, and _on_advance is what it waits for.
-    - _prev_* is what the last Ready told, so a Ready tells only what has changed.
+    - Without async_storage_writes, at most one Ready is outstanding. `_on_advance` holds the
+      messages to process when it is done.
+    - The `_prev_` fields hold the state as of the last Ready, so that the next reports only
+      changes.
     """
 
     __slots__ = (
@@ -71,7 +73,7 @@ class RawNode:
     )
 
     def __init__(self, config: Config) -> None:
-        """Begin from what storage holds. Raises ConfigError, ConfChangeError."""
+        """Start from the state in `config.storage`. Raises ConfigError, ConfChangeError."""
         self.raft = Raft(config)
         hard_state, conf_state = config.storage.initial_state()
         membership.restore(self.raft, conf_state)
@@ -87,9 +89,9 @@ class RawNode:
         self._prev_term, self._prev_vote, self._prev_commit = r.term, r.vote, r.log.committed
 
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
-        """Begin an empty log with one committed ConfChange for each (id, context).
+        """Initialize an empty log with one committed ConfChange for each (id, context).
 
-        The same on every first member. Raises ValueError.
+        Every initial member must pass the same peers. Raises ValueError.
         """
         if not peers:
             raise ValueError("must provide at least one peer to Bootstrap")
@@ -107,18 +109,18 @@ class RawNode:
         for id_, _ in peers:
             membership.apply_conf_change(r, ConfChange(ConfChangeType.ADD_NODE, id_))
 
-    # In
+    # Input
 
     def tick(self) -> None:
-        """One tick of the clock has passed."""
+        """Advance the logical clock by one tick."""
         tick(self.raft)
 
     def tick_quiesced(self) -> None:
-        """Let the election clock run on, but never campaign or send heartbeats."""
+        """Advance the election timer without campaigning or sending heartbeats."""
         self.raft.election_elapsed += 1
 
     def campaign(self, force: bool = False) -> None:
-        """Start an election now; `force` overrules leases and skips the pre-vote."""
+        """Start an election now. `force` overrides leader leases and skips the pre-vote."""
         if force:
             self.raft.hup(CampaignType.TRANSFER)
         else:
@@ -132,21 +134,21 @@ class RawNode:
     def propose_conf_change(self, change: Change | None) -> None:
         """Propose a configuration change; None leaves a joint one. Raises ProposalDroppedError.
 
-        A change the leader may not propose now becomes an empty entry: the proposer can only
-        tell from what is committed.
+        If the leader may not accept the change now, it appends an empty entry instead. The proposer
+        finds out only from the committed entries.
         """
         kind, data = encode(change)
         step(self.raft, MsgProp(NONE, self.raft.id, 0, (Entry(0, 0, data, kind),)))
 
     def apply_conf_change(self, change: Change) -> ConfState:
-        """Put a committed change into force, when its entry is applied. Raises ConfChangeError.
+        """Activate a committed change when its entry is applied. Raises ConfChangeError.
 
-        To refuse it, apply a change of node 0 instead.
+        To reject the change, apply one for node 0 instead.
         """
         return membership.apply_conf_change(self.raft, change)
 
     def step(self, message: Message) -> None:
-        """Take a message of a peer, or of a storage thread.
+        """Process a message from a peer or from a storage thread.
 
         Raises StepLocalMessageError, StepPeerNotFoundError, ProposalDroppedError.
         """
@@ -154,49 +156,49 @@ class RawNode:
         if not is_local_target(from_):
             if kind in LOCAL_MESSAGES:
                 raise StepLocalMessageError
-            # Our own append thread may answer after our removal: that is no stranger.
+            # Our own append thread may still answer after this member has been removed.
             known = from_ in self.raft.tracker.progress or from_ == self.raft.id
             if kind in RESPONSES and not known:
                 raise StepPeerNotFoundError
         step(self.raft, message)
 
     def read_index(self, context: bytes) -> None:
-        """Ask for a ReadState with this context, which is unique for ever. It may get lost."""
+        """Request a ReadState for `context`, which must never be reused. It may be dropped."""
         step(self.raft, MsgReadIndex(NONE, NONE, 0, context))
 
     def needs_round(self, request: MsgReadIndex) -> bool:
-        """Tell of a leader whether it must hear of others before it answers a read."""
+        """Return whether this leader needs a heartbeat round before it can answer a read."""
         return needs_round(self.raft, request)
 
     def transfer_leader(self, to: int) -> None:
-        """Ask that `to` become the leader."""
+        """Request a leadership transfer to the member `to`."""
         step(self.raft, MsgTransferLeader(NONE, to, 0))
 
     def report_unreachable(self, id_: int) -> None:
-        """Note that the last message to `id_` was not delivered."""
+        """Report that the last message to `id_` was not delivered."""
         step(self.raft, MsgUnreachable(NONE, id_, 0))
 
     def report_snapshot(self, id_: int, ok: bool) -> None:
-        """Note that sending a snapshot to `id_` has ended; must be called if it failed."""
+        """Report the end of a snapshot transfer to `id_`. A failure must always be reported."""
         step(self.raft, MsgSnapStatus(NONE, id_, 0, not ok))
 
     def forget_leader(self) -> None:
-        """As follower, be ready to vote for somebody else in the next term."""
+        """Make a follower forget its leader, so that it can vote for another immediately."""
         step(self.raft, MsgForgetLeader(NONE, NONE, 0))
 
     def status(self) -> Status:
-        """Return what is going on; progress of the others only on a leader."""
+        """Return the node's status. Only a leader's includes the progress of its peers."""
         return status(self.raft)
 
-    # Out
+    # Output
 
     def has_ready(self) -> bool:
-        """Tell whether ready() would have anything to tell."""
+        """Return whether ready() would return any work."""
         r = self.raft
         return bool(r.msgs or r.read_states or self._has_changed())
 
     def _has_changed(self) -> bool:
-        """Tell whether there is more to do than to pass words on."""
+        """Return whether there is any work other than immediate messages and read states."""
         r = self.raft
         log = r.log
         unstable = log.unstable
@@ -219,7 +221,7 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Return what is to be done, and take it as under way."""
+        """Return the pending work, and mark it as in progress."""
         r = self.raft
         log = r.log
         if self._on_advance:
@@ -252,7 +254,7 @@ class RawNode:
         self._remember()
         log.unstable.accept_in_progress()
         if committed := ready.committed_entries:
-            # Without a limit nobody looks at the size.
+            # The size matters only if there is a limit.
             size = 0 if log.max_applying_size >= NO_LIMIT else entries_size(committed)
             log.accept_applying(committed[-1].index, size, not self._async)
         return ready
@@ -265,7 +267,7 @@ class RawNode:
             raise InvariantError(f"vote {vote:x} in term {term} became {r.vote:x} in {r.term}")
 
     def advance(self, ready: Ready) -> None:
-        """All of `ready` is done: written, sent and applied."""
+        """Report that everything in `ready` has been written, sent and applied."""
         if self._async:
             raise InvariantError("Advance must not be called when using AsyncStorageWrites")
         waiting, self._on_advance = self._on_advance, []
@@ -273,7 +275,7 @@ class RawNode:
             step(self.raft, message)
 
     def _sync_messages(self, ready: Ready) -> tuple[Message, ...]:
-        """Return what goes to others; what goes to ourselves waits for advance()."""
+        """Return the messages for peers; those addressed to this node wait for advance()."""
         r = self.raft
         messages = r.msgs
         for message in r.msgs_after_append:
@@ -288,7 +290,7 @@ class RawNode:
         return tuple(messages)
 
     def _async_messages(self, ready: Ready) -> tuple[Message, ...]:
-        """Return what goes to others and the orders to our storage threads."""
+        """Return the messages for peers, and the requests for the local storage threads."""
         r = self.raft
         messages = r.msgs
         hard_state = ready.hard_state
@@ -313,12 +315,14 @@ class RawNode:
         return tuple(messages)
 
     def _storage_append_resp(self, ready: Ready) -> MsgStorageAppendResp:
-        """Return the answer to a write.
+        """Return the acknowledgement that the append thread sends after a write.
 
-        It speaks of the end of the log, not of this write's entries: writes are done in order, so
-        with this one all before it is durable. Had a newer leader replaced entries that an older
-        write is still about, that write's answer has a lower term or a term that doesn't match
-        and is ignored; therefore every later answer must speak for the entries again.
+        It names the end of the log and not this write's entries. Writes complete in order, so
+        everything earlier is then durable too.
+
+        If a newer leader replaces entries while an older write is in flight, that write's
+        acknowledgement has an outdated term and is ignored. Every later acknowledgement must
+        therefore cover the entries again.
         """
         r = self.raft
         index = log_term = 0
@@ -333,5 +337,5 @@ class RawNode:
 
     @property
     def is_leader(self) -> bool:
-        """Tell whether this node believes to lead."""
+        """Whether this node believes that it is the leader."""
         return self.raft.state is LEADER

@@ -1,18 +1,19 @@
-"""Reads that wait until the leader knows that it still leads (Raft thesis, 6.4).
+"""Tracks ReadIndex requests until a quorum confirms the leader's leadership (Raft thesis, 6.4).
 
-Each read gets the next position; a heartbeat carries the position of the newest read as its
-context, and a follower's answer acknowledges all reads up to it. What a quorum has acknowledged
-is confirmed. Positions begin anew with every term, and messages of another term never get here,
-so a context can't be mistaken for an older one.
+Each read gets the next *position*. A heartbeat carries the newest position as its context, and a
+follower's response acknowledges all reads up to it. Reads that a quorum has acknowledged are
+confirmed. Positions restart in every term, and messages from other terms never get here, so
+contexts cannot be confused.
 
-A follower's own request (MsgReadIndex) is such a word too, beyond what etcd's raft takes from it:
-
-- For the read it asks for: the follower was in our term when it asked, so it had voted for no later
-  leader, and neither have we until now. If we two are a quorum, nobody led a later term when the
-  read began, and our commit index holds all that was acknowledged by then: no round is needed.
-- For the reads it has heard of: our answers tell the newest position, and its next request gives
-  that back, as an answer to a heartbeat does. Like a heartbeat, our answer has begun the follower's
-  lease anew. It says nothing of reads it had not heard of, however late it arrives.
+Unlike in etcd-io/raft, a follower's MsgReadIndex also counts as confirmation, in two ways:
+- For the read it requests. The follower was in the leader's term when it asked, so it had not voted
+  for a later leader, and neither has the leader. If the two form a quorum, no later term had a
+  leader when the read began. The commit index then covers every write acknowledged by that time,
+  and no heartbeat round is needed.
+- For reads it has heard of. The leader's responses carry the newest position, and the follower's
+  next request echoes it, as a heartbeat response would. Like a heartbeat, the leader's response has
+  renewed the lease on that follower. The request confirms no read that the follower had not heard
+  of, however late it arrives.
 """
 
 from __future__ import annotations
@@ -27,10 +28,10 @@ from trouped.raft.tracker import TrackerConfig
 
 
 class ReadOnly:
-    """See the module.
+    """A leader's queue of ReadIndex requests that are waiting for confirmation by a quorum.
 
     Invariants:
-    - Positions confirmed+1 .. confirmed+len(unconfirmed) wait, in this order.
+    - The pending reads have the positions confirmed+1 .. confirmed+len(unconfirmed), in order.
     - An acknowledgement never exceeds the last position.
     """
 
@@ -42,7 +43,7 @@ class ReadOnly:
         self._confirmed = 0
         self._unconfirmed: deque[tuple[MsgReadIndex, int]] = deque()
         self.heard = b""
-        """As follower: the newest read our leader has told us of, in this term."""
+        """On a follower: the newest read position that the leader has sent in this term."""
 
     @property
     def confirmed(self) -> int:
@@ -61,23 +62,23 @@ class ReadOnly:
         return self._confirmed + len(self._unconfirmed)
 
     def add_request(self, index: int, request: MsgReadIndex) -> None:
-        """Note a read that came while the commit index was `index`."""
+        """Queue a read that arrived while the commit index was `index`."""
         self._unconfirmed.append((request, index))
 
     def newest(self) -> bytes:
-        """Return what heartbeats and answers carry: the newest position, nothing if none waits."""
+        """Return the newest pending read's position as a message context; empty if none."""
         if not self._unconfirmed:
             return b""
         return (self._confirmed + len(self._unconfirmed)).to_bytes(8, "little")
 
     def recv_ack(self, from_: int, context: bytes) -> None:
-        """Note that a member knew of reads up to this position; one never sent is ignored."""
+        """Record a member's acknowledgement of reads up to a position; ignore one never sent."""
         position = int.from_bytes(context, "little")
         if position <= self._confirmed + len(self._unconfirmed):
             self._acks[from_] = max(self._acks.get(from_, 0), position)
 
     def maybe_advance(self, config: TrackerConfig) -> list[tuple[MsgReadIndex, int]]:
-        """Return the reads a quorum of `config` has confirmed since, with their indexes."""
+        """Remove and return the reads that a quorum has newly confirmed, with their indexes."""
         confirmed = joint_committed_index(config.voters, config.voters_outgoing, self._acks)
         count = confirmed - self._confirmed
         if count <= 0:

@@ -1,4 +1,4 @@
-"""What a node wants done next."""
+"""The batch of work that a Raft node hands to its driver."""
 
 from __future__ import annotations
 
@@ -10,23 +10,24 @@ from trouped.raft.state import Entry, HardState, Snapshot
 
 @slotted
 class Ready:
-    """To do, in this order: write, then send, then apply; then advance().
+    """Work for the driver, to do in this order: write, send, apply, then call advance().
 
-    - Write hard_state, snapshot and entries; fsync only if must_sync (a commit index alone may be
-      lost). Messages whose class is in messages.AFTER_APPEND leave after that; the others, MsgApp
-      above all, may leave before.
-    - committed_entries are durable, or are in this very Ready's entries: apply them after the
-      write.
-    With async_storage_writes messages hold a MsgStorageAppend and a MsgStorageApply that say all
-    this by themselves, committed_entries are always durable, and there is no advance(). Orders of
-    each kind are carried out in order. A snapshot may overtake entries that wait to be applied:
-    those at or below its index are then skipped, but answered.
+    - Write hard_state, snapshot and entries. Sync only if must_sync is set; a change of the commit
+      index alone may be lost.
+    - Send the message types in messages.AFTER_APPEND only after that write. The others, notably
+      MsgApp, may be sent before it.
+    - Apply committed_entries after the write, because some may be among this Ready's entries.
+
+    With async_storage_writes, `messages` contains a MsgStorageAppend and a MsgStorageApply that
+    describe the same work. Committed entries are then always durable, and advance() is not called.
+    Requests of each kind must be processed in order. A snapshot may overtake entries that are
+    waiting to be applied; those at or below its index are skipped but still acknowledged.
     """
 
     soft_state: SoftState | None = None
-    """Set if it has changed."""
+    """The leader and role, if they changed since the last Ready."""
     hard_state: HardState | None = None
-    """Set if it has changed."""
+    """The term, vote and commit index, if they changed since the last Ready."""
     read_states: tuple[ReadState, ...] = ()
     entries: tuple[Entry, ...] = ()
     snapshot: Snapshot | None = None

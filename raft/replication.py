@@ -1,4 +1,4 @@
-"""How a leader brings its log, its commit index and its heartbeats to the others."""
+"""Sends a leader's entries, commit index, snapshots and heartbeats to its followers."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ if TYPE_CHECKING:
 
 
 def maybe_commit(r: Raft) -> bool:
-    """Commit what a quorum holds; True if that is more than before."""
+    """Commit the entries that a quorum has stored; return True if the commit index advanced."""
     return r.log.maybe_commit(r.tracker.committed(), r.term)
 
 
 def send_append(r: Raft, to: int) -> None:
-    """Send a MsgApp, if only to tell the commit index."""
+    """Send a MsgApp, even an empty one that only carries the commit index."""
     maybe_send_append(r, to, send_if_empty=True)
 
 
 def bcast_append(r: Raft) -> None:
-    """Send a MsgApp to everybody that is not paused."""
+    """Send a MsgApp to every peer whose replication is not paused."""
     for id_ in r.tracker.progress:
         if id_ != r.id:
             maybe_send_append(r, id_, send_if_empty=True)
 
 
 def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
-    """Send the next entries, or a snapshot where they are gone; True if something was sent."""
+    """Send the next entries, or a snapshot if they are compacted; return whether it sent any."""
     progress = r.tracker.progress[to]
     if progress.is_paused():
         return False
@@ -49,7 +49,7 @@ def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
     entries: tuple[Entry, ...] = ()
     try:
         prev_term = r.log.term(prev_index)
-        # A full window lets an empty MsgApp pass, so that the commit index is still told.
+        # A full window still allows an empty MsgApp, which carries the commit index.
         if not has_all and (progress.state is not REPLICATE or not progress.inflights.full()):
             entries = r.log.entries(progress.next, r.max_msg_size)
     except (CompactedError, UnavailableError):
@@ -91,12 +91,12 @@ def _maybe_send_snapshot(r: Raft, to: int, progress: Progress) -> bool:
 
 
 def bcast_heartbeat(r: Raft) -> None:
-    """Send a heartbeat to everybody, with the newest read that waits."""
+    """Send every peer a heartbeat that carries the position of the newest pending read."""
     context = r.read_only.newest()
     for id_, progress in r.tracker.progress.items():
         if id_ == r.id:
             continue
-        # Never more than the follower is known to hold: it may have lost what we think it has.
+        # Never send a commit index beyond what the follower has acknowledged; it may lack the rest.
         commit = min(progress.match, r.log.committed)
         r.send(MsgHeartbeat(id_, r.id, r.term, commit, context))
         progress.sent_commit = commit

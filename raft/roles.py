@@ -1,4 +1,4 @@
-"""The roles of a node, and the small values that tell of them."""
+"""The roles of a Raft node, and the small value types that a Ready reports."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class CampaignType(Enum):
 
 @message
 class SoftState:
-    """What is not stored: who leads, and the role."""
+    """A node's volatile state: the current leader and its own role."""
 
     lead: int = NONE
     raft_state: StateType = FOLLOWER
@@ -45,7 +45,7 @@ class SoftState:
 
 @message
 class ReadState:
-    """The answer to a read: once `index` is applied here, `context` may be read."""
+    """A confirmed ReadIndex: the read `context` may be served once `index` is applied locally."""
 
     index: int
     context: bytes

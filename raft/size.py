@@ -1,4 +1,4 @@
-"""How large entries count, and how a run of entries is cut to a size."""
+"""Measures the size of entries, and truncates a run of entries to a size limit."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ NO_LIMIT: Final = (1 << 64) - 1
 
 
 def entry_size(entry: Entry) -> int:
-    """Bytes of the entry as raftpb would encode it: what limits and windows count."""
+    """Return an entry's size in raftpb's encoding, which the size limits are based on."""
     # A number takes a byte for each seven bits, and 0 takes one.
     size = (
         2 + ((entry.term.bit_length() + 6) // 7 or 1) + ((entry.index.bit_length() + 6) // 7 or 1)
@@ -24,12 +24,12 @@ def entry_size(entry: Entry) -> int:
 
 
 def entries_size(entries: Sequence[Entry]) -> int:
-    """Sum of entry_size."""
+    """Return the total encoded size of entries."""
     return sum(map(entry_size, entries))
 
 
 def payload_size(entries: Sequence[Entry]) -> int:
-    """Bytes of data only: what the uncommitted tail of the log and flow control count."""
+    """Return the total size of the entries' data, for flow control and the uncommitted limit."""
     size = 0
     for entry in entries:
         size += len(entry.data)

@@ -1,7 +1,7 @@
-"""What raft keeps on disk: entries, hard state, configuration and snapshot metadata.
+"""The state that Raft keeps on disk: entries, hard state, configuration and snapshot metadata.
 
-Field names and meaning are raftpb's. An entry of trouped carries a *batch* of client requests
-as one gateway sent it, so the cost of consensus is paid per batch and not per request.
+The fields have raftpb's names and meanings. In trouped an entry carries a *batch* of client
+requests from one gateway actor, so the cost of consensus is paid per batch and not per request.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from trouped.base.records import message
 
 
 class EntryType(IntEnum):
-    """raftpb.EntryType."""
+    """Whether an entry holds application data or a configuration change (raftpb.EntryType)."""
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -21,7 +21,7 @@ class EntryType(IntEnum):
 
 @message
 class Entry:
-    """One place in the log. `data` is opaque to raft; empty data marks a new leader's no-op."""
+    """One entry of the Raft log. `data` is opaque to Raft; a new leader's no-op has none."""
 
     term: int
     index: int
@@ -31,7 +31,7 @@ class Entry:
 
 @message
 class HardState:
-    """What must be on disk before any message that depends on it leaves: raft paper, figure 2."""
+    """The state that must be durable before a dependent message is sent (Raft paper, figure 2)."""
 
     term: int = 0
     vote: int = 0
@@ -40,7 +40,10 @@ class HardState:
 
 @message
 class ConfState:
-    """The configuration at an index; ids sorted ascending. `voters_outgoing` only while joint."""
+    """The voters and learners at an index, sorted by id.
+
+    `voters_outgoing` is non-empty only in a joint configuration.
+    """
 
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
@@ -51,7 +54,7 @@ class ConfState:
 
 @message
 class SnapshotMetadata:
-    """The log is covered up to `index` (of `term`) by durable state with this configuration."""
+    """The index and term of the last entry that a snapshot covers, and its configuration."""
 
     index: int = 0
     term: int = 0

@@ -1,4 +1,4 @@
-"""A snapshot of a node's state, for operators."""
+"""A point-in-time copy of a Raft node's state, for operators."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trouped.raft.tracker import TrackerConfig
 
 @slotted
 class Status:
-    """What etcd-io/raft's Status tells."""
+    """A Raft node's state, with the fields of etcd-io/raft's Status."""
 
     id: int
     hard_state: HardState
@@ -25,7 +25,7 @@ class Status:
     config: TrackerConfig
     last_index: int
     progress: dict[int, Progress] = field(default_factory=dict)
-    """Empty unless this node leads. Copies: changing them changes nothing."""
+    """Copies of each member's replication progress; empty unless this node is the leader."""
 
     @property
     def term(self) -> int:
@@ -34,7 +34,7 @@ class Status:
 
     @property
     def vote(self) -> int:
-        """Return whom this node voted for in its term."""
+        """Return the id of the member that this node voted for in its current term."""
         return self.hard_state.vote
 
     @property
@@ -43,7 +43,7 @@ class Status:
         return self.hard_state.commit
 
     def __str__(self) -> str:
-        """Return the JSON that etcd-io/raft makes of it."""
+        """Return the status as JSON, in etcd-io/raft's format."""
         progress = ",".join(
             f'"{id_:x}":{{"match":{p.match},"next":{p.next},"state":"{p.state}"}}'
             for id_, p in self.progress.items()

@@ -1,10 +1,12 @@
-"""The one door to a node: every message, local or from a peer, comes through step().
+"""Dispatches every message, local or from a peer, after comparing its term with the node's.
 
-1. Term 0 is local, and passes.
-2. A higher term makes us a follower of that term, with the exceptions of pre-votes and of votes
-   that come while a leader's lease holds (Raft thesis, 4.2.3 and 9.6).
-3. A lower term is ignored, but some senders must learn of ours so that they stop being stuck.
-4. Votes and answers of our own disk are handled alike in every role; the rest is the role's.
+1. A message with term 0 is local, and skips the comparison.
+2. A higher term makes the node a follower in that term. The exceptions are pre-votes, and votes
+   that arrive while the leader's lease holds (Raft thesis, 4.2.3 and 9.6).
+3. A lower term is ignored, except that some senders are sent the current term so that they do not
+   stay stuck.
+4. Votes and acknowledgements from local storage are handled the same in every role. Other messages
+   go to the handlers of the current role.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ Handlers = Mapping[type[Message], Callable[[Raft, Any], None]]
 
 
 def step(r: Raft, message: Message) -> None:
-    """Take one message. Raises ProposalDroppedError for a proposal that can't be taken now."""
+    """Process one message. Raises ProposalDroppedError if a proposal cannot be accepted now."""
     term = message.term
     if term != r.term and term != 0:
         if term < r.term:
@@ -66,7 +68,7 @@ def step(r: Raft, message: Message) -> None:
 
 
 def tick(r: Raft) -> None:
-    """One tick of the clock has passed."""
+    """Advance the logical clock by one tick, which may start an election or send heartbeats."""
     if r.state is LEADER:
         _tick_heartbeat(r)
         return
@@ -83,10 +85,10 @@ def _tick_heartbeat(r: Raft) -> None:
         r.election_elapsed = 0
         if r.check_quorum:
             step(r, MsgCheckQuorum(NONE, r.id, 0))
-        # The successor had its time.
+        # Abort any leadership transfer, which has now timed out.
         r.lead_transferee = NONE
-        # The proposal to leave may have been dropped, for one because of that transfer, and nothing
-        # else might ever be proposed.
+        # The proposal to leave the joint configuration may have been dropped, for example during
+        # that transfer, and no other proposal may ever come to trigger it again.
         if r.may_leave_joint():
             _leave_joint(r)
     if r.state is LEADER and r.heartbeat_elapsed >= r.heartbeat_timeout:
@@ -95,7 +97,7 @@ def _tick_heartbeat(r: Raft) -> None:
 
 
 def _on_higher_term(r: Raft, message: Message) -> bool:
-    """Enter the term of the message; False if it is to be ignored."""
+    """Handle a message's higher term; return False if the message must be ignored."""
     kind = type(message)
     if isinstance(message, MsgVote | MsgPreVote):
         leased = r.check_quorum and r.lead != NONE and r.election_elapsed < r.election_timeout
@@ -109,7 +111,7 @@ def _on_higher_term(r: Raft, message: Message) -> bool:
             )
             return False
     if kind is MsgPreVote or (isinstance(message, MsgPreVoteResp) and not message.reject):
-        # Nobody is in that term yet.
+        # A pre-vote concerns a term that no node has entered yet.
         return True
     r.trace(
         INFO,
@@ -123,15 +125,16 @@ def _on_higher_term(r: Raft, message: Message) -> bool:
 
 def _on_lower_term(r: Raft, message: Message) -> None:
     if isinstance(message, MsgApp | MsgHeartbeat) and (r.check_quorum or r.pre_vote):
-        # With leases or pre-votes our higher term might never reach that leader otherwise, as we
-        # can't campaign against it: this makes it step down.
+        # With leases or pre-votes we cannot campaign against that leader, so it might never learn
+        # of our higher term. This response makes it step down.
         r.msgs_after_append.append(MsgAppResp(message.from_, r.id, r.term))
     elif isinstance(message, MsgPreVote):
-        # Its sender may be stuck at a lower term with the longer log.
+        # The sender may have the longer log but be stuck at a lower term.
         _trace_vote(r, "rejected", message)
         r.msgs_after_append.append(MsgPreVoteResp(message.from_, r.id, r.term, True))
     elif isinstance(message, MsgStorageAppendResp):
-        # What a former term wrote may have been replaced since: another answer will say.
+        # Entries written in an earlier term may have been replaced; a later response will cover
+        # them.
         if message.index:
             r.trace(
                 INFO,
@@ -157,7 +160,7 @@ def on_hup(r: Raft, _: MsgHup) -> None:
 
 
 def on_vote(r: Raft, message: MsgVote | MsgPreVote) -> None:
-    """Vote for whoever comes first in its term with a log that holds all that ours does."""
+    """Grant a vote to the first candidate of a term whose log is at least as new as ours."""
     pre = isinstance(message, MsgPreVote)
     response = MsgPreVoteResp if pre else MsgVoteResp
     can_vote = (
@@ -168,7 +171,7 @@ def on_vote(r: Raft, message: MsgVote | MsgPreVote) -> None:
     # A learner votes when asked: it may have been promoted without knowing it yet.
     if can_vote and r.log.is_up_to_date(message.index, message.log_term):
         _trace_vote(r, "cast", message)
-        # The term asked for, not ours: a pre-vote is about a term we are not in.
+        # Respond with the requested term, because a pre-vote concerns a term we are not in.
         r.msgs_after_append.append(response(message.from_, r.id, message.term))
         if not pre:
             r.election_elapsed = 0
@@ -179,7 +182,7 @@ def on_vote(r: Raft, message: MsgVote | MsgPreVote) -> None:
 
 
 def on_storage_append_resp(r: Raft, message: MsgStorageAppendResp) -> None:
-    """Our own writes are durable."""
+    """Mark entries or a snapshot as stable, now that the local write is durable."""
     if message.index:
         r.log.unstable.stable_to(message.index, message.log_term)
     if message.snapshot is not None:
@@ -187,7 +190,7 @@ def on_storage_append_resp(r: Raft, message: MsgStorageAppendResp) -> None:
 
 
 def on_storage_apply_resp(r: Raft, message: MsgStorageApplyResp) -> None:
-    """Our own state machine has applied entries."""
+    """Advance the applied index, now that the local state machine has applied entries."""
     entries = message.entries
     if entries:
         size = 0 if r.log.max_applying_size >= NO_LIMIT else entries_size(entries)
@@ -280,4 +283,4 @@ _HANDLERS: Final[Mapping[StateType, Handlers]] = {
     StateType.PRE_CANDIDATE: {**_ANY, **_CANDIDATE},
     StateType.LEADER: {**_ANY, **_LEADER},
 }
-"""What is not named is ignored in that role."""
+"""The handlers of each role. A message type that is not listed is ignored in that role."""

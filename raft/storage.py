@@ -1,8 +1,8 @@
-"""The log as raft sees it on disk, and the one kept in memory.
+"""The interface through which Raft reads its durable log, and an in-memory implementation.
 
-Raft never writes through this interface: the application writes what a Ready (or a
-MsgStorageAppend) asks for and raft only reads. The snapshot stands before the log: the entry at
-its index is known by its term, and the entries begin after it.
+Raft only reads through this interface. The application does the writes that a Ready or a
+MsgStorageAppend requests. The log starts after the snapshot; of the entry at the snapshot's index,
+only the term is known.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from trouped.raft.state import ConfState, Entry, HardState, Snapshot, SnapshotMe
 
 
 class Storage(Protocol):
-    """What raft reads. Any other error than those named ends the member."""
+    """Read access to the durable Raft log. Any error not documented here is fatal."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Return what was last saved; an empty HardState for a new member."""
+        """Return the saved hard state and configuration; both are empty for a new member."""
         ...
 
     def entries(self, lo: int, hi: int, max_size: int) -> tuple[Entry, ...]:
-        """Return entries [lo, hi), cut to `max_size` bytes but never to nothing.
+        """Return entries [lo, hi), limited to `max_size` bytes but at least one.
 
         Raises CompactedError, UnavailableError.
         """
@@ -55,7 +55,7 @@ class Storage(Protocol):
 
 
 class MemoryStorage:
-    """Storage in a list.
+    """Implements `Storage` with a list in memory.
 
     Invariants:
     - _entries[i].index == _offset + 1 + i.
@@ -86,7 +86,7 @@ class MemoryStorage:
         self._conf_state = conf_state
 
     def entries(self, lo: int, hi: int, max_size: int) -> tuple[Entry, ...]:
-        """See Storage."""
+        """Implement `Storage.entries`."""
         if lo <= self._offset:
             raise CompactedError
         if hi > self.last_index() + 1:
@@ -99,48 +99,48 @@ class MemoryStorage:
         return limit_size(tuple(self._entries[lo - first : hi - first]), max_size)
 
     def term(self, index: int) -> int:
-        """See Storage."""
-        place = index - self._offset - 1
-        if place < 0:
-            if place == -1:
+        """Implement `Storage.term`."""
+        position = index - self._offset - 1
+        if position < 0:
+            if position == -1:
                 return self._offset_term
             raise CompactedError
-        if place >= len(self._entries):
+        if position >= len(self._entries):
             raise UnavailableError
-        return self._entries[place].term
+        return self._entries[position].term
 
     def first_index(self) -> int:
-        """See Storage."""
+        """Implement `Storage.first_index`."""
         return self._offset + 1
 
     def last_index(self) -> int:
-        """See Storage."""
+        """Implement `Storage.last_index`."""
         return self._offset + len(self._entries)
 
     def snapshot(self) -> Snapshot:
-        """See Storage."""
+        """Implement `Storage.snapshot`."""
         return self._snapshot
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries; those of an old log from the first one's index on are replaced."""
+        """Append entries, replacing any existing ones from the first new index on."""
         if not entries:
             return
-        place = entries[0].index - self._offset - 1
-        if place < 0:
-            entries = entries[-place:]
-            place = 0
+        position = entries[0].index - self._offset - 1
+        if position < 0:
+            entries = entries[-position:]
+            position = 0
             if not entries:
                 return
-        if place > len(self._entries):
+        if position > len(self._entries):
             raise InvariantError(
                 f"missing log entry [last: {self.last_index()}, append at: {entries[0].index}]"
             )
-        if place < len(self._entries):
-            del self._entries[place:]
+        if position < len(self._entries):
+            del self._entries[position:]
         self._entries.extend(entries)
 
     def apply_snapshot(self, snapshot: Snapshot) -> None:
-        """Replace all by a snapshot. Raises SnapshotOutOfDateError."""
+        """Replace the whole log with a snapshot. Raises SnapshotOutOfDateError."""
         metadata = snapshot.metadata
         if 0 != self._snapshot.metadata.index >= metadata.index:
             raise SnapshotOutOfDateError
@@ -152,7 +152,7 @@ class MemoryStorage:
     def create_snapshot(
         self, index: int, conf_state: ConfState | None = None, data: bytes = b""
     ) -> Snapshot:
-        """Remember the state at `index`; the log stays. Raises SnapshotOutOfDateError."""
+        """Record a snapshot at `index` without compacting. Raises SnapshotOutOfDateError."""
         if index <= self._snapshot.metadata.index:
             raise SnapshotOutOfDateError
         if index > self.last_index():

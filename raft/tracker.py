@@ -1,4 +1,4 @@
-"""The configuration in force, each member's progress and the votes of the election under way."""
+"""Tracks the active configuration, each member's progress, and the current election's votes."""
 
 from __future__ import annotations
 
@@ -16,23 +16,25 @@ from trouped.raft.quorum import (
 )
 from trouped.raft.state import ConfState
 
-NOBODY: Final[frozenset[int]] = frozenset()
+NO_MEMBERS: Final[frozenset[int]] = frozenset()
 
 
 @message
 class TrackerConfig:
-    """The configuration as sets.
+    """The voters and learners of a configuration, as sets.
 
     Invariants (checked by conf_change.check_invariants):
-    - learners, voters and voters_outgoing: a learner is in neither of the others.
-    - learners_next is within voters_outgoing: who is still a voter there becomes a learner later.
-    - Not joint (voters_outgoing empty): learners_next is empty and auto_leave is False.
+    - A learner is in neither `voters` nor `voters_outgoing`.
+    - `learners_next` is a subset of `voters_outgoing`. These members become learners when the joint
+      configuration is left.
+    - Outside a joint configuration (`voters_outgoing` is empty), `learners_next` is empty and
+      `auto_leave` is False.
     """
 
-    voters: frozenset[int] = NOBODY
-    voters_outgoing: frozenset[int] = NOBODY
-    learners: frozenset[int] = NOBODY
-    learners_next: frozenset[int] = NOBODY
+    voters: frozenset[int] = NO_MEMBERS
+    voters_outgoing: frozenset[int] = NO_MEMBERS
+    learners: frozenset[int] = NO_MEMBERS
+    learners_next: frozenset[int] = NO_MEMBERS
     auto_leave: bool = False
 
     def all_voters(self) -> frozenset[int]:
@@ -40,7 +42,7 @@ class TrackerConfig:
         return self.voters | self.voters_outgoing
 
     def conf_state(self) -> ConfState:
-        """Return the same as stored in snapshots."""
+        """Return the configuration as a ConfState, the form stored in snapshots."""
         return ConfState(
             voters=tuple(sorted(self.voters)),
             learners=tuple(sorted(self.learners)),
@@ -63,11 +65,11 @@ class TrackerConfig:
 
 
 class Tracker:
-    """See the module.
+    """A node's active configuration, with the progress and vote of each member.
 
     Invariants:
-    - progress has exactly the members of the configuration, ids ascending.
-    - singleton is the id of the only voter, 0 if there is not exactly one.
+    - `progress` has exactly the members of the configuration, in ascending order of id.
+    - `singleton` is the id of the only voter, or 0 if there is not exactly one.
     """
 
     __slots__ = ("config", "max_inflight", "max_inflight_bytes", "progress", "singleton", "votes")
@@ -81,7 +83,7 @@ class Tracker:
         self.singleton = 0
 
     def switch(self, config: TrackerConfig, progress: Mapping[int, Progress]) -> None:
-        """Put a configuration into force."""
+        """Activate a configuration."""
         self.config = config
         self.progress = {id_: progress[id_] for id_ in sorted(progress)}
         only = len(config.voters) == 1 and not config.voters_outgoing
@@ -99,7 +101,7 @@ class Tracker:
         return joint_committed_index(config.voters, config.voters_outgoing, matches)
 
     def quorum_active(self) -> bool:
-        """Tell whether a quorum was heard of recently."""
+        """Return whether a quorum has responded since the last quorum check."""
         votes = {i: p.recent_active for i, p in self.progress.items() if not p.is_learner}
         return self.vote_result(votes) is VoteResult.WON
 
@@ -108,7 +110,7 @@ class Tracker:
         return joint_vote_result(self.config.voters, self.config.voters_outgoing, votes)
 
     def reset_votes(self) -> None:
-        """Begin a new election."""
+        """Clear the votes for a new election."""
         self.votes = {}
 
     def record_vote(self, id_: int, granted: bool) -> None:

@@ -1,8 +1,8 @@
-"""The tail of the log that is not known to be durable.
+"""The tail of the Raft log that is not yet known to be durable.
 
-`offset` is the index of the first such entry. Up to `offset_in_progress` they have been handed
-out to be written; an answer may yet be on its way. A snapshot that waits to be installed stands
-before all of it.
+`offset` is the index of the first such entry. Entries below `offset_in_progress` have been handed
+to the driver for writing, but not yet acknowledged. A snapshot that is waiting to be installed
+precedes all of them.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from trouped.raft.state import Entry, Snapshot
 
 
 class Unstable:
-    """See the module.
+    """The entries and snapshot that are held in memory until they have been written.
 
     Invariants:
     - entries[i].index == offset + i.
@@ -42,7 +42,7 @@ class Unstable:
         self.trace = trace
 
     def check(self) -> None:
-        """Raise InvariantError if an invariant is broken; looks at no entry but first and last."""
+        """Raise InvariantError if an invariant is broken. Checks only the first and last entry."""
         entries, offset, snapshot = self.entries, self.offset, self.snapshot
         end = offset + len(entries)
         if entries and (entries[0].index != offset or entries[-1].index != end - 1):
@@ -56,16 +56,16 @@ class Unstable:
 
     def maybe_term(self, index: int) -> int | None:
         """Return the term of an unstable entry, or of the snapshot, else None."""
-        place = index - self.offset
-        if place >= 0:
-            return self.entries[place].term if place < len(self.entries) else None
+        position = index - self.offset
+        if position >= 0:
+            return self.entries[position].term if position < len(self.entries) else None
         snapshot = self.snapshot
         if snapshot is not None and snapshot.metadata.index == index:
             return snapshot.metadata.term
         return None
 
     def has_next_entries(self) -> bool:
-        """Tell whether entries wait to be handed out for writing."""
+        """Return whether entries wait to be handed out for writing."""
         return self.offset_in_progress < self.offset + len(self.entries)
 
     def next_entries(self) -> tuple[Entry, ...]:
@@ -77,21 +77,21 @@ class Unstable:
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Note that everything has been handed out."""
+        """Record that all current entries and the snapshot have been handed out for writing."""
         self.offset_in_progress = self.offset + len(self.entries)
         self.snapshot_in_progress = self.snapshot is not None
 
     def stable_to(self, index: int, term: int) -> None:
-        """Drop the entries up to (index, term): they are durable.
+        """Drop the entries up to (index, term), which are now durable.
 
-        An answer whose term differs is about entries that a newer leader has since replaced: the
-        write of the replacement is still under way, so the answer says nothing.
+        If the term differs, a newer leader has since replaced those entries. The write of the
+        replacements is still in flight, so the acknowledgement is ignored.
         """
-        place = index - self.offset
+        position = index - self.offset
         ours = self.maybe_term(index)
         if ours is None:
             self.trace(INFO, f"entry at index {index} missing from unstable log; ignoring")
-        elif place < 0:
+        elif position < 0:
             self.trace(INFO, f"entry at index {index} matched unstable snapshot; ignoring")
         elif ours != term:
             self.trace(
@@ -100,7 +100,7 @@ class Unstable:
                 f"entry at ({index},{ours}) in unstable log; ignoring",
             )
         else:
-            del self.entries[: place + 1]
+            del self.entries[: position + 1]
             self.offset = index + 1
             self.offset_in_progress = max(self.offset_in_progress, self.offset)
 
@@ -111,31 +111,31 @@ class Unstable:
             self.snapshot_in_progress = False
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Begin anew behind `snapshot`."""
+        """Discard all entries and continue after `snapshot`."""
         self.offset = self.offset_in_progress = snapshot.metadata.index + 1
         self.entries = []
         self.snapshot = snapshot
         self.snapshot_in_progress = False
 
     def truncate_and_append(self, entries: Sequence[Entry]) -> None:
-        """Append; whatever is there from the first one's index on goes."""
+        """Append entries, replacing any existing ones from the first new index on."""
         first = entries[0].index
-        place = first - self.offset
-        if place == len(self.entries):
+        position = first - self.offset
+        if position == len(self.entries):
             self.entries.extend(entries)
-        elif place <= 0:
+        elif position <= 0:
             self.trace(INFO, f"replace the unstable entries from index {first}")
             self.entries = list(entries)
             self.offset = self.offset_in_progress = first
         else:
             self.trace(INFO, f"truncate the unstable entries before index {first}")
             self.slice(self.offset, first)  # raises if there would be a gap
-            del self.entries[place:]
+            del self.entries[position:]
             self.entries.extend(entries)
             self.offset_in_progress = min(self.offset_in_progress, first)
 
     def slice(self, lo: int, hi: int) -> tuple[Entry, ...]:
-        """Return entries [lo, hi); both must be within."""
+        """Return entries [lo, hi), which must all be unstable."""
         if lo > hi:
             raise InvariantError(f"invalid unstable.slice {lo} > {hi}")
         upper = self.offset + len(self.entries)

@@ -1,1 +1,1 @@
-"""Users, roles and what they may do: the pure part, the same on every member."""
+"""Replicated authentication state: users, roles, permissions and tokens."""

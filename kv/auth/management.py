@@ -1,6 +1,6 @@
-"""Changes of users, roles and tokens: entries of the log, carried out as etcd's auth store does.
+"""Applies Raft entries that change users, roles and tokens, as etcd's auth store does.
 
-The store keeps each user, role and token as a row of its own, in the transaction of the entry.
+Each user, role and token is one row in the store, written in the entry's transaction.
 """
 
 from __future__ import annotations
@@ -58,12 +58,14 @@ from trouped.kv.errors import (
 from trouped.kv.store import AuthRows, Progress, Result
 
 ROW_BYTES_MAX: Final = 1_000_000_000 - 16
-"""Of a user's or role's row with its name: SQLite's limit, less the record header. A lower limit
-would refuse grants that members of 0.2 apply."""
+"""The largest user or role row, name included: SQLite's limit minus the record header.
+
+A lower limit would refuse grants that members of release 0.2 apply.
+"""
 
 
 class AuthOp(IntEnum):
-    """The first byte of an AUTH request; its message follows. Append-only."""
+    """The first byte of an AUTH request, before its message. Never renumber these."""
 
     ENABLE = 1
     DISABLE = 2
@@ -79,21 +81,22 @@ class AuthOp(IntEnum):
     TOKEN_ADD = 12
     """msgpack (user, token's digest, auth revision the password was checked at, now, TTL)."""
     TOKENS_USED = 13
-    """msgpack (digests, now, TTL): a gateway's word, so that tokens in use don't expire."""
+    """msgpack (digests, now, TTL): a gateway reports the tokens in use, so that they do not expire.
+    """
 
 
 def encode_token(user: str, digest: bytes, revision: int, now: int, ttl: int) -> bytes:
-    """Return the request that makes a token known; times in whole seconds."""
+    """Return the request that registers a token. Times are in whole seconds."""
     return bytes((AuthOp.TOKEN_ADD,)) + _packed((user, digest, revision, now, ttl))
 
 
 def encode_tokens_used(digests: Iterable[bytes], now: int, ttl: int) -> bytes:
-    """Return the request that tells of tokens in use."""
+    """Return the request that refreshes the tokens in use."""
     return bytes((AuthOp.TOKENS_USED,)) + _packed((list(digests), now, ttl))
 
 
 def decode_used(value: bytes) -> tuple[str, int]:
-    """Return whose a stored token is, and when it was used last."""
+    """Return (user, time of last use) from a stored token row."""
     user, used = msgpack.unpackb(value)[:2]
     return user, used
 
@@ -104,7 +107,7 @@ def _packed(value: Any) -> bytes:
 
 
 class AuthManager:
-    """Carries out AUTH requests on a state, and writes what they change."""
+    """Applies AUTH requests to an AuthState and writes the changes to the store."""
 
     __slots__ = ("_methods", "_store", "state")
 
@@ -124,10 +127,10 @@ class AuthManager:
         }
 
     def execute(self, data: bytes, caller: Caller, progress: Progress) -> Result:
-        """Carry out a request. Raises EtcdError; nothing has changed then.
+        """Apply an AUTH request. Raises EtcdError, in which case nothing has changed.
 
-        A token's result has the entry's index: who brings the token to another member says by it
-        how far that one has to be.
+        The result of registering a token contains the entry's index. Another member that is shown
+        the token thus knows which index it must have applied.
         """
         kind, body = data[0], data[1:]
         if kind == AuthOp.TOKEN_ADD:
@@ -196,7 +199,7 @@ class AuthManager:
             raise EtcdError(USER_ALREADY_EXIST)
         user = User(name=request.name.encode())
         user.options.CopyFrom(request.options)
-        user.options.SetInParent()  # as etcd writes it, without options too
+        user.options.SetInParent()  # etcd always writes this field, even if empty
         if not request.options.no_password:
             user.password = _hash(request.hashedPassword)
         self._save_user(request.name, user)
@@ -272,9 +275,10 @@ class AuthManager:
         self._commit()
 
     def _grant(self, request: AuthRoleGrantPermissionRequest) -> None:
-        """Add a permission, or change the kind of the first with its key if the range is its own.
+        """Add a permission, or update its type if the role already has that range.
 
-        Of several with one key etcd looks at the first alone, and so may keep a range twice.
+        Like etcd, this compares only with the first permission that has the same start key, so a
+        range can end up listed twice.
         """
         if not request.HasField("perm"):
             raise EtcdError(PERMISSION_NOT_GIVEN)
@@ -305,7 +309,7 @@ class AuthManager:
     # --- tokens -----------------------------------------------------------------------------------
 
     def _add_token(self, user: str, digest: bytes, revision: int, now: int, ttl: int) -> None:
-        """Make a token known, unless something changed since its password was checked."""
+        """Register a token, unless the auth state has changed since the password was checked."""
         if not self.state.enabled:
             raise EtcdError(AUTH_NOT_ENABLED)
         if revision != self.state.revision:
@@ -320,14 +324,15 @@ class AuthManager:
             name = TOKEN_ROW + digest.hex()
             for value in self._store.auth_rows(name).values():
                 user, used = decode_used(value)
-                self._store.save_auth(name, _packed((user, max(used, now))))  # clocks differ
+                # the clocks of members differ
+                self._store.save_auth(name, _packed((user, max(used, now))))
         self._forget_tokens(lambda _, used: used + 2 * ttl < now, f"{now % 256:02x}")
 
     def _forget_tokens(self, is_over: Callable[[str, int], bool], begin: str = "") -> None:
-        """Forget the tokens for which `is_over(user, last used)`.
+        """Delete the tokens for which `is_over(user, last used)` is true.
 
-        There may be very many. So those that are over by time go a few at a time: the ones that
-        `begin` so.
+        There may be very many tokens, so expiry checks only a few at a time: those whose
+        hexadecimal digest starts with `begin`.
         """
         for name, value in self._store.auth_rows(TOKEN_ROW + begin).items():
             if is_over(*decode_used(value)):
@@ -335,7 +340,7 @@ class AuthManager:
 
 
 def _hash(hashed_password: str) -> bytes:
-    """Return what bcrypt made of a password; it travels as base64, with newlines or without."""
+    """Decode a base64 bcrypt hash, ignoring any line breaks in it."""
     text = hashed_password.replace("\r", "").replace("\n", "")
     try:
         return base64.b64decode(text, validate=True)

@@ -1,4 +1,4 @@
-"""What a caller must be allowed to for each request of KV and Lease."""
+"""Permission checks for KV and Lease requests."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def check_put(auth: AuthState, caller: Caller, request: PutRequest, lease_key: L
 
 
 def check_delete(auth: AuthState, caller: Caller, request: DeleteRangeRequest) -> None:
-    """Raise EtcdError unless the caller may delete the range, and read it if it is to be told."""
+    """Raise EtcdError unless the caller may write the range and, with `prev_kv`, read it."""
     auth.check(caller, request.key, request.range_end, writes=True)
     if request.prev_kv:
         auth.check(caller, request.key, request.range_end, writes=False)
 
 
 def check_txn(auth: AuthState, caller: Caller, request: TxnRequest, lease_key: LeaseKey) -> None:
-    """Raise EtcdError unless the caller may do all of a txn, whatever comes of its compares."""
+    """Raise EtcdError unless the caller may run all compares and both branches of a txn."""
     for compare in request.compare:
         auth.check(caller, compare.key, compare.range_end, writes=False)
     _check_ops(auth, caller, request.success, lease_key)
@@ -61,7 +61,7 @@ def _check_ops(
 def check_lease(auth: AuthState, caller: Caller, lease_id: int, lease_key: LeaseKey) -> None:
     """Raise EtcdError unless the caller may write every key attached to a lease.
 
-    One look finds the first key behind each range it may write: a lease may have very many.
+    A lease may have very many keys, so this skips over each writable range with a single lookup.
     """
     if not lease_id or not auth.enabled or auth.is_root(caller[0]):
         return

@@ -7,26 +7,26 @@ from collections.abc import Iterable
 from typing import Final, TypeAlias
 
 Interval: TypeAlias = tuple[bytes, bytes | None]
-"""Begin, and the end it does not hold; None: there is no end."""
+"""A half-open key range (begin, end); an end of None means unbounded."""
 
 FROM_KEY: Final = b"\0"
 """A range_end that means "no end"."""
 
 
 def interval(key: bytes, range_end: bytes) -> Interval:
-    """Return what a key and a range_end mean in requests and permissions."""
+    """Convert the key and range_end of a request or permission to an Interval."""
     if not range_end:
         return key, key + b"\0"
     return key, None if range_end == FROM_KEY else range_end
 
 
 class Ranges:
-    """Ranges that overlap or touch are one, as etcd takes them."""
+    """A set of key ranges. Overlapping or adjacent ranges are merged, as in etcd."""
 
     __slots__ = ("_begins", "_ends", "_last")
 
     def __init__(self, intervals: Iterable[Interval]) -> None:
-        self._last = b"\xff", b""  # the range that held the last key; at first none does
+        self._last = b"\xff", b""  # caches the last range that matched; initially empty
         self._begins: list[bytes] = []
         self._ends: list[bytes | None] = []
         for begin, end in sorted(intervals, key=lambda each: each[0]):
@@ -38,7 +38,7 @@ class Ranges:
                 self._ends.append(end)
 
     def holds(self, key: bytes) -> bool:
-        """Tell whether a key is in one of the ranges."""
+        """Return whether a key is in one of the ranges."""
         begin, end = self._last
         if begin <= key < end:
             return True
@@ -58,10 +58,10 @@ class Ranges:
         return self._ends[bisect_right(self._begins, key) - 1]
 
     def covers(self, begin: bytes, end: bytes | None) -> bool:
-        """Tell whether all of a range is in here.
+        """Return whether the set contains the whole range [begin, end).
 
-        One that ends where it begins or before has no keys: its begin is looked for, as by etcd,
-        which at times does not find it among several ranges.
+        For an empty range (end <= begin) only `begin` is checked. etcd does the same, although it
+        sometimes fails to find the key among several ranges.
         """
         if end is not None and end <= begin:
             return self.holds(begin)

@@ -1,8 +1,9 @@
-"""Who there is and what each may do; etcd's auth store without its disk and its tokens.
+"""Users, roles and their permissions: etcd's auth store, without persistence or tokens.
 
-Invariants: roles of a user are sorted; `revision` grows with every change but enabling. `name` and
-`revision` of a caller are what its gateway found when the request came: an older revision is
-refused, since what it was found by may be gone.
+Invariants: a user's roles are sorted, and `revision` grows with every change except enabling.
+
+A caller is the user name and auth revision that the gateway determined when the request arrived. A
+caller with an older revision is refused, because its credentials may have been revoked since.
 """
 
 from __future__ import annotations
@@ -22,34 +23,34 @@ from trouped.kv.errors import (
 )
 
 ROOT: Final = "root"
-"""The name of the user that must exist, and of the role that may do everything."""
+"""The name of the user that must exist, and of the role that has all permissions."""
 
 NOBODY: Final[Caller] = ("", 0)
-"""Who brings no token."""
+"""The caller of a request without credentials."""
 UNASKED: Final[Caller] = ("", -1)
-"""Who was not asked for one, since authentication was off for the gateway."""
+"""The caller of a request that the gateway accepted while authentication was disabled."""
 
-# Names of the rows that a store keeps; the state itself is a number, see `packed`.
+# Prefixes of row names in the store. The revision and enabled flag are stored as `packed`.
 USER_ROW: Final = "auth/user/"
 ROLE_ROW: Final = "auth/role/"
 USERS_AND_ROLES: Final = "auth/"
 TOKEN_ROW: Final = "auth_token/"
 FRESH: Final = 2
-"""`packed` of a state that nobody has ever changed: revision 1, not enabled."""
+"""`AuthState.packed` of a new cluster: revision 1, authentication disabled."""
 
 
 class AuthState:
-    """Users and roles by name, and whether they matter."""
+    """The users and roles by name, and whether authentication is enabled."""
 
     __slots__ = ("_ranges", "enabled", "revision", "roles", "users")
 
     def __init__(self, packed: int = FRESH, rows: Mapping[str, bytes] | None = None) -> None:
-        """`rows` are users and roles as they are stored."""
+        """`rows` are the stored user and role rows."""
         self.revision = packed >> 1
         self.enabled = bool(packed & 1)
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
-        self._ranges: dict[str, tuple[Ranges, Ranges]] = {}  # user -> what it may read, write
+        self._ranges: dict[str, tuple[Ranges, Ranges]] = {}  # user -> (readable, writable), cached
         for name, value in sorted((rows or {}).items()):
             if name.startswith(USER_ROW):
                 self.users[name.removeprefix(USER_ROW)] = User.FromString(value)
@@ -58,27 +59,27 @@ class AuthState:
 
     @property
     def packed(self) -> int:
-        """Twice the revision, and one more if enabled: no other state of the cluster has it."""
+        """The revision and the enabled flag in one integer, which identifies the auth state."""
         return 2 * self.revision + self.enabled
 
     def changed(self) -> None:
-        """Forget what was worked out from users and roles."""
+        """Clear the cached permissions after a user or role has changed."""
         self._ranges.clear()
 
     # --- checks -----------------------------------------------------------------------------------
 
     def is_root(self, name: str) -> bool:
-        """Tell whether a user may do everything."""
+        """Return whether a user has the root role."""
         user = self.users.get(name)
         return user is not None and ROOT in user.roles
 
     def check_known(self, caller: Caller) -> None:
-        """Refuse who is nobody."""
+        """Raise EtcdError if authentication is enabled and the caller is not authenticated."""
         if self.enabled and caller[1] <= 0:
             raise EtcdError(AUTH_OLD_REVISION if caller == UNASKED else USER_EMPTY)
 
     def check_root(self, caller: Caller) -> None:
-        """Refuse who may not do everything."""
+        """Raise EtcdError if authentication is enabled and the caller lacks the root role."""
         if not self.enabled:
             return
         self.check_known(caller)
@@ -88,7 +89,7 @@ class AuthState:
             raise EtcdError(PERMISSION_DENIED)
 
     def check(self, caller: Caller, key: bytes, range_end: bytes, *, writes: bool) -> None:
-        """Refuse who may not read, or write, a key or all of a range."""
+        """Raise EtcdError unless the caller may read (or, with `writes`, write) a key or range."""
         if not self.enabled:
             return
         self.check_known(caller)
@@ -101,15 +102,15 @@ class AuthState:
             raise EtcdError(PERMISSION_DENIED)
 
     def may_read(self, name: str, begin: bytes, end: bytes | None) -> bool:
-        """Tell whether a user may read all of a range, whenever it came."""
+        """Return whether a user may now read a whole range, regardless of auth revision."""
         return not self.enabled or self._of(name)[False].covers(begin, end)
 
     def readable(self, caller: Caller) -> Ranges:
-        """Return what a caller may read; nothing for one that was found too early."""
+        """Return the ranges that a caller may read; none if its auth revision is outdated."""
         return self._of(caller[0])[False] if caller[1] >= self.revision else NOTHING
 
     def writable(self, caller: Caller) -> Ranges:
-        """Return what a caller may write; nothing for one that was found too early."""
+        """Return the ranges that a caller may write; none if its auth revision is outdated."""
         return self._of(caller[0])[True] if caller[1] >= self.revision else NOTHING
 
     def _of(self, name: str) -> tuple[Ranges, Ranges]:
@@ -139,4 +140,4 @@ def _ranges(permissions: Sequence[Permission], kind: int) -> Ranges:
 
 
 LeaseKey: TypeAlias = Callable[[int, bytes], bytes | None]
-"""Lease id, key -> the first key attached to the lease from there on, None if there is none."""
+"""Maps (lease id, key) to the lease's first key at or after that key, or to None."""

@@ -1,1 +1,1 @@
-"""The v2 API's store: a tree of directories and files in the same log as the keys of v3."""
+"""The store of the v2 API: a tree of directories and files, replicated in the same Raft log."""

@@ -1,4 +1,4 @@
-"""What the v2 API refuses: a code, which clients go by, and a cause."""
+"""Errors of the v2 API. Each has a code, which clients match on, and a cause."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import IntEnum
 
 
 class V2Code(IntEnum):
-    """etcd's codes; those of the log are in results, so a number is never given to another."""
+    """etcd's v2 error codes. Some are stored in results, so a number is never reassigned."""
 
     KEY_NOT_FOUND = 100
     COMPARE_FAILED = 101

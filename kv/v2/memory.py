@@ -1,4 +1,4 @@
-"""The tables of the tree in memory: what the database is compared with."""
+"""In-memory tables for the v2 tree: the reference that the SQLite tables are compared with."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trouped.kv.v2.rows import EVENTS_KEPT, FIRST_INDEX
 
 @slotted
 class TreeData:
-    """All there is."""
+    """The complete state of the v2 tree."""
 
     index: int = FIRST_INDEX
     counts: list[int] = field(default_factory=list)
@@ -25,30 +25,30 @@ class TreeData:
 
 
 class MemoryRows:
-    """Implements Rows; `data` returns what the open transaction works on."""
+    """Implements `Rows` in memory; `data()` returns the open transaction's copy of the state."""
 
     def __init__(self, data: Callable[[], TreeData]) -> None:
         self._data = data
 
     def index(self) -> int:
-        """See Rows."""
+        """Implement `Rows.index`."""
         return self._data().index
 
     def counts(self) -> list[int]:
-        """See Rows."""
+        """Implement `Rows.counts`."""
         return list(self._data().counts)
 
     def save(self, index: int, counts: list[int]) -> None:
-        """See Rows."""
+        """Implement `Rows.save`."""
         data = self._data()
         data.index, data.counts = index, list(counts)
 
     def node(self, path: bytes) -> Node | None:
-        """See Reads."""
+        """Implement `Reads.node`."""
         return self._data().nodes.get(path)
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
-        """See Reads."""
+        """Implement `Reads.children`."""
         found = sorted(
             name
             for name in self._data().nodes
@@ -57,26 +57,26 @@ class MemoryRows:
         return [self._data().nodes[name] for name in (found[:limit] if limit >= 0 else found)]
 
     def look_up(self, paths: Sequence[bytes]) -> None:
-        """See Rows: all is at hand."""
+        """Do nothing: there is no need to prefetch from memory."""
 
     def put(self, node: Node) -> None:
-        """See Rows."""
+        """Implement `Rows.put`."""
         self._data().nodes[node.path] = node
 
     def remove(self, node: Node) -> None:
-        """See Rows."""
+        """Implement `Rows.remove`."""
         nodes, path = self._data().nodes, node.path + b"/"
         for name in [name for name in nodes if (name + b"/").startswith(path)]:
             del nodes[name]
 
     def next_expiry(self) -> tuple[int, bytes] | None:
-        """See Rows."""
+        """Implement `Rows.next_expiry`."""
         due = [(n.expires, *n.path.rpartition(b"/")) for n in self._data().nodes.values()]
         first = min((one for one in due if one[0] != NEVER), default=None)
         return None if first is None else (first[0], b"".join(first[1:]))
 
     def add_event(self, index: int, path: bytes, kind: int, data: bytes) -> None:
-        """See Rows."""
+        """Implement `Rows.add_event`."""
         events = self._data().events
         events[index] = path, kind, data
         events.pop(index - EVENTS_KEPT, None)

@@ -1,7 +1,7 @@
-"""Nodes of the tree and events, and how they are written down.
+"""The nodes and events of the v2 tree, and their msgpack encoding.
 
-Paths are bytes that begin with a slash and do not end in one; the root's is empty.
-Times are nanoseconds of Unix time.
+A path is bytes that start with a slash and do not end with one; the root's path is empty. Times are
+Unix time in nanoseconds.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ SECOND: Final = 1_000_000_000
 
 
 class Action(IntEnum):
-    """What has happened to a node. Append-only: numbers are in databases."""
+    """The kind of change to a node. The numbers are stored in databases, so never change them."""
 
     SET = 1
     CREATE = 2
@@ -35,7 +35,7 @@ REMOVALS: Final = frozenset((Action.DELETE, Action.COMPARE_AND_DELETE, Action.EX
 
 @frozen
 class Node:
-    """A file or a directory as it is, or was. A directory's value is empty."""
+    """One version of a file or directory in the v2 tree. A directory's value is empty."""
 
     path: bytes
     is_dir: bool
@@ -45,7 +45,7 @@ class Node:
     expires: int = NEVER
 
     def seconds_left(self, now: int) -> int:
-        """Return the TTL: seconds until it expires, rounded up; below 0 if it is late."""
+        """Return the remaining TTL in seconds, rounded up; negative if expiry is overdue."""
         return -((now - self.expires) // SECOND)
 
 
@@ -54,10 +54,10 @@ ROOT: Final = Node(b"", is_dir=True, value=b"", created=0, modified=0)
 
 @frozen
 class Event:
-    """One change. Its index is `node.modified`, and no other event has it.
+    """One change to the v2 tree. `node.modified` is its unique index.
 
-    `now` is when it happened, by the clock that its request was given by; what is told of TTLs is
-    as of then. Of a refresh nobody is told who watches.
+    `now` is the timestamp of the request, and the TTLs that the event reports are relative to it.
+    Watchers are not notified of a refresh.
     """
 
     action: Action
@@ -73,7 +73,7 @@ class Event:
 
 
 def encode_event(event: Event) -> bytes:
-    """Return an event as it is kept, and sent to who asked for it."""
+    """Encode an event as msgpack, the stored form of large events."""
     data: bytes = msgpack.packb(
         (
             int(event.action),
@@ -87,7 +87,7 @@ def encode_event(event: Event) -> bytes:
 
 
 def decode_event(data: bytes) -> Event:
-    """Return the event that `encode_event` was given."""
+    """Decode an event from msgpack."""
     action, now, refresh, node, previous = msgpack.unpackb(data)[:5]
     return Event(Action(action), Node(*node), Node(*previous) if previous else None, now, refresh)
 

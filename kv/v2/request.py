@@ -1,4 +1,4 @@
-"""What the log has of the v2 API: requests that change the tree, and their results."""
+"""The encoding of v2 write requests in the Raft log, and of their results."""
 
 from __future__ import annotations
 
@@ -15,26 +15,27 @@ from trouped.kv.v2.node import NEVER
 
 
 class Verb(IntEnum):
-    """What is to be done. Append-only: numbers are in the logs of living clusters."""
+    """The operation of a v2 request. The numbers are stored in Raft logs, so never change them."""
 
     SET = 1
     CREATE = 2
     CREATE_IN_ORDER = 3
-    """A file, or a directory, below `path`, named by the store's index."""
+    """Create a file or directory below `path`, named after the store's index."""
     UPDATE = 4
     COMPARE_AND_SWAP = 5
     DELETE = 6
     COMPARE_AND_DELETE = 7
     SYNC = 8
-    """The leader's word that it is `now`: what is due expires."""
+    """The leader announces the time `now`, which expires the nodes that are due."""
 
 
 @frozen
 class V2Request:
-    """One change. `now` and `expires` are by the clock of the member that took the request.
+    """A write request of the v2 API.
 
-    `prev_value` and `prev_index` must fit where they are given (not empty, not 0). `unguarded`: the
-    member serves v2 also while users of v3 have to say who they are.
+    `now` and `expires` use the clock of the member that received the request. `prev_value` and
+    `prev_index` are preconditions, unless empty or 0. `unguarded` means that this member serves the
+    v2 API even while v3 authentication is enabled.
     """
 
     verb: Verb
@@ -52,14 +53,14 @@ class V2Request:
 
 DONE: Final = 0
 MADE: Final = 1
-"""Codes of results that are events, MADE of a node where there was none. Others are V2Codes."""
+"""Result codes for success; MADE means that a new node was created. Errors use V2Code."""
 _SET: Final = int(Verb.SET)
 _ALONE: Final = [NEVER, False, False, False, b"", 0]
-"""What stands between a new value and `unguarded` where nothing else is asked."""
+"""The fields between `value` and `unguarded` in a request that only sets a value."""
 _VERBS: Final = {int(verb): verb for verb in Verb}
 _FIELDS: Final = field_names(V2Request)
 _values: Final = attrgetter(*_FIELDS)
-_pack: Final[Callable[[object], bytes]] = msgpack.Packer().pack  # keeps as much as it ever took
+_pack: Final[Callable[[object], bytes]] = msgpack.Packer().pack  # its buffer never shrinks
 SMALL_BYTES: Final = 64 << 10
 Fields: TypeAlias = list[Any]
 
@@ -71,13 +72,13 @@ def encode_request(request: V2Request) -> bytes:
 
 
 def encode_set(path: bytes, now: int, value: bytes, *, unguarded: bool) -> bytes:
-    """Return the same as encode_request for what is asked most: a file without a TTL."""
+    """Encode the most common request, setting a file without a TTL, faster than encode_request."""
     pack = _pack if len(value) <= SMALL_BYTES else msgpack.packb
     return pack((_SET, path, now, value, NEVER, False, False, False, b"", 0, unguarded))
 
 
 def fields_of(data: bytes) -> Fields:
-    """Return the fields of a request as they are in the log; a newer version may have more."""
+    """Decode a request into its raw list of fields; a newer release may have added more."""
     fields: Fields = msgpack.unpackb(data)
     return fields
 
@@ -89,19 +90,19 @@ def request_of(fields: Fields) -> V2Request:
 
 
 def decode_request(data: bytes) -> V2Request:
-    """Return the request; fields of a newer version are passed over."""
+    """Decode a request, ignoring fields added by a newer release."""
     return request_of(fields_of(data))
 
 
 def sets_value_alone(fields: Fields) -> bool:
-    """Tell whether this is a request of `encode_set`."""
+    """Return whether a request only sets a value, like those from `encode_set`."""
     return fields[0] == _SET and fields[4:10] == _ALONE
 
 
 def encode_result(index: int, outcome: bytes | V2Error, *, made: bool = False) -> bytes:
-    """Return the result of a request that left the store at `index`: an event, or none.
+    """Encode a request's outcome, an event or an error, with the store's resulting index.
 
-    The event is as kv.v2.text.kept_event gives it.
+    The event is in the form that kv.v2.text.kept_event returns.
     """
     packed: bytes
     if isinstance(outcome, V2Error):
@@ -112,7 +113,7 @@ def encode_result(index: int, outcome: bytes | V2Error, *, made: bool = False) -
 
 
 def encode_small_result(index: int, event: bytes) -> bytes:
-    """Return the same as encode_result for a small event."""
+    """Encode a successful result with a small event, faster than encode_result."""
     return _pack((index, DONE, event))
 
 

@@ -1,4 +1,4 @@
-"""What the tree asks of the store it lives in: rows in the transaction of the state machine."""
+"""The storage interface of the v2 tree. All access is in the state machine's transaction."""
 
 from __future__ import annotations
 
@@ -8,45 +8,45 @@ from typing import Final, Protocol
 from trouped.kv.v2.node import Node
 
 FIRST_INDEX: Final = 3
-"""Of a store that nobody has changed. etcd's own begins so, and to clients 0 is no index."""
+"""The index of an unchanged store. etcd's starts here too, and clients treat 0 as no index."""
 EVENTS_TOLD: Final = 1000
-"""So many of the newest events can be asked for, as the documentation of etcd promises."""
+"""How many of the latest events a client can request, as etcd's documentation promises."""
 EVENTS_KEPT: Final = 4000
-"""So many are there, for watches that are open: whoever serves them may be late a moment."""
+"""How many events are retained, so that a briefly delayed gateway can serve open watches."""
 REFRESH: Final = 1
 REMOVED_DIRECTORY: Final = 2
-"""Kinds of events; 0 is any other."""
+"""The kinds of events that watches treat specially; all other events have kind 0."""
 
 
 class Reads(Protocol):
-    """Reads of the tree."""
+    """Read access to the v2 tree."""
 
     def node(self, path: bytes) -> Node | None:
-        """Return a node; the root is none."""
+        """Return the node at a path, or None. The root is not stored."""
         ...
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
-        """Return what is in a directory, in the order of names, from behind the name `after`."""
+        """Return a directory's children in name order, starting after the name `after`."""
         ...
 
 
 class Rows(Reads, Protocol):
-    """The tables of the tree, for the one who writes."""
+    """Read and write access to the v2 tree."""
 
     def index(self) -> int:
         """Return the store's index."""
         ...
 
     def counts(self) -> list[int]:
-        """Return what `save` was given last."""
+        """Return the request counters that were last saved."""
         ...
 
     def save(self, index: int, counts: list[int]) -> None:
-        """Save the index, and how many requests there were."""
+        """Save the store's index and the request counters."""
         ...
 
     def look_up(self, paths: Sequence[bytes]) -> None:
-        """Get ready for `node` to be asked for these; the root may be among them."""
+        """Prefetch nodes for later calls of `node`. The paths may include the root."""
         ...
 
     def put(self, node: Node) -> None:
@@ -58,9 +58,9 @@ class Rows(Reads, Protocol):
         ...
 
     def next_expiry(self) -> tuple[int, bytes] | None:
-        """Return when the first node expires, and which: by time, then by path."""
+        """Return (time, path) of the next node to expire, with ties broken by path; or None."""
         ...
 
     def add_event(self, index: int, path: bytes, kind: int, data: bytes) -> None:
-        """Keep an event, encoded as `data`, and forget what is EVENTS_KEPT before it."""
+        """Store an encoded event, and discard the one that is EVENTS_KEPT older."""
         ...

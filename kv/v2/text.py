@@ -1,7 +1,8 @@
-"""Nodes and events as etcd writes them, JSON to the byte.
+"""Renders v2 nodes and events as JSON, byte for byte as etcd does.
 
-An event is written when it happens, and kept so: who asked for the change and who watches are told
-the same. A large one is kept as it is, for as JSON it may take six times as much.
+An event is rendered once, when it happens, and stored in that form. The requesting client and all
+watchers thus get the same bytes. A large event is stored as msgpack instead, because its JSON can
+be six times as long.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from trouped.kv.v2.node import (
 )
 
 TEXT_BYTES_MAX: Final = 8 << 10
-"""Of values and paths in an event that is kept as JSON."""
+"""The largest total of values and paths in an event that is stored as JSON."""
 ACTIONS: Final = {
     Action.SET: "set",
     Action.CREATE: "create",
@@ -32,7 +33,7 @@ ACTIONS: Final = {
     Action.EXPIRE: "expire",
 }
 _ESCAPES: Final = (
-    ("\\", "\\\\"),  # first: the others are written with it
+    ("\\", "\\\\"),  # must be first, because the other escapes contain backslashes
     ('"', '\\"'),
     ("\n", "\\n"),
     ("\r", "\\r"),
@@ -42,7 +43,7 @@ _ESCAPES: Final = (
 )
 _PLAIN: Final = frozenset(range(32, 127)) - frozenset(b'"\\<>&')
 _CHANGED: Final = bytes(code if code in _PLAIN else code ^ 1 for code in range(256))
-"""For bytes.translate, the quickest look: what it changes has something to escape."""
+"""A bytes.translate table that changes only bytes that need escaping: the fastest test for them."""
 _REPLACED: Final = (
     b'{"action":"set","node":{"key":"%b","value":"%b","modifiedIndex":%d,"createdIndex":%d},'
     b'"prevNode":{"key":"%b","value":"%b","modifiedIndex":%d,"createdIndex":%d}}\n'
@@ -51,21 +52,21 @@ _PRINTABLE: Final = tuple(pair for pair in _ESCAPES if pair[0] in '"\\<>&')
 _ESCAPED: Final = re.compile('[\x00-\x1f"\\\\<>&\u2028\u2029\udc80-\udcff]')
 _BROKEN: Final = re.compile("[\udc80-\udcff]")
 _LONG: Final = 1000
-"""Characters: so many are looked through faster for one character after the other."""
+"""From this many characters on, searching for each special character beats the regex."""
 
 
 def quoted(text: bytes) -> str:
-    """Return bytes as Go writes a string: each that is not UTF-8 becomes U+FFFD, escaped."""
-    if text.translate(_CHANGED) == text:  # as most are
+    """Quote bytes as a JSON string, as Go does: invalid UTF-8 becomes an escaped U+FFFD."""
+    if text.translate(_CHANGED) == text:  # the common case
         return f'"{text.decode()}"'
     found = text.decode("utf-8", "surrogateescape")
-    if found.isascii() and found.isprintable():  # as most are: five quick looks are enough
+    if found.isascii() and found.isprintable():  # only five characters can need escaping
         if '"' in found or "\\" in found or "<" in found or ">" in found or "&" in found:
             for character, escaped in _PRINTABLE:
                 found = found.replace(character, escaped)
     elif len(found) >= _LONG or _ESCAPED.search(found):
         for character, escaped in _ESCAPES:
-            if character in found:  # tells many times sooner that there is nothing to replace
+            if character in found:  # much faster than a replace that finds nothing
                 found = found.replace(character, escaped)
         if not found.isascii():
             found = _BROKEN.sub(r"\\ufffd", found)
@@ -73,7 +74,7 @@ def quoted(text: bytes) -> str:
 
 
 def kept_event(event: Event) -> bytes:
-    """Return an event as it is kept, and sent to who asked for it."""
+    """Return an event's stored form: JSON if it is small, and msgpack otherwise."""
     node, previous = event.node, event.previous
     size = len(node.value) + 2 * len(node.path)
     if previous is not None:
@@ -82,7 +83,7 @@ def kept_event(event: Event) -> bytes:
 
 
 def kept_replacement(node: Node, previous: Node) -> bytes:
-    """Return what `kept_event` does of a file that was set, for small ones without a TTL."""
+    """Return `kept_event`'s result, faster, for overwriting a small file that has no TTL."""
     path, value, before = node.path, node.value, previous.value
     name = path
     if path.translate(_CHANGED) != path:
@@ -100,17 +101,17 @@ def _escaped(text: bytes) -> bytes:
 
 
 def event_line(kept: bytes) -> bytes:
-    """Return the JSON of an event that `kept_event` has written, in this release or before."""
+    """Return the JSON of a stored event, whether it was stored as JSON or as msgpack."""
     return kept if kept.startswith(b"{") else event_text(decode_event(kept)).encode()
 
 
 def brief_line(line: bytes) -> bytes:
-    """Return of the JSON of an event only what was done."""
+    """Reduce an event's JSON to its "action" field."""
     return line[: line.index(b",")] + b"}\n"
 
 
 def event_text(event: Event) -> str:
-    """Return an event."""
+    """Return an event as one line of JSON."""
     node = node_text(event.node, event.now, has_value=event.action not in REMOVALS)
     text = f'{{"action":"{ACTIONS[event.action]}","node":{node}'
     if event.previous is not None:
@@ -119,8 +120,8 @@ def event_text(event: Event) -> str:
 
 
 def node_text(node: Node, now: int, *, has_value: bool = True) -> str:
-    """Return a node without its children."""
-    if has_value and node.expires == NEVER and not node.is_dir:  # most
+    """Return a node as JSON, without its children."""
+    if has_value and node.expires == NEVER and not node.is_dir:  # the common case
         return (
             f'{{"key":{quoted(node.path)},"value":{quoted(node.value)},'
             f'"modifiedIndex":{node.modified},"createdIndex":{node.created}}}'
@@ -129,7 +130,7 @@ def node_text(node: Node, now: int, *, has_value: bool = True) -> str:
 
 
 def node_head(node: Node, now: int, *, has_value: bool = True) -> str:
-    """Return what comes before the children of a node."""
+    """Return the part of a node's JSON that precedes its children."""
     fields = [f'"key":{quoted(node.path)}'] if node.path else []
     if node.is_dir:
         fields.append('"dir":true')
@@ -143,14 +144,14 @@ def node_head(node: Node, now: int, *, has_value: bool = True) -> str:
 
 
 def node_tail(node: Node) -> str:
-    """Return what comes behind the children of a node."""
+    """Return the part of a node's JSON that follows its children."""
     if not node.path:  # the root has no indexes
         return "}"
     return f',"modifiedIndex":{node.modified},"createdIndex":{node.created}}}'
 
 
 def time_text(nanoseconds: int) -> str:
-    """Return a time since 1970 as Go writes it, in UTC."""
+    """Format a Unix time in nanoseconds as Go does (RFC 3339), in UTC."""
     seconds, rest = divmod(nanoseconds, SECOND)
     days, seconds = divmod(seconds, 86_400)
     minutes, second = divmod(seconds, 60)
@@ -159,10 +160,10 @@ def time_text(nanoseconds: int) -> str:
 
 
 def _date_text(days: int) -> str:
-    """Return the date so many days after 1970 began; no clock is imported here to ask.
+    """Format the date that is `days` after 1970-01-01. This package may not import `datetime`.
 
-    Years begin in March, so that the day that some lack is the last of them, and months have 30.6
-    days; 400 years have 146,097.
+    The calculation starts years in March, which puts the leap day last and gives months of 30.6
+    days on average. 400 years have 146,097 days.
     """
     cycles, day = divmod(days + 719_468, 146_097)
     year = (day - day // 1460 + day // 36_524 - day // 146_096) // 365

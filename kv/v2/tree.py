@@ -1,10 +1,11 @@
 """The v2 store: etcd's operations on a tree of directories and files.
 
-Rules (facts are those of etcd 3.4's store):
-1. Nothing here knows the time. It comes with each request, and nodes expire by SYNC requests alone,
-   so on all members alike.
-2. One index for each change that succeeds, and one event. What is refused changes nothing.
-3. A request looks at the nodes on its path, whatever else there is; the tree is in the database.
+Rules, following etcd 3.4's store:
+1. This module reads no clock. Each request carries the time, and nodes expire only through SYNC
+   requests, so they expire identically on all members.
+2. Each successful change gets one index and produces one event. A refused request changes nothing.
+3. The tree is in the database. A request reads only the nodes on its path, however large the tree
+   is.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from trouped.kv.v2.rows import REFRESH, REMOVED_DIRECTORY, Reads, Rows
 from trouped.kv.v2.text import TEXT_BYTES_MAX, kept_event, kept_replacement
 
 EXPIRED_MAX: Final = 1000
-"""Nodes that one SYNC removes; for the others comes another."""
+"""The most nodes that one SYNC removes; the rest wait for the next one."""
 COUNTED: Final = (
     Action.SET,
     Action.DELETE,
@@ -37,11 +38,11 @@ COUNTED: Final = (
     Action.COMPARE_AND_SWAP,
     Action.COMPARE_AND_DELETE,
 )
-"""Requests are counted by these, first those that succeeded, then the others; last what expired."""
+"""The order of `Tree.counts`: successes per action, then failures per action, then expiries."""
 
 
 class Tree:
-    """The tree in one transaction after the other; `index` grows with each change."""
+    """Applies v2 requests to the stored tree. `index` grows by one with each change."""
 
     def __init__(self, rows: Rows) -> None:
         self._rows = rows
@@ -49,13 +50,13 @@ class Tree:
         self.counts = rows.counts() or [0] * (2 * len(COUNTED) + 1)
         self._changed = False
         self._made = False
-        self._ahead: dict[bytes, Fields] = {}
+        self._decoded: dict[bytes, Fields] = {}
         self.next_expiry = self._first_expiry()
-        """When the first node expires, as of the last `flush`."""
+        """The time of the next expiry, as of the last `flush`."""
 
     def flush(self) -> None:
-        """Bring everything into the store's transaction."""
-        self._ahead = {}
+        """Write all buffered changes into the store's transaction."""
+        self._decoded = {}
         if self._changed:
             self._changed = False
             self._rows.save(self.index, self.counts)
@@ -66,17 +67,17 @@ class Tree:
         return first[0] if first is not None else NEVER
 
     def look_ahead(self, datas: Sequence[bytes]) -> None:
-        """Read at once what the requests of an entry will look for; `execute` follows."""
-        self._ahead = {data: fields_of(data) for data in datas}
-        self._rows.look_up([each[1] for each in self._ahead.values() if each[0] in _AT_PATH])
+        """Decode an entry's requests and prefetch their nodes, before they are executed."""
+        self._decoded = {data: fields_of(data) for data in datas}
+        self._rows.look_up([each[1] for each in self._decoded.values() if each[0] in _AT_PATH])
 
     def set_value(self, data: bytes) -> bytes | None:
-        """Do as `execute` for a request that gives a small file another value and no more.
+        """Apply a request that only replaces a small file's value: the fast path of `execute`.
 
-        Most are such. Of any other, or one that was not looked ahead for, return None: nothing has
-        happened.
+        Most requests are of this kind. For any other, or one that `look_ahead` has not seen, this
+        returns None and changes nothing.
         """
-        fields = self._ahead.get(data)
+        fields = self._decoded.get(data)
         if fields is None or not sets_value_alone(fields) or not fields[1]:
             return None
         path, value = fields[1], fields[3]
@@ -95,26 +96,26 @@ class Tree:
         return encode_small_result(index, event)
 
     def execute(self, data: bytes, *, guarded: bool) -> bytes:
-        """Carry out a request of the log; return its result (request.decode_result).
+        """Apply a request and return its encoded result (see request.decode_result).
 
-        `guarded`: users of v3 have to say who they are.
+        `guarded` means that v3 authentication is enabled.
         """
         self._changed = True
-        request = request_of(self._ahead.get(data) or fields_of(data))
+        request = request_of(self._decoded.get(data) or fields_of(data))
         self._made = False
         if request.verb is Verb.SYNC:
             self.expire(request.now)
             return b""
-        place, carry_out = _OPERATIONS[request.verb]
+        counter, operation = _OPERATIONS[request.verb]
         outcome: bytes | V2Error
         try:
             if guarded and not request.unguarded:
                 raise V2Error(V2Code.UNAUTHORIZED, b"Insufficient credentials")
-            outcome = carry_out(self, request)
+            outcome = operation(self, request)
         except V2Error as error:
             outcome = error.with_traceback(None)  # a cycle would keep every parent path alive
-            place += len(COUNTED)
-        self.counts[place] += 1
+            counter += len(COUNTED)
+        self.counts[counter] += 1
         return encode_result(self.index, outcome, made=self._made)
 
     # --- operations: each returns its event, encoded ----------------------------------------------
@@ -136,14 +137,14 @@ class Tree:
 
     def _create_in_order(self, request: V2Request) -> bytes:
         path = b"%b/%020d" % (request.path, self.index + 1)
-        if self._rows.node(path) is not None:  # somebody has made it by that name
+        if self._rows.node(path) is not None:  # a client has already created a node with that name
             raise V2Error(V2Code.KEY_EXISTS, path)
         return self._make(Action.CREATE, request, path)
 
     def _make(
         self, action: Action, request: V2Request, path: bytes, before: Node | None = None
     ) -> bytes:
-        """Put a new node in its place, and the directories that it needs."""
+        """Create or replace a node, creating any missing parent directories."""
         index = self.index + 1
         if before is None:
             for parent in self._missing_parents(path):
@@ -153,7 +154,7 @@ class Tree:
         value = b"" if request.is_dir else request.value if refreshed is None else refreshed.value
         node = Node(path, request.is_dir, value, index, index, request.expires)
         self._rows.put(node)
-        return self._note(Event(action, node, before, request.now, refreshed is not None))
+        return self._record(Event(action, node, before, request.now, refreshed is not None))
 
     def _update(self, request: V2Request) -> bytes:
         _check_not_root(request.path)
@@ -164,17 +165,17 @@ class Tree:
 
     def _compare_and_swap(self, request: V2Request) -> bytes:
         _check_not_root(request.path)
-        before = self._find_same(request)
+        before = self._find_matching(request)
         return self._change(Action.COMPARE_AND_SWAP, request, before)
 
     def _change(self, action: Action, request: V2Request, before: Node) -> bytes:
-        """Give a node another value and another TTL. Of a directory reads show the old index."""
+        """Update a node's value and TTL. A directory keeps its old modified index in reads."""
         path, is_dir, created, expires = before.path, before.is_dir, before.created, request.expires
         value = before.value if request.refresh else request.value
         after = Node(path, is_dir, value, created, self.index + 1, expires)
         shown = Node(path, is_dir, value, created, before.modified, expires) if is_dir else after
         self._rows.put(shown)
-        return self._note(Event(action, after, before, request.now, request.refresh))
+        return self._record(Event(action, after, before, request.now, request.refresh))
 
     def _delete(self, request: V2Request) -> bytes:
         _check_not_root(request.path)
@@ -187,16 +188,16 @@ class Tree:
         return self._remove(Action.DELETE, before, request.now)
 
     def _compare_and_delete(self, request: V2Request) -> bytes:
-        before = self._find_same(request)
+        before = self._find_matching(request)
         return self._remove(Action.COMPARE_AND_DELETE, before, request.now)
 
     def _remove(self, action: Action, before: Node, now: int) -> bytes:
         self._rows.remove(before)
         gone = Node(before.path, before.is_dir, b"", before.created, self.index + 1)
-        return self._note(Event(action, gone, before, now))
+        return self._record(Event(action, gone, before, now))
 
     def expire(self, now: int) -> None:
-        """Remove what is due, the earliest first."""
+        """Remove the nodes that have expired by `now`, earliest first."""
         for _ in range(EXPIRED_MAX):
             due = self._rows.next_expiry()
             if due is None or due[0] > now:
@@ -206,15 +207,15 @@ class Tree:
             self._remove(Action.EXPIRE, node, now)
             self.counts[-1] += 1
 
-    def _note(self, event: Event) -> bytes:
-        """Keep an event; return it as it is kept."""
+    def _record(self, event: Event) -> bytes:
+        """Store an event and return its stored form."""
         self.index = event.node.modified
         data = kept_event(event)
         kind = REFRESH if event.refresh else REMOVED_DIRECTORY if event.removes_directory else 0
         self._rows.add_event(self.index, event.node.path, kind, data)
         return data
 
-    # --- the way to a node ------------------------------------------------------------------------
+    # --- path lookup ------------------------------------------------------------------------------
 
     def _find(self, path: bytes) -> Node:
         """Return the node at a path. Raises V2Error."""
@@ -225,8 +226,8 @@ class Tree:
             raise why_missing(self._rows, path)
         return node
 
-    def _find_same(self, request: V2Request) -> Node:
-        """Return a file that is as the request wants it. Raises V2Error."""
+    def _find_matching(self, request: V2Request) -> Node:
+        """Return the file if it meets the request's preconditions. Raises V2Error."""
         node = self._find(request.path)
         if node.is_dir:
             raise V2Error(V2Code.NOT_A_FILE, request.path)
@@ -240,7 +241,7 @@ class Tree:
         return node
 
     def _missing_parents(self, path: bytes) -> list[bytes]:
-        """Return the directories that are not there, the upper ones first. Raises V2Error."""
+        """Return the missing parent directories, outermost first. Raises V2Error."""
         found = []
         for parent in _parents(path):
             node = self._rows.node(parent)
@@ -253,7 +254,7 @@ class Tree:
 
 
 def why_missing(reads: Reads, path: bytes) -> V2Error:
-    """Return what is wrong with a path without a node: its first part missing, or a file on it."""
+    """Return the error for a missing node: its first missing component, or a file in its path."""
     for parent in reversed(_parents(path)):
         node = reads.node(parent)
         if node is None:
@@ -285,6 +286,6 @@ _OPERATIONS: Final = {
     Verb.DELETE: (COUNTED.index(Action.DELETE), Tree._delete),
     Verb.COMPARE_AND_DELETE: (COUNTED.index(Action.COMPARE_AND_DELETE), Tree._compare_and_delete),
 }
-"""By verb: the place in `counts`, and what it does."""
+"""Maps each verb to its position in `counts` and its method."""
 _AT_PATH: Final = frozenset(_OPERATIONS) - {Verb.CREATE_IN_ORDER}
-"""Verbs that begin with the node at their path."""
+"""The verbs that start by reading the node at their path."""

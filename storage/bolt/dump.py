@@ -1,9 +1,11 @@
-"""From the database to a backup file that etcd's tools and etcd take.
+"""Exports the database to a backup file that etcd and its tools can read.
 
-All of it is read in one transaction, so the file is of one moment, and written as it is read.
-Members, indexes and versions are left out: a restore sets them, and with a version etcd would
-refuse the file if that is newer than its own. The compaction is said to be under way still: etcd
-removes what is left of it when it starts.
+The database is read in one transaction, so the backup is a point-in-time copy. Rows are written as
+they are read.
+
+Members, Raft indexes and versions are left out. A restore sets them, and etcd would refuse a file
+whose version is newer than its own. The last compaction is marked as scheduled but not finished, so
+etcd removes any unpruned rows when it starts.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ _CHANGES: Final = "SELECT id, key, create_revision, version, lease, value FROM h
 
 
 def dump(directory: Path, file: BinaryIO) -> None:
-    """Write what the database in use holds now to an empty file that can be read too."""
+    """Write a backup of the current database to `file`, which must be empty and also readable."""
     _, connection = open_current(directory)
     connection.pragma("cache_size", -_CACHE_KIB)
     try:
@@ -58,7 +60,7 @@ def dump(directory: Path, file: BinaryIO) -> None:
 
 
 def _buckets(queries: Queries) -> Iterator[tuple[bytes, Iterable[Entry]]]:
-    """Yield the buckets by name."""
+    """Yield (name, entries) for each bucket, sorted by name."""
     statement = "SELECT compact_revision FROM progress"
     compact: int = queries.execute(statement).get  # the transaction begins here
     yield ALARM, sorted(encode_alarm(*alarm) for alarm in load_alarms(queries))
@@ -79,10 +81,10 @@ def _auth(queries: Queries) -> Iterator[tuple[bytes, list[Entry]]]:
 
 def _history(queries: Queries) -> Iterator[Entry]:
     changes = map(encode_change, queries.execute(_CHANGES))
-    blanks = [(revision_key(revision), b"") for revision in _kept(queries, BLANKS)]
+    blanks = [(revision_key(revision), b"") for revision in _meta_list(queries, BLANKS)]
     return merge(changes, blanks) if blanks else changes
 
 
-def _kept(queries: Queries, name: str) -> list[Any]:
+def _meta_list(queries: Queries, name: str) -> list[Any]:
     found = queries.execute("SELECT value FROM meta WHERE name = ?", (name,)).fetchall()
     return msgpack.unpackb(found[0][0]) if found else []

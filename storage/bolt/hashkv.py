@@ -1,4 +1,4 @@
-"""HashKV of a backup file, the same as `etcdutl hashkv` finds and members tell."""
+"""Computes HashKV of a backup file, matching `etcdutl hashkv` and a running member."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ class KeysHash:
 
 
 def hash_keys(file: BoltFile, revision: int = 0) -> KeysHash:
-    """Hash the history up to a revision, 0 for the last; holds all names of keys in memory.
+    """Hash the history up to a revision (0 for the latest). Raises BoltError.
 
-    Raises BoltError.
+    All key names are held in memory.
     """
     compact = compact_revision(file)
     last = max(compact, 1)
@@ -35,18 +35,18 @@ def hash_keys(file: BoltFile, revision: int = 0) -> KeysHash:
         raise BoltError(FUTURE_REV.text.removeprefix("etcdserver: "))
     if revision < compact:
         raise BoltError(COMPACTED.text.removeprefix("etcdserver: "))
-    kept = _living(file, revision) or _living(file, compact)
+    kept = _live_rows(file, revision) or _live_rows(file, compact)
     crc = google_crc32c.value(KEY)
     for rows in file.leaves(KEY):
-        for place, value in rows:
-            row = row_id(*decode_revision(place))
+        for revision_bytes, value in rows:
+            row = row_id(*decode_revision(revision_bytes))
             if row < row_id(revision + 1) and (row >= row_id(compact + 1) or row in kept):
-                crc = google_crc32c.extend(crc, place + value)
+                crc = google_crc32c.extend(crc, revision_bytes + value)
     return KeysHash(crc, revision, compact)
 
 
-def _living(file: BoltFile, revision: int) -> set[int]:
-    """Return the rows that hold the keys as they are at a revision."""
+def _live_rows(file: BoltFile, revision: int) -> set[int]:
+    """Return the row ids of the keys that exist at a revision."""
     found: dict[bytes, int] = {}
     for rows in file.leaves(KEY):
         for entry in rows:
@@ -54,7 +54,7 @@ def _living(file: BoltFile, revision: int) -> set[int]:
             if row >= row_id(revision + 1):
                 return set(found.values())
             change = decode_change(entry)
-            if change is None:  # etcd takes it for a key without a name
+            if change is None:  # etcd treats a blank revision as a key with an empty name
                 found[b""] = row
             elif change[3]:
                 found[change[1]] = row

@@ -1,7 +1,7 @@
-"""From a backup file, of trouped or etcd, to a database.
+"""Imports a backup file, written by trouped or etcd, into a database.
 
-Keys keep their revisions and what is left of their history, so watches and reads at a revision go
-on. What belonged to the cluster before (members, indexes, versions) is left behind.
+Keys keep their revisions and their uncompacted history, so watches and reads at old revisions still
+work. The old cluster's members, Raft indexes and versions are not imported.
 """
 
 from __future__ import annotations
@@ -39,31 +39,31 @@ from trouped.storage.db.store import SqliteStore
 from trouped.storage.read.history_hash import BLANKS
 
 RESTORED_REVISION_MAX: Final = REVISION_MAX - (1 << 32)
-"""Leaves room for writes: the state machine stops at REVISION_MAX."""
+"""The highest revision that can be restored. It leaves headroom for writes below REVISION_MAX."""
 _BATCH_BYTES: Final = 1 << 20
-_ROW_BYTES: Final = 100  # what a small row takes in memory besides its data, at least
+_ROW_BYTES: Final = 100  # minimum memory overhead of a row, in addition to its data
 
 
 def check(file: BoltFile) -> None:
-    """Raise BoltError if this is no backup, or one that must not be restored."""
+    """Raise BoltError if the file lacks the buckets of an etcd backup."""
     for name in (KEY, META):
         if name not in file.buckets:
             raise BoltError(f"not a snapshot of etcd: it has no bucket {name.decode()!r}")
 
 
 def load(file: BoltFile, store: SqliteStore, bump: int = 0) -> Progress:
-    """Write a checked file's content into an empty store; return what it has come to.
+    """Import a file that passed `check` into an empty store; return the resulting progress.
 
-    With `bump` the revision is raised by so much, and all that was before is compacted: watches of
-    the cluster before notice that they have missed something. Raises BoltError.
+    A non-zero `bump` raises the revision by that amount and compacts all earlier history, so that
+    watchers from the old cluster notice that they have missed events. Raises BoltError.
     """
     progress = Progress(compact_revision=compact_revision(file))
     progress.revision = max(1, progress.compact_revision)
     blanks: list[int] = []
     for batch in _batches(file):
         _write(store, batch, blanks)
-        for place, value in batch:
-            progress.hash = crc32(value, crc32(place, progress.hash))
+        for revision_bytes, value in batch:
+            progress.hash = crc32(value, crc32(revision_bytes, progress.hash))
         progress.revision = max(progress.revision, decode_revision(batch[-1][0])[0])
     if bump:
         progress.revision += bump
@@ -100,9 +100,10 @@ def _batches(file: BoltFile) -> Iterator[list[Entry]]:
     size = 0
     last = (-1, -1)
     for rows in file.leaves(KEY):
-        for place, _ in rows:
-            previous, last = last, decode_revision(place)
-            if last <= previous:  # the keys ascend, but may differ in the tombstone mark alone
+        for revision_bytes, _ in rows:
+            previous, last = last, decode_revision(revision_bytes)
+            # bbolt keys are unique, but two may differ only in the tombstone mark
+            if last <= previous:
                 raise BoltError(f"snapshot file corrupted: revision {last[0]} is there twice")
         batch += rows
         size += sum(len(value) + _ROW_BYTES for _, value in rows)

@@ -1,9 +1,11 @@
-"""What reader and writer know of bbolt's pages; all integers are little-endian.
+"""The bbolt page format, shared by the reader and the writer. Integers are little-endian.
 
-A page begins with its number, its kind, how many elements it has, and how many pages more belong to
-it (overflow). Elements say where their keys are, counted from the element itself; data follows the
-elements without gaps. Pages 0 and 1 are meta pages; of those that are whole the newer one counts.
-A bucket is a tree of pages; the buckets themselves stand in one more, the root.
+A page header holds the page number, the kind, the number of elements and the number of overflow
+pages. Each element holds the offset of its key, relative to the element. The data follows the
+elements without gaps.
+
+Pages 0 and 1 are meta pages; the newer valid one is used. A bucket is a tree of pages, and the root
+bucket lists all other buckets.
 """
 
 from __future__ import annotations
@@ -12,17 +14,20 @@ from struct import Struct
 from typing import Final
 
 HEADER: Final = Struct("<QHHI")
-"""Of a page: number, kind, elements, overflow."""
+"""A page header: page number, kind, element count, overflow page count."""
 META: Final = Struct("<IIIIQQQQQ")
-"""Of a meta page, after its header: magic, version, page size, flags, the root bucket's page and
-sequence, the freelist's page, number of pages, transaction. A checksum of these follows."""
+"""The body of a meta page, which is followed by its checksum.
+
+Fields: magic, version, page size, flags, the root bucket's page and sequence, the freelist's page,
+page count, transaction id.
+"""
 CHECKSUM: Final = Struct("<Q")
 LEAF: Final = Struct("<IIII")
-"""An element of a leaf: flags, distance to its key, lengths of key and value."""
+"""A leaf element: flags, offset of its key, key length, value length."""
 BRANCH: Final = Struct("<IIQ")
-"""An element of a branch: distance to its key, length of the key, the child's page."""
+"""A branch element: offset of its key, key length, the child's page number."""
 BUCKET: Final = Struct("<QQ")
-"""A bucket: page of its tree, 0 if that is one leaf which follows here; sequence."""
+"""A bucket header: root page (0 if a single leaf follows inline), sequence."""
 
 BRANCH_PAGE: Final = 1
 LEAF_PAGE: Final = 2
@@ -33,17 +38,17 @@ VERSION: Final = 2
 NO_FREELIST: Final = (1 << 64) - 1
 
 SHA_BYTES: Final = 32
-"""Behind the pages of a saved snapshot stands their SHA-256."""
+"""The length of the SHA-256 that follows the pages of a saved snapshot."""
 SECTOR_BYTES: Final = 512
-"""Pages are a multiple of it, so a file's size tells whether the SHA-256 is there."""
+"""Page sizes are multiples of this, so the file size shows whether a SHA-256 is appended."""
 
 
 class BoltError(Exception):
-    """The file can't be used as a backup; the text says why."""
+    """The file is not a usable backup; the message gives the reason."""
 
 
 def fnv(data: bytes) -> int:
-    """Return the FNV-1a hash of 64 bits: what a meta page is checked with."""
+    """Return the 64-bit FNV-1a hash, which bbolt uses as the checksum of a meta page."""
     digest = 0xCBF29CE484222325
     for byte in data:
         digest = (digest ^ byte) * 0x100000001B3 & 0xFFFFFFFFFFFFFFFF

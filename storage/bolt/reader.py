@@ -1,8 +1,8 @@
-"""Reads bbolt files, and believes nothing in them.
+"""Reads bbolt files, treating their content as untrusted.
 
-The trees are checked while they are read: every page is where it should be and is reached once,
-every element lies within its page, keys ascend. That finds about half of all damage; the rest is
-within keys and values, where only the SHA-256 tells (`check_sha`).
+Trees are validated while they are read: each page has the expected number and is reached only once,
+each element lies within its page, and keys ascend. That detects about half of all corruption. The
+rest is inside keys and values, where only the SHA-256 reveals it (`check_sha`).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _DAMAGED: Final = "snapshot file corrupted"
 
 
 class BoltFile:
-    """An open file; close it, or use it in a `with`. `size` is that of all its pages in bytes."""
+    """An open bbolt file, usable as a context manager. `size` is the total bytes of its pages."""
 
     def __init__(self, path: Path) -> None:
         """Open a file and find its buckets. Raises OSError, BoltError."""
@@ -70,13 +70,13 @@ class BoltFile:
         os.close(self._descriptor)
 
     def check_sha(self) -> None:
-        """Compare the SHA-256 behind the pages with what they are. Raises BoltError."""
+        """Verify the SHA-256 that follows the pages. Raises BoltError."""
         digest = hashlib.sha256()
-        place = 0
-        while place < self._bytes:
-            data = self._read(min(_READ_BYTES, self._bytes - place), place)
+        offset = 0
+        while offset < self._bytes:
+            data = self._read(min(_READ_BYTES, self._bytes - offset), offset)
             digest.update(data)
-            place += len(data)
+            offset += len(data)
         expected, found = self._read(SHA_BYTES, self._bytes), digest.digest()
         if expected != found:
             texts = ("[" + " ".join(map(str, each)) + "]" for each in (expected, found))
@@ -86,16 +86,16 @@ class BoltFile:
 
     @property
     def buckets(self) -> list[bytes]:
-        """The names of the buckets, in their order."""
+        """The names of the buckets, sorted."""
         return list(self._buckets)
 
     def entries(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (key, value) of a bucket in the order of keys; nothing if there is none."""
+        """Yield a bucket's (key, value) pairs in key order; nothing if the bucket is missing."""
         for rows in self.leaves(bucket):
             yield from rows
 
     def leaves(self, bucket: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield a bucket as `entries` does, a page at a time."""
+        """Yield a bucket's (key, value) pairs as one list per leaf page."""
         header = self._buckets.get(bucket)
         if header is None:
             return
@@ -117,7 +117,7 @@ class BoltFile:
         for page in self._tree(root):
             for flags, name, header in _elements(page):
                 if not flags & IS_BUCKET or len(header) < BUCKET.size:
-                    raise BoltError(f"{_DAMAGED}: {name!r} is no bucket")
+                    raise BoltError(f"{_DAMAGED}: {name!r} is not a bucket")
                 yield name, header
 
     # --- pages ------------------------------------------------------------------------------------
@@ -150,7 +150,7 @@ class BoltFile:
         return kind, page
 
     def _find_meta(self) -> tuple[int, int, int]:
-        """Return page size, page of the root bucket and number of pages, as the newer meta says."""
+        """Return (page size, root bucket's page, page count) from the newer valid meta page."""
         found = [self._meta(0)]
         sizes = _PAGE_SIZES if found[0] is None else [found[0][1]]
         found += [self._meta(size) for size in sizes]
@@ -164,10 +164,10 @@ class BoltFile:
             )
         return page_bytes, root, pages
 
-    def _meta(self, place: int) -> tuple[int, int, int, int] | None:
-        """Return (transaction, page size, root, pages) of a meta page, None if it is none."""
+    def _meta(self, offset: int) -> tuple[int, int, int, int] | None:
+        """Return (transaction, page size, root, page count) of a meta page; None if invalid."""
         size = META.size + CHECKSUM.size
-        data = os.pread(self._descriptor, size, place + HEADER.size)
+        data = os.pread(self._descriptor, size, offset + HEADER.size)
         if len(data) < size:
             return None
         magic, version, page_bytes, _, root, _, _, pages, transaction = META.unpack_from(data)
@@ -177,39 +177,39 @@ class BoltFile:
             return None
         return transaction, page_bytes, root, pages
 
-    def _read(self, size: int, place: int) -> bytes:
+    def _read(self, size: int, offset: int) -> bytes:
         parts = []
         while size:
-            data = os.pread(self._descriptor, size, place)
+            data = os.pread(self._descriptor, size, offset)
             if not data:
                 raise BoltError(f"{_DAMAGED}: it ends early")
             parts.append(data)
             size -= len(data)
-            place += len(data)
+            offset += len(data)
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
 
 def _elements(page: bytes) -> Iterator[tuple[int, bytes, bytes]]:
     """Yield (flags, key, value) of a leaf."""
-    place, end = _span(page, LEAF.size)
-    for flags, distance, key_bytes, value_bytes in LEAF.iter_unpack(page[place:end]):
-        start = place + distance
+    offset, end = _span(page, LEAF.size)
+    for flags, distance, key_bytes, value_bytes in LEAF.iter_unpack(page[offset:end]):
+        start = offset + distance
         middle = start + key_bytes
         stop = middle + value_bytes
         if not key_bytes or distance < LEAF.size or stop > len(page):
             raise BoltError(f"{_DAMAGED}: an entry is not within its page")
         yield flags, page[start:middle], page[middle:stop]
-        place += LEAF.size
+        offset += LEAF.size
 
 
 def _children(page: bytes) -> list[int]:
-    """Return the pages below a branch."""
-    place, end = _span(page, BRANCH.size)
-    return [child for _, _, child in BRANCH.iter_unpack(page[place:end])]
+    """Return the page numbers of a branch page's children."""
+    offset, end = _span(page, BRANCH.size)
+    return [child for _, _, child in BRANCH.iter_unpack(page[offset:end])]
 
 
 def _span(page: bytes, element_bytes: int) -> tuple[int, int]:
-    """Return where the elements of a page begin and end."""
+    """Return the start and end offsets of a page's element array."""
     if len(page) >= HEADER.size:
         _, _, count, _ = HEADER.unpack_from(page)
         end = HEADER.size + element_bytes * count

@@ -1,8 +1,8 @@
-"""What etcd keeps in its buckets, as rows of trouped's tables and back.
+"""Converts between the records in etcd's bbolt buckets and the rows of trouped's tables.
 
-The bucket `key` holds the history since the last compaction, a row for each change, in the order of
-revisions; so does the table `history`. A row without a value is no change of a key: a restore that
-raised the revision leaves one, for good (a *blank*).
+etcd's `key` bucket and our `history` table both hold one row per change since the last compaction,
+in revision order. A row without a value, called a *blank* here, changes no key. A restore that
+bumps the revision leaves one, and it stays permanently.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ AUTH_ENABLED: Final = b"authEnabled"
 AUTH_REVISION: Final = b"authRevision"
 
 COUNTER_MAX: Final = 1 << 61
-"""Of a key's version and the auth revision, which must keep fitting into SQLite's int64."""
+"""The highest key version or auth revision accepted, so that both keep fitting in an int64."""
 
 M = TypeVar("M", bound=Message)
 Entry: TypeAlias = tuple[bytes, bytes]
@@ -50,18 +50,18 @@ _TOMBSTONE: Final = b"t"
 
 
 def revision_key(revision: int, sub: int = 0) -> bytes:
-    """Return a revision as etcd writes it."""
+    """Encode a revision as a key of etcd's `key` bucket."""
     return _REVISION_OF(revision, b"_", sub)
 
 
 def encode_change(change: Change) -> Entry:
-    """Return a row of the history as etcd has it."""
+    """Encode a history row as an entry of etcd's `key` bucket."""
     row, key, create_revision, version, lease, value = change
     revision = row >> SUB_BITS
-    place = _REVISION_OF(revision, b"_", row & SUB_MAX)
+    revision_bytes = _REVISION_OF(revision, b"_", row & SUB_MAX)
     if not version:
-        return place + _TOMBSTONE, KeyValue(key=key).SerializeToString()
-    return place, KeyValue(
+        return revision_bytes + _TOMBSTONE, KeyValue(key=key).SerializeToString()
+    return revision_bytes, KeyValue(
         key=key,
         create_revision=create_revision,
         mod_revision=revision,
@@ -71,26 +71,29 @@ def encode_change(change: Change) -> Entry:
     ).SerializeToString()
 
 
-def decode_revision(place: bytes) -> tuple[int, int]:
-    """Return (revision, place within it). Raises BoltError."""
-    if place[_REVISION.size :] not in (b"", _TOMBSTONE) or len(place) < _REVISION.size:
-        raise BoltError(f"snapshot file corrupted: {place!r} is no revision")
-    revision, _, sub = _REVISION.unpack_from(place)
+def decode_revision(revision_bytes: bytes) -> tuple[int, int]:
+    """Return (revision, sub-revision) of a key in etcd's `key` bucket. Raises BoltError."""
+    if (
+        revision_bytes[_REVISION.size :] not in (b"", _TOMBSTONE)
+        or len(revision_bytes) < _REVISION.size
+    ):
+        raise BoltError(f"snapshot file corrupted: {revision_bytes!r} is not a revision")
+    revision, _, sub = _REVISION.unpack_from(revision_bytes)
     if revision > REVISION_MAX or sub > SUB_MAX:
         raise BoltError(f"revision {revision}, change {sub} is beyond what trouped can count to")
     return revision, sub
 
 
 def decode_change(entry: Entry) -> Change | None:
-    """Return what encode_change was given, None for a blank. Raises BoltError."""
-    place, value = entry
-    row = row_id(*decode_revision(place))
+    """Decode an entry of the `key` bucket; return None for a blank. Raises BoltError."""
+    revision_bytes, value = entry
+    row = row_id(*decode_revision(revision_bytes))
     if not value:
         if row & SUB_MAX:
             raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} changes no key")
         return None
     found = _parse(KeyValue, value)
-    if place[_REVISION.size :] == _TOMBSTONE:
+    if revision_bytes[_REVISION.size :] == _TOMBSTONE:
         return row, found.key, 0, 0, 0, b""
     if not found.key or found.version < 1:
         raise BoltError(f"snapshot file corrupted: revision {row >> SUB_BITS} changes no key")
@@ -100,13 +103,13 @@ def decode_change(entry: Entry) -> Change | None:
 
 
 def encode_lease(lease: Lease) -> Entry:
-    """Return a lease as etcd has it."""
+    """Encode a lease as an entry of etcd's `lease` bucket."""
     record = LeaseRecord(ID=lease.id, TTL=lease.ttl, RemainingTTL=lease.remaining_ttl)
     return _LEASE_ID.pack(lease.id), record.SerializeToString()
 
 
 def decode_leases(file: BoltFile) -> Iterator[Lease]:
-    """Yield all leases; no entry of a log has granted them. Raises BoltError."""
+    """Yield all leases, with granted index 0 since no Raft entry made them. Raises BoltError."""
     for _, value in file.entries(LEASE):
         record = _parse(LeaseRecord, value)
         if max(abs(record.TTL), abs(record.RemainingTTL)) > TTL_MAX:
@@ -115,7 +118,7 @@ def decode_leases(file: BoltFile) -> Iterator[Lease]:
 
 
 def encode_alarm(member_id: int, alarm: int) -> Entry:
-    """Return an alarm as etcd has it."""
+    """Encode an alarm as an entry of etcd's `alarm` bucket."""
     return AlarmMember(memberID=member_id, alarm=cast(AlarmType, alarm)).SerializeToString(), b""
 
 
@@ -134,14 +137,14 @@ def decode_auth(kind: type[User] | type[Role], entry: Entry) -> tuple[str, bytes
     try:
         return name.decode(), row
     except UnicodeDecodeError:
-        raise BoltError(f"snapshot file corrupted: {name!r} is no name") from None
+        raise BoltError(f"snapshot file corrupted: {name!r} is not valid UTF-8") from None
 
 
 def compact_revision(file: BoltFile) -> int:
-    """Return the revision compacted last, whether its rows are gone or not; -1 for none."""
+    """Return the revision of the last scheduled or finished compaction; -1 if there was none."""
     meta = dict(file.entries(META))
     found = [meta[name] for name in (SCHEDULED_COMPACT, FINISHED_COMPACT) if name in meta]
-    return max((decode_revision(place)[0] for place in found), default=-1)
+    return max((decode_revision(revision_bytes)[0] for revision_bytes in found), default=-1)
 
 
 def _parse(kind: type[M], data: bytes) -> M:

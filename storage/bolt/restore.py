@@ -1,8 +1,8 @@
-"""Makes a member's data directory from a backup file.
+"""Creates a member's data directory from a backup file.
 
-The member is of a new cluster, which begins with this data: its log begins with a snapshot that
-covers the entries the members were added by. So whoever lacks the data can't be brought up to date
-by the log alone, but gets all of it.
+The member belongs to a new cluster that starts with the backup's data. Its Raft log starts with a
+snapshot that covers the entries that added the initial members. A member without the data can
+therefore not catch up from the Raft log alone; it receives a full snapshot.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ FIRST_TERM: Final = 1
 
 @frozen
 class Founding:
-    """The cluster that begins: peer URLs by name, the token, and whose data directory is made."""
+    """The new cluster: this member's name, all peer URLs by member name, and the cluster token."""
 
     name: str
     members: Mapping[str, Sequence[str]]
@@ -47,9 +47,10 @@ class Founding:
 def restore(
     file: BoltFile, data_dir: Path, founding: Founding, *, wal_dir: Path | None, bump: int = 0
 ) -> None:
-    """Fill a data directory that is empty or not there yet, from a file that `load.check` passed.
+    """Fill an empty or missing data directory from a file that passed `load.check`.
 
-    All is there when this returns, durably; nothing if it raises BoltError, OSError or apsw.Error.
+    On return the result is complete and durable. If BoltError, OSError or apsw.Error is raised,
+    nothing is left behind.
     """
     files = OsFiles()
     is_new = not data_dir.exists()
@@ -60,7 +61,7 @@ def restore(
         files.make_directory(unfinished)
         _make_database(file, unfinished / "db", founding, files, bump)
         log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _make_log(log, founding, files)
+        _make_raft_log(log, founding, files)
         files.rename(unfinished, data_dir / "member")
         files.sync_directory(data_dir)
         sync_ancestors(data_dir, files)
@@ -80,7 +81,7 @@ def _make_database(
     create(directory, files)
     path = directory / generation(directory)
     connection = open_writer(directory)
-    # Nobody reads it yet, and a half-done one is thrown away: it needs neither journal nor syncs.
+    # The database has no readers yet and is discarded on failure, so it needs no journal or syncs.
     connection.pragma("journal_mode", "OFF")
     connection.pragma("synchronous", "OFF")
     store = SqliteStore(connection)
@@ -102,11 +103,11 @@ def _make_database(
         files.close(descriptor)
 
 
-def _make_log(directory: Path, founding: Founding, files: Files) -> None:
+def _make_raft_log(directory: Path, founding: Founding, files: Files) -> None:
     ids = sorted(founding.ids())
     own = member_id(founding.members[founding.name], founding.token)
     wal = Wal.create(directory, msgpack.packb((own, cluster_id(ids))), files)
     wal.save_snapshot(SnapshotMetadata(len(ids), FIRST_TERM, ConfState(tuple(ids))))
-    # A vote, so that it is not taken for a member that starts for the first time.
+    # Record a vote, so that the member is not mistaken for one that is starting for the first time.
     wal.append([], HardState(term=FIRST_TERM, vote=ids[0], commit=len(ids)))
     wal.close()

@@ -1,8 +1,9 @@
 """The program that writes a backup of a running member: `save DIRECTORY PARENT > FILE`.
 
-A gateway runs it as a process of its own, so that none of its clients waits for that work. FILE is
-open for reading too. It ends by itself when the gateway has gone, or before the disk is full: then
-puts would stop. What went wrong is one line on standard error.
+A gateway actor runs it as a separate process, so that the gateway's other clients are not delayed.
+FILE must also be open for reading. The program exits if the gateway (process id PARENT) is gone. It
+also exits before it fills the disk, which would stop puts. An error is reported as one line on
+standard error.
 """
 
 from __future__ import annotations
@@ -23,16 +24,16 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 NICE: Final = 8
-"""Where all CPUs are busy it still gets a fifth of one: the transaction must come to its end."""
+"""With all CPUs busy, this niceness still gets a fifth of one, so the read transaction finishes."""
 _AUTOGROUP: Final = Path("/proc/self/autogroup")
 _BUFFER_BYTES: Final = 1 << 20
 
 
 class WatchedFile(FileIO):
-    """Looks at disk and parent before each write; there is one for each megabyte.
+    """The output file. Before each write (one per megabyte) it checks free space and the parent.
 
-    What is written goes to the disk at once: left in the page cache until somebody on this machine
-    syncs everything, all of it would stand before the log that puts wait for.
+    Writeback starts immediately. Otherwise the data would pile up in the page cache until some
+    process syncs everything, and would then delay the Raft log, which puts wait for.
     """
 
     def __init__(self, descriptor: int, parent: int) -> None:
@@ -40,7 +41,7 @@ class WatchedFile(FileIO):
         self._parent = parent
 
     def write(self, data: ReadableBuffer, /) -> int:
-        """Write, or raise OSError; leave at once if nobody waits for the file."""
+        """Write, or raise OSError. Exit immediately if the parent process is gone."""
         if os.getppid() != self._parent:
             os._exit(1)
         disk = os.fstatvfs(self.fileno())
@@ -51,21 +52,21 @@ class WatchedFile(FileIO):
         return written
 
 
-def stand_back() -> None:
-    """Take what others leave of the CPUs, whether Linux shares them out by process or by session.
+def lower_priority() -> None:
+    """Lower this process's CPU priority, whether Linux schedules by process or by session.
 
-    By session (autogroup) a process's niceness counts within its own alone, and sessions have one
-    as well; this process is the only one of its session.
+    With autogroup scheduling, a process's niceness counts only within its session, and each session
+    has its own niceness. This process is alone in its session, so both are set.
     """
     os.nice(NICE)
-    with suppress(OSError):  # this Linux has no such groups, or /proc is read-only
+    with suppress(OSError):  # the kernel has no autogroups, or /proc is read-only
         _AUTOGROUP.write_text(str(NICE))
 
 
 def main() -> None:
-    """Write what the database holds now to standard output."""
+    """Write a backup of the current database to standard output."""
     directory, parent = sys.argv[1:]
-    stand_back()
+    lower_priority()
     try:
         with BufferedRandom(WatchedFile(1, int(parent)), _BUFFER_BYTES) as file:
             dump(Path(directory), file)

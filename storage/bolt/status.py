@@ -1,4 +1,4 @@
-"""What a backup file holds in a few numbers, the same as `etcdutl snapshot status` finds."""
+"""Summarizes a backup file with the same figures as `etcdutl snapshot status`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ from trouped.storage.bolt.records import KEY, META, STORAGE_VERSION, decode_chan
 
 @frozen
 class Status:
-    """`size` is in bytes, `keys` are those that live, `version` is "" if the file has none."""
+    """The summary of a backup file.
+
+    `keys` counts the keys that are not deleted, `size` is in bytes, and `version` is "" if the file
+    has none.
+    """
 
     hash: int
     revision: int
@@ -24,7 +28,7 @@ class Status:
 
 
 def status_of(file: BoltFile) -> Status:
-    """Read a whole file; it holds all names of keys in memory. Raises BoltError."""
+    """Read a whole backup and summarize it. Holds all key names in memory. Raises BoltError."""
     crc = 0
     living: set[bytes] = set()
     revision = 0
@@ -36,7 +40,7 @@ def status_of(file: BoltFile) -> Status:
                 continue
             for row in rows:
                 change = decode_change(row)
-                if change is None:  # etcd takes it for a key without a name
+                if change is None:  # etcd treats a blank revision as a key with an empty name
                     living.add(b"")
                 else:
                     (living.add if change[3] else living.discard)(change[1])

@@ -1,7 +1,7 @@
-"""Writes a bbolt file from sorted buckets, in one pass and in little memory.
+"""Writes a bbolt file from sorted buckets, in one pass and with little memory.
 
-The first three pages say what is known only at the end: the root bucket and how many pages there
-are. So they are written last. What is kept meanwhile is a key and a page number for each leaf.
+The first three pages are written last, because they hold the root bucket and the page count, which
+are known only at the end. Until then, only one key and one page number per leaf stay in memory.
 """
 
 from __future__ import annotations
@@ -40,9 +40,10 @@ Child = tuple[bytes, int]
 
 
 def write(file: BinaryIO, buckets: Iterable[tuple[bytes, Iterable[Entry]]]) -> None:
-    """Write buckets (name, entries) to an empty file that can be read too, then its SHA-256.
+    """Write buckets (name, entries) and then their SHA-256 to an empty, readable file.
 
-    Names ascend, and so do the keys of each bucket. The file need not be synced or flushed.
+    Bucket names must ascend, and so must the keys within each bucket. The file is not synced or
+    flushed.
     """
     pages = _Pages(file)
     roots = [(name, BUCKET.pack(pages.write_bucket(entries), 0)) for name, entries in buckets]
@@ -88,7 +89,7 @@ class _Pages:
 
 
 def _leaves(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Cut a bucket into leaves; an empty bucket has one without entries."""
+    """Split a bucket's entries into leaves; an empty bucket has one empty leaf."""
     rows: list[Entry] = []
     size = HEADER.size
     for entry in entries:
@@ -102,7 +103,7 @@ def _leaves(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 
 def _branches(children: list[Child]) -> list[list[Child]]:
-    """Cut a level of the tree into pages of two children at least: etcd crashes on single ones."""
+    """Split a tree level into pages of at least two children; etcd crashes on a single child."""
     groups: list[list[Child]] = [[]]
     size = HEADER.size
     for child in children:

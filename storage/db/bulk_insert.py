@@ -1,7 +1,7 @@
-"""Many rows by few statements.
+"""Inserts many rows with few statements.
 
-`executemany` runs a statement for each row: it opens its cursors anew, and takes another place in
-apsw's cache, so that a large batch pushes out all that were prepared.
+`executemany` runs the statement once per row. Each run reopens its cursors and takes another slot
+in apsw's statement cache, so a large batch evicts all other prepared statements.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from itertools import chain
 from typing import Any, Final
 
 ROWS: Final = (32, 8, 1)
-"""Of one statement. Few sizes, for each is prepared and kept."""
+"""Rows per statement. There are few sizes because each one is prepared and cached."""
 
 
 class BulkInsert:
@@ -28,7 +28,7 @@ class BulkInsert:
         ]
 
     def run(self, execute: Callable[..., Any], rows: Sequence[Sequence[Any]]) -> None:
-        """Insert rows in their order. After an error some may be there: roll back."""
+        """Insert rows in order. After an error some may have been inserted, so roll back."""
         if len(rows) == 1:
             execute(self._single, rows[0])
             return
@@ -38,4 +38,4 @@ class BulkInsert:
             while start + size <= len(values):
                 execute(statement, values[start : start + size])
                 start += size
-        assert start == len(values), "a row has other columns than the statement"
+        assert start == len(values), "a row has the wrong number of columns"

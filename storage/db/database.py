@@ -1,12 +1,15 @@
-"""The files of the database, and how connections to them are opened.
+"""Names, creates and opens the SQLite database files.
 
 Rules:
-1. The database directory holds `CURRENT`, which names the file in use. A database file is never
-   renamed, and never unlinked together with its -wal while a process may have it open: an
-   installed snapshot is a new file, `db.<term>-<index>`, and then a new CURRENT.
-2. One writer connection; readers are read-only; one checkpointer. Only this module sets pragmas.
-3. Only apsw's own SQLite opens the database, and none with the WAL-reset bug (before 3.51.3: one
-   process checkpoints while another restarts the log, which is just what we do).
+1. The file `CURRENT` in the database directory names the database file in use. A database file is
+   never renamed, and it and its -wal file are never unlinked while a process may have them open.
+   Installing a snapshot creates a new file, `db.<term>-<index>`, and then a new CURRENT.
+2. There is one writer connection and one checkpointer; readers are read-only. This module sets the
+   standard pragmas of each. read/events.py, maintenance/snapshot.py, bolt/dump.py and
+   bolt/restore.py override the cache size or journaling on connections of their own.
+3. Only the SQLite bundled with apsw opens the database, and never a version with the WAL-reset bug.
+   Before 3.51.3 that bug strikes when one process checkpoints while another resets the SQLite WAL,
+   which is exactly what trouped does.
 """
 
 from __future__ import annotations
@@ -28,31 +31,33 @@ SQLITE_VERSION_MIN: Final = (3, 51, 3)
 CURRENT: Final = "CURRENT"
 FIRST_FILE: Final = "db.0-0"
 PAGE_BYTES: Final = 2048
-"""Of a new database; one that exists keeps its own.
+"""The page size of a new database; an existing one keeps its own.
 
-A put writes all of each page that it changes, twice. With still smaller pages the deeper tree costs
-more than that saves.
+A put writes each page that it changes in full, twice. Pages smaller than this would cost more in
+tree depth than they save.
 """
 CACHE_KIB: Final = 32 * 1024
 BUSY_MILLISECONDS: Final = 5000
 STATEMENTS_KEPT: Final = 100
 STATEMENTS_KEPT_WRITING: Final = 200
-"""Prepared statements of a connection. apsw keeps one in a new place after each row of executemany,
-so those of a batch of some 90 v2 puts push each other out of fewer; more take long to search.
+"""The size of a connection's prepared-statement cache.
+
+apsw uses a new cache slot after each row of `executemany`. In a smaller cache, the statements for a
+batch of about 90 v2 puts would evict each other; a larger one is slow to search.
 """
 
 _NAME: Final = re.compile(r"db\.(\d+)-(\d+)")
 
 DiskFullError = apsw.FullError
-"""No space left on the device: the transaction is gone, nothing of it was written."""
+"""The disk is full. The transaction was rolled back and nothing of it was written."""
 
 
 class DatabaseError(Exception):
-    """The database can't be used; the text names the file and says why."""
+    """The database is unusable; the message names the file and the reason."""
 
 
 class SqliteVersionError(DatabaseError):
-    """The SQLite library corrupts databases in our use of it."""
+    """The SQLite version has a bug that would corrupt the database."""
 
 
 def check_sqlite(version: str) -> None:
@@ -63,7 +68,7 @@ def check_sqlite(version: str) -> None:
 
 
 def generation(directory: Path) -> str:
-    """Return the name of the file in use. Raises DatabaseError if there is none."""
+    """Return the name of the database file in use. Raises DatabaseError if there is none."""
     try:
         name = (directory / CURRENT).read_text().strip()
     except FileNotFoundError as error:
@@ -74,7 +79,7 @@ def generation(directory: Path) -> str:
 
 
 def log_bytes(frames: int, page_bytes: int) -> int:
-    """Return the length of a -wal file with so many pages: 32 bytes, and 24 before each page."""
+    """Return the size of an SQLite WAL: a 32-byte header, plus 24 bytes and a page per frame."""
     return 32 + frames * (24 + page_bytes) if frames else 0
 
 
@@ -84,7 +89,7 @@ def snapshot_name(term: int, index: int) -> str:
 
 
 def place(name: str) -> tuple[int, int]:
-    """Return (term, index) of a database file's name. Raises DatabaseError."""
+    """Parse (term, index) from a database file's name. Raises DatabaseError."""
     found = _NAME.fullmatch(name)
     if found is None:
         raise DatabaseError(f"{name!r} is not the name of a database file")
@@ -92,15 +97,15 @@ def place(name: str) -> tuple[int, int]:
 
 
 def exists(directory: Path) -> bool:
-    """Tell whether there is a database to open."""
+    """Return whether there is a database to open."""
     return (directory / CURRENT).exists()
 
 
 def create(directory: Path, files: Files | None = None) -> None:
-    """Make an empty database; it exists when its CURRENT does.
+    """Create an empty database. It counts as existing once CURRENT has been written.
 
-    What a creation that was cut short has left is removed first: without CURRENT nobody has it
-    open.
+    Leftovers of an interrupted creation are removed first. Without CURRENT, no process can have
+    them open.
     """
     check_sqlite(apsw.sqlite_lib_version())
     files = files or default_files()
@@ -124,7 +129,7 @@ def create(directory: Path, files: Files | None = None) -> None:
 
 
 def set_current(directory: Path, name: str, files: Files | None = None) -> None:
-    """Name the file in use, durably. The file itself must be complete and synced."""
+    """Durably point CURRENT at a database file, which must already be complete and synced."""
     write_durably(directory / CURRENT, name.encode() + b"\n", files or default_files())
 
 
@@ -134,10 +139,10 @@ def open_writer(directory: Path) -> apsw.Connection:
 
 
 def open_installed(directory: Path, term: int, index: int) -> apsw.Connection:
-    """Open the writer's connection to a received snapshot, which CURRENT does not name yet.
+    """Open the writer's connection to a received snapshot that CURRENT does not name yet.
 
-    From here on the file is in WAL mode, so that readers can open it as soon as it has the name.
-    Raises DatabaseError if it is missing or holds anything but the state after `index`.
+    This switches the file to WAL mode, so that readers can open it as soon as CURRENT names it.
+    Raises DatabaseError if the file is missing or does not hold the state after `index`.
     """
     path = directory / snapshot_name(term, index)
     if not path.exists():
@@ -161,10 +166,10 @@ def _open_writer(path: Path) -> apsw.Connection:
 
 
 def open_or_create(directory: Path) -> apsw.Connection:
-    """Open the writer's connection, to a new database if there is none."""
+    """Open the writer's connection, creating the database if there is none."""
     if not exists(directory):
         create(directory)
-    else:  # who gave CURRENT its name may have been killed before that was durable
+    else:  # the process that wrote CURRENT may have been killed before syncing the directory
         default_files().sync_directory(directory)
     return open_writer(directory)
 
@@ -180,7 +185,7 @@ def open_reader(path: Path) -> apsw.Connection:
 
 
 def no_descriptor_left() -> bool:
-    """Tell whether a file can't be opened for want of descriptors: SQLite doesn't say why."""
+    """Return whether the process is out of file descriptors; SQLite's errors do not say so."""
     try:
         os.close(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
     except OSError as error:
@@ -191,7 +196,7 @@ def no_descriptor_left() -> bool:
 def open_current(directory: Path) -> tuple[str, apsw.Connection]:
     """Return the name of the file in use and a read-only connection to it. Raises DatabaseError.
 
-    A file that is replaced while it is being opened may be purged before it is open.
+    Retries if a snapshot replaces the file, which may then be purged, while it is being opened.
     """
     while True:
         name = generation(directory)
@@ -203,7 +208,7 @@ def open_current(directory: Path) -> tuple[str, apsw.Connection]:
 
 
 def open_checkpointer(path: Path) -> apsw.Connection:
-    """Open a connection that checkpoints and changes nothing; a read-only one could not."""
+    """Open a connection for checkpoints only. A read-only connection cannot checkpoint."""
     check_sqlite(apsw.sqlite_lib_version())
     connection = _connect(path, writable=True)
     _check_format(connection, path)
@@ -215,7 +220,7 @@ def open_checkpointer(path: Path) -> apsw.Connection:
 
 
 def open_copy(path: Path) -> apsw.Connection:
-    """Make a file that a copy of a database is written to. Nothing protects a half-done one."""
+    """Create the destination of a database copy. It has no journal and is not synced."""
     check_sqlite(apsw.sqlite_lib_version())
     connection = _connect(path, writable=True, make=True)
     connection.pragma("journal_mode", "OFF")
@@ -226,7 +231,7 @@ def open_copy(path: Path) -> apsw.Connection:
 
 
 def open_snapshot(path: Path) -> apsw.Connection:
-    """Open a file that nobody writes to: no locks, no files beside it. Raises DatabaseError."""
+    """Open an immutable database file, without locks or sidecar files. Raises DatabaseError."""
     check_sqlite(apsw.sqlite_lib_version())
     flags = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI
     try:
@@ -262,7 +267,7 @@ def _connect(path: Path, *, writable: bool, make: bool = False) -> apsw.Connecti
 
 
 def _name(path: Path) -> tuple[str, int]:
-    """Return what SQLite calls a file, and the flag for it: not all folders' names are UTF-8."""
+    """Return the name and open flag for a path, using a URI if the path is not UTF-8."""
     name = os.fspath(path)
     try:
         name.encode()
@@ -286,7 +291,8 @@ def _check_format(connection: apsw.Connection, path: Path) -> None:
         found = connection.pragma("application_id"), connection.pragma("user_version")
     except apsw.NotADBError as error:
         raise DatabaseError(f"{path} is not a database") from error
-    except apsw.CantOpenError as error:  # SQLite had kept a descriptor of it, but of no file beside
+    # SQLite reused a cached descriptor for the file, but could not open its -wal or -shm
+    except apsw.CantOpenError as error:
         raise DatabaseError(f"{path} can't be opened: {error}") from error
     if found[0] != APPLICATION_ID:
         raise DatabaseError(f"{path} is not a database of ours")

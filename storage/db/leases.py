@@ -1,8 +1,8 @@
-"""Leases in the database, and the keys attached to them.
+"""Stores leases and finds the keys attached to them.
 
-The keys of a lease are found by a partial index over the key table: a key without a lease is not
-in it, and a put that takes a key's lease away takes it out of the index too. For puts without a
-lease it costs nothing that can be measured (2.5 microseconds a row with and without it).
+A lease's keys are found through a partial index on the key table. Keys without a lease are not in
+the index, and a put that detaches a key from its lease removes it. The index has no measurable cost
+for puts without a lease (2.5 microseconds per row either way).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _KEYS: Final = "SELECT key FROM key WHERE lease = ? AND lease != 0 AND version >
 
 
 def load_lease(queries: Queries, lease_id: int) -> Lease | None:
-    """Return one lease."""
+    """Return the lease with this id, or None."""
     for row in queries.execute(_ONE, (lease_id,)).fetchall():
         return Lease(*row)
     return None
@@ -50,12 +50,12 @@ def load_lease_ids(queries: Queries) -> list[int]:
 
 
 def load_lease_keys(queries: Queries, lease_id: int) -> list[bytes]:
-    """Return the keys attached to a lease, in their order."""
+    """Return the keys attached to a lease, sorted."""
     return [key for (key,) in queries.execute(_KEYS, (lease_id,)).fetchall()]
 
 
 def load_lease_key(queries: Queries, lease_id: int, key: bytes) -> bytes | None:
-    """Return the first key attached to a lease from `key` on, or None."""
+    """Return the lease's first key at or after `key`, or None."""
     found: bytes | None = queries.execute(_KEY, (lease_id, key)).get
     return found
 
@@ -67,39 +67,39 @@ def load_leased_keys(queries: Queries) -> list[bytes]:
 
 
 class LeaseTable(Queries):
-    """The part of kv.store.Store that is about leases."""
+    """Implements the lease methods of kv.store.Store."""
 
     __slots__ = ()
 
     def lease(self, lease_id: int) -> Lease | None:
-        """See Store."""
+        """Implement `Store.lease`."""
         return load_lease(self, lease_id)
 
     def lease_keys(self, lease_id: int) -> list[bytes]:
-        """See Store."""
+        """Implement `Store.lease_keys`."""
         return load_lease_keys(self, lease_id)
 
     def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
-        """See Store."""
+        """Implement `Store.lease_key`."""
         return load_lease_key(self, lease_id, key)
 
     def save_lease(self, lease: Lease) -> None:
-        """See Store."""
+        """Implement `Store.save_lease`."""
         self.execute(
             "INSERT OR REPLACE INTO leases VALUES (?, ?, ?, ?)",
             (lease.id, lease.ttl, lease.remaining_ttl, lease.granted_index),
         )
 
     def delete_lease(self, lease_id: int) -> None:
-        """See Store."""
+        """Implement `Store.delete_lease`."""
         self.execute("DELETE FROM leases WHERE id = ?", (lease_id,))
 
 
 class LeaseReader(FollowingReader):
-    """A lessor's connection to the database. Not thread-safe."""
+    """The lessor's read-only connection to the database. Not thread-safe."""
 
     def leases(self) -> tuple[int, list[Lease]]:
-        """Return the applied index and all leases at it."""
+        """Return the applied index and all leases as of that index."""
         connection = self._connection
         connection.execute("BEGIN")
         try:
@@ -109,7 +109,7 @@ class LeaseReader(FollowingReader):
             connection.execute("COMMIT")
 
     def some(self, lease_ids: Sequence[int]) -> dict[int, Lease]:
-        """Return those of some leases that exist."""
+        """Return the leases with these ids, omitting any that do not exist."""
         rows = self._queries.execute(
             _SOME, (apsw.carray(array("q", lease_ids), flags=apsw.SQLITE_CARRAY_INT64),)
         ).fetchall()

@@ -1,8 +1,8 @@
-"""Reads of keys by SQL, shared by the writer and all readers.
+"""SQL reads of keys, shared by the writer and all readers.
 
-The newest state is found through the key table; an old one by walking back from there, row by row,
-in one recursive statement per `WALK_ROWS` rows. Every statement here is exhausted before its
-method returns: a cursor left open would hold its read transaction.
+A key's newest version is found through the key table. An older version is found by following the
+`prev` links from there, with one recursive statement per `WALK_ROWS` rows. Every statement is
+exhausted before its method returns, because an open cursor would keep its read transaction open.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from trouped.kv.store import KV, SUB_BITS, Latest, row_id
 WALK_ROWS: Final = 2000
 SLICE_KEYS: Final = 256
 
-# A sub-query and not a join: the same two look-ups, measured at 3 against 7 microseconds.
+# A subquery does the same two lookups as a join, but takes 3 microseconds instead of 7.
 NEWEST: Final = (
     "SELECT (SELECT value FROM history h WHERE h.id = k.id), "
     f"create_revision, id >> {SUB_BITS}, version, lease FROM key k WHERE key = ? AND version > 0"
@@ -31,7 +31,8 @@ _ROW = (
     f"SELECT key, value, create_revision, id >> {SUB_BITS}, version, lease "
     "FROM history WHERE id = ? AND version > 0"
 )
-# Rows of one key from `id` back: the first whose id is below the bound, or where to go on from.
+# Follows a key's rows back from `id`. Returns the first id below the bound or, at the row limit,
+# the id to continue from.
 _WALK = """
 WITH RECURSIVE walk(id) AS (
     VALUES (?1)
@@ -48,7 +49,7 @@ _LATEST_MANY = (
 
 
 def scan_statement(*, bounded: bool, values: bool) -> str:
-    """Return the statement that reads a range of the newest state: key, [end,] limit."""
+    """Return the SQL that reads a range at the newest revision. Parameters: key, [end,] limit."""
     return _SCAN.format(
         value="h.value" if values else "x''",
         join=_JOIN if values else "",
@@ -57,7 +58,7 @@ def scan_statement(*, bounded: bool, values: bool) -> str:
 
 
 def bindings(key: bytes, end: bytes | None, *more: int) -> tuple[Any, ...]:
-    """Return what to bind to a statement over a range."""
+    """Return the parameters for a range statement, omitting `end` if the range is unbounded."""
     return (key, *more) if end is None else (key, end, *more)
 
 
@@ -69,10 +70,10 @@ class Queries:
     def __init__(self, connection: apsw.Connection) -> None:
         self.execute: Callable[..., Any] = connection.execute
         self.has_tree = False
-        """Whether the tables of the v2 API were seen here: they stay."""
+        """Whether this connection has seen the v2 API's tables, which are never dropped."""
 
     def get(self, key: bytes, revision: int = 0) -> KV | None:
-        """See Reads."""
+        """Implement `Reads.get`."""
         if revision:
             newest = self.execute(_LATEST_ONE, (key,)).fetchall()
             return self.row(self.walk_all(newest[0][0], revision), key) if newest else None
@@ -82,7 +83,7 @@ class Queries:
     def scan(
         self, key: bytes, end: bytes | None, revision: int = 0, limit: int = 0
     ) -> Sequence[KV]:
-        """See Reads."""
+        """Implement `Reads.scan`."""
         if revision:
             return list(self._scan_old(key, end, revision, limit))
         statement = scan_statement(bounded=end is not None, values=True)
@@ -100,7 +101,7 @@ class Queries:
                     return
 
     def count(self, key: bytes, end: bytes | None, revision: int = 0) -> int:
-        """See Reads."""
+        """Implement `Reads.count`."""
         if revision:
             return sum(self.exists(self.walk_all(row, revision)) for _, row in self.rows(key, end))
         bound = "" if end is None else "AND key < ?"
@@ -127,9 +128,10 @@ class Queries:
             part = self.slice(part[-1][0] + b"\0", end, SLICE_KEYS)
 
     def walk(self, row: int, revision: int, rows: int = WALK_ROWS) -> tuple[int, bool]:
-        """Walk back from a row towards a revision, at most `rows` rows.
+        """Follow a key's history back from `row` towards `revision`, for at most `rows` rows.
 
-        Returns the row id and whether it is the one: the key's newest at `revision`, 0 for none.
+        Returns (row id, done). When done, the id is the key's row at `revision`, or 0 if it has
+        none.
         """
         bound = row_id(revision + 1)
         if row < bound:
@@ -139,14 +141,14 @@ class Queries:
         return reached, reached < bound
 
     def walk_all(self, row: int, revision: int) -> int:
-        """Walk back as far as it takes."""
-        there = False
-        while not there:
-            row, there = self.walk(row, revision)
+        """Return a key's row id at `revision` (0 if none), however long the walk from `row` is."""
+        done = False
+        while not done:
+            row, done = self.walk(row, revision)
         return row
 
     def row(self, row: int, key: bytes) -> KV | None:
-        """Return what a row of the history says of its key; None for a tombstone or no row."""
+        """Return the key-value pair in a history row; None for a tombstone or a missing row."""
         found = self.execute(_ROW, (row,)).fetchall() if row else []
         if not found:
             return None
@@ -155,7 +157,7 @@ class Queries:
         return kv
 
     def exists(self, row: int) -> bool:
-        """Tell whether a row is there and no tombstone."""
+        """Return whether a history row exists and is not a tombstone."""
         return bool(
             row
             and self.execute(
@@ -171,6 +173,6 @@ class Queries:
             (only,) = keys
             rows = self.execute(_LATEST_ONE, (only,)).fetchall()
             return {only: rows[0]} if rows else {}
-        # In order, neighbours share their way down the tree while the processor has it cached.
+        # Sorted keys share B-tree pages with their neighbours while those are in the CPU cache.
         found = self.execute(_LATEST_MANY, (apsw.carray(tuple(sorted(keys))),)).fetchall()
         return {key: (row, create, version, lease) for key, row, create, version, lease in found}

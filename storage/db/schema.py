@@ -1,4 +1,4 @@
-"""The tables of the database, and integers that fit into them."""
+"""The database schema, and conversion of unsigned ids to SQLite's signed integers."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ FORMAT: Final = 3
 APPLICATION_ID: Final = 0x74726F75  # "trou"
 
 TABLES: Final = """
--- One row per change of a key, appended in order of (revision, place within it): `id` is
--- revision << 24 | place. `prev` is the id of the key's row before this one, 0 if there is none.
--- Version 0 is a tombstone. The value stands last, so that links are read without it.
+-- One row per change of a key, appended in order of (revision, sub-revision): `id` is
+-- revision << 24 | sub. `prev` is the id of the key's previous row, 0 if there is none.
+-- Version 0 is a tombstone. The value is the last column, so that links are read without it.
 CREATE TABLE history (
     id INTEGER PRIMARY KEY,
     key BLOB NOT NULL,
@@ -22,7 +22,7 @@ CREATE TABLE history (
     lease INTEGER NOT NULL,
     value BLOB NOT NULL
 );
--- The newest row of every key, in the order of keys; of a deleted key its tombstone.
+-- The newest row of every key, in key order. For a deleted key this is its tombstone.
 CREATE TABLE key (
     key BLOB PRIMARY KEY,
     id INTEGER NOT NULL,
@@ -30,7 +30,7 @@ CREATE TABLE key (
     version INTEGER NOT NULL,
     lease INTEGER NOT NULL
 ) WITHOUT ROWID;
--- One row: what changes with every transaction.
+-- A single row with the values that every transaction updates.
 CREATE TABLE progress (
     one INTEGER PRIMARY KEY CHECK (one = 1),
     applied_index INTEGER NOT NULL,
@@ -39,8 +39,8 @@ CREATE TABLE progress (
     compact_revision INTEGER NOT NULL,
     hash INTEGER NOT NULL
 );
--- What changes seldom: conf_state, cluster_version, members_past, pruning; users, roles and tokens
--- (kv.auth.state has their names).
+-- Rarely changed values: conf_state, cluster_version, members_past, pruning progress, and users,
+-- roles and tokens (kv.auth.state defines their row names).
 CREATE TABLE meta (name TEXT PRIMARY KEY, value NOT NULL) WITHOUT ROWID;
 CREATE TABLE members (
     id INTEGER PRIMARY KEY,
@@ -49,7 +49,7 @@ CREATE TABLE members (
     client_urls BLOB NOT NULL,
     is_learner INTEGER NOT NULL
 );
--- Leases; the keys of one are found by the index. TTLs in seconds, see kv.store.Lease.
+-- Leases (kv.store.Lease), with TTLs in seconds. The index key_lease finds a lease's keys.
 CREATE TABLE leases (
     id INTEGER PRIMARY KEY,
     ttl INTEGER NOT NULL,
@@ -62,8 +62,8 @@ CREATE TABLE alarms (
     alarm INTEGER NOT NULL,
     PRIMARY KEY (member_id, alarm)
 ) WITHOUT ROWID;
--- Sessions in the order they were opened; closed ones are remembered for a while. A mark and a
--- highest request in session_results may be above those here.
+-- Sessions in the order they were opened; closed ones are remembered for a while. session_results
+-- may hold a newer low-water mark and highest request id than this table.
 CREATE TABLE sessions (
     place INTEGER PRIMARY KEY,
     id INTEGER NOT NULL UNIQUE,
@@ -73,9 +73,9 @@ CREATE TABLE sessions (
     highest INTEGER NOT NULL,
     closed INTEGER NOT NULL
 );
--- One row per session and transaction, written over by the session's next one when all its requests
--- have been answered (last_id is below its mark). `mark` is the session's at that time; `results`
--- is msgpack, runs of (first id, results).
+-- One row per session and transaction, overwritten by the session's next row once all its requests
+-- have been answered (last_id is below the mark). `mark` is the session's low-water mark at the
+-- time of writing. `results` is msgpack: runs of (first id, results).
 CREATE TABLE session_results (
     number INTEGER PRIMARY KEY,
     session INTEGER NOT NULL,
@@ -88,14 +88,14 @@ INSERT INTO progress VALUES (1, 0, 0, 1, -1, 0);
 """
 
 V2_EXISTS: Final = "SELECT 1 FROM sqlite_schema WHERE name = 'v2_state'"
-"""Finds a row if the v2 API was ever used: v2_tree.py has its tables."""
+"""Returns a row if the v2 API has ever been used, which creates the tables in v2_tree.py."""
 
 
 def signed(value: int) -> int:
-    """Return an unsigned 64-bit id as SQLite can hold it."""
+    """Convert an unsigned 64-bit id to the signed integer that SQLite stores."""
     return value - (1 << 64) if value >> 63 else value
 
 
 def unsigned(value: int) -> int:
-    """Return the id that `signed` was given."""
+    """Convert a stored signed integer back to an unsigned 64-bit id."""
     return value + (1 << 64) if value < 0 else value

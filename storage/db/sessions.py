@@ -1,9 +1,9 @@
-"""Sessions in the database, and the results kept for them.
+"""Stores sessions and the results kept to answer their retries (see kv/session.py).
 
-A transaction writes one row for each session it has results of: the results, and how far the
-session is. A row whose requests have all been answered is written over by the session's next one,
-so that some rows on one page are all there is, whatever comes by. Only rows that are big or many
-are deleted.
+A transaction writes one row for each session that has new results. The row holds the results and
+the session's low-water mark. Once all of a row's requests have been answered, the session's next
+row overwrites it, so the table stays at a few rows on one page under any load. Rows are deleted
+only when they are large or numerous.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import signed, unsigned
 
 ROWS_KEPT: Final = 8
-"""Of a session, if none of them is asked for any more."""
+"""How many rows a session may keep for reuse; beyond this, answered rows are deleted."""
 ROW_BYTES_KEPT: Final = 4096
 
 _UPSERT: Final = (
@@ -33,10 +33,12 @@ _KEEP: Final = "INSERT OR REPLACE INTO session_results VALUES (?, ?, ?, ?, ?, ?)
 
 
 class SessionTable(LeaseTable):
-    """The part of kv.store.Store that is about sessions.
+    """Implements the session methods of kv.store.Store.
 
-    Invariants: `_rows` has (highest request, number, bytes) of every row, by session, in the order
-    they were written; up to `_numbers`, a row number is there or in `_free`.
+    Invariants:
+    - `_rows` maps each session to (highest request id, row number, bytes) for each of its rows, in
+      the order they were written.
+    - Every row number up to `_numbers` is either in `_rows` or in `_free`.
     """
 
     __slots__ = ("_free", "_numbers", "_rows")
@@ -48,9 +50,9 @@ class SessionTable(LeaseTable):
         self._numbers = 0
 
     def load_sessions(self) -> dict[int, Session]:
-        """Return all sessions in the order they were opened; forget what was rolled back.
+        """Return all sessions in the order they were opened. Raises DatabaseError.
 
-        Raises DatabaseError.
+        Also rebuilds the in-memory row list, which discards changes that were rolled back.
         """
         sessions = {
             unsigned(row): Session(
@@ -78,7 +80,7 @@ class SessionTable(LeaseTable):
         return sessions
 
     def save_session(self, session: Session) -> None:
-        """See Store."""
+        """Implement `Store.save_session`."""
         self.execute(
             _UPSERT,
             (
@@ -94,12 +96,12 @@ class SessionTable(LeaseTable):
             self._forget_results(session.id)
 
     def delete_session(self, session_id: int) -> None:
-        """See Store."""
+        """Implement `Store.delete_session`."""
         self.execute("DELETE FROM sessions WHERE id = ?", (signed(session_id),))
         self._forget_results(session_id)
 
     def keep_results(self, session: Session, results: KeptResults) -> None:
-        """See Store."""
+        """Implement `Store.keep_results`."""
         first_id = min(first for first, _ in results)
         last_id = max(first + len(run) - 1 for first, run in results)
         assert last_id >= session.mark, f"{last_id} has been answered, the mark is {session.mark}"
@@ -119,7 +121,7 @@ class SessionTable(LeaseTable):
             self._free.append(number)
 
     def results(self, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
-        """See Store."""
+        """Implement `Store.results`."""
         return load_results(self, session_id, first_id, last_id)
 
     def _forget_results(self, session_id: int) -> None:
@@ -128,9 +130,9 @@ class SessionTable(LeaseTable):
 
 
 def load_results(queries: Queries, session_id: int, first_id: int, last_id: int) -> dict[int, Kept]:
-    """Return the kept results of a session with ids in [first_id, last_id].
+    """Return a session's stored results for request ids in [first_id, last_id].
 
-    Some of them may be below the mark.
+    The result may include requests below the session's low-water mark.
     """
     found: dict[int, Kept] = {}
     for (packed,) in queries.execute(

@@ -1,7 +1,7 @@
-"""The state machine's store in SQLite: the only writer of the database.
+"""The state machine's SQLite store, which is the only writer of the database.
 
-One transaction per batch of entries: BEGIN IMMEDIATE ... COMMIT. Nothing is held in memory that
-grows with the number of keys; opening reads a handful of rows.
+Each batch of entries is one transaction: BEGIN IMMEDIATE ... COMMIT. Memory use does not grow with
+the number of keys, and opening reads only a few rows.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from trouped.kv.v2.rows import Rows
 
 AUTH: Final = "auth"
-"""In the table meta: State.auth."""
+"""The key in the `meta` table that stores State.auth."""
 RELEASE: Final = "release"
-"""In the table meta: State.release."""
-# OR FAIL spares SQLite a journal for the statement: after an error all is rolled back anyway.
+"""The key in the `meta` table that stores State.release."""
+# OR FAIL avoids a statement journal. After an error the whole transaction is rolled back anyway.
 _INSERT_HISTORY: Final = BulkInsert("INSERT OR FAIL INTO history VALUES {}", columns=7)
 _UPSERT_KEY: Final = BulkInsert(
     "INSERT INTO key VALUES {} ON CONFLICT (key) DO UPDATE SET id = excluded.id, "
@@ -74,7 +74,7 @@ class SqliteStore(SessionTable):
         self._connection.close()
 
     def abandon(self) -> None:
-        """Close the connection to a file that another has replaced: its log need not be copied."""
+        """Close the connection to a database that a snapshot has replaced, without a checkpoint."""
         self.rollback()
         self._connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         self._connection.close()
@@ -82,41 +82,41 @@ class SqliteStore(SessionTable):
     # --- transactions -----------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """See Store."""
+        """Implement `Store.begin`."""
         self.execute("BEGIN IMMEDIATE")
 
     def commit(self) -> None:
-        """See Store. Raises DiskFullError."""
+        """Commit the transaction. Raises DiskFullError."""
         self.execute("COMMIT")
 
     def lacks_space(self, error: Exception) -> bool:
-        """Tell whether the last call raised `error` for want of space."""
+        """Return whether the last call raised `error` because the disk is full."""
         return is_for_space(error, self._connection.system_errno)
 
     def rollback(self) -> None:
-        """See Store. Some errors have rolled back already."""
+        """Roll back the transaction, unless an error has already done so."""
         if self._connection.in_transaction:
             self.execute("ROLLBACK")
 
-    # --- the database's own log -------------------------------------------------------------------
+    # --- the SQLite WAL ---------------------------------------------------------------------------
 
     def wal_frames(self) -> int:
         """Return the length of the -wal file in pages, as of the last commit."""
         return self._frames
 
     def wal_bytes(self) -> int:
-        """Return the same in bytes."""
+        """Return the length of the SQLite WAL in bytes, as of the last commit."""
         return log_bytes(self._frames, self.page_bytes)
 
     def read_ahead(self) -> None:
-        """Have the part of the -wal file fetched that the next commits write over."""
+        """Prefetch the part of the SQLite WAL that the next commits will overwrite."""
         self._read_ahead.follow(self.wal_bytes())
 
     def restart_wal(self) -> bool:
-        """Have the next commit write to the start of the -wal; False if that can't be done now.
+        """Reset the SQLite WAL, so that the next commit writes at its start.
 
-        A reader is in the way then, or the disk has no room for what has to be copied: what no
-        checkpoint has copied yet is copied first: the caller sees to it that it is little.
+        Pages that have not been checkpointed are copied first; the caller ensures that there are
+        few. Returns False if a reader is using the WAL or the disk has no space for the copy.
         """
         self._connection.set_busy_timeout(0)
         try:
@@ -133,21 +133,21 @@ class SqliteStore(SessionTable):
         return True
 
     def is_short(self) -> bool:
-        """Tell whether the file is no longer than the database; between transactions."""
+        """Return whether the file has shrunk to the database's size. Call between transactions."""
         pages: int = self.execute("PRAGMA page_count").get
         return os.stat(self._path()).st_size <= pages * self.page_bytes
 
     def _path(self) -> bytes:
-        """Return the file's name, which need not be UTF-8, as apsw's `filename` has to."""
+        """Return the database's path as bytes; apsw's `filename` fails if it is not UTF-8."""
         query = "SELECT CAST(file AS BLOB) FROM pragma_database_list WHERE name = 'main'"
         path: bytes = self._connection.execute(query).get
         return path
 
     def keep_room(self, size: int) -> bool:
-        """Allocate `size` bytes of the -wal file beyond its last page; tell if they are there.
+        """Preallocate `size` bytes after the last page of the SQLite WAL; return True on success.
 
-        Zeros there are to SQLite what pages left from before a restart are: no part of the log. It
-        has no locks on this file that closing a second descriptor could drop.
+        SQLite ignores the zeros, as it ignores stale pages from before a reset. It holds no locks
+        on this file, so closing a second descriptor cannot drop any.
         """
         end = self.wal_bytes() + size
         path = self._path() + b"-wal"
@@ -169,7 +169,7 @@ class SqliteStore(SessionTable):
     # --- state ------------------------------------------------------------------------------------
 
     def load(self) -> State:
-        """See Store."""
+        """Implement `Store.load`."""
         ((progress),) = self.execute(
             "SELECT applied_index, applied_term, revision, compact_revision, hash FROM progress"
         ).fetchall()
@@ -187,7 +187,7 @@ class SqliteStore(SessionTable):
         )
 
     def save_progress(self, progress: Progress) -> None:
-        """See Store."""
+        """Implement `Store.save_progress`."""
         self.execute(
             _PROGRESS,
             (
@@ -200,12 +200,15 @@ class SqliteStore(SessionTable):
         )
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
-        """See Store. Keys first and in order: `latest` has just been on the same pages."""
+        """Append history rows and update the key table.
+
+        Keys are written first and in order, because `latest` has just read the same pages.
+        """
         _UPSERT_KEY.run(self.execute, [(key, *latest[key]) for key in sorted(latest)])
         _INSERT_HISTORY.run(self.execute, history)
 
     def save_conf_state(self, conf_state: ConfState) -> None:
-        """See Store."""
+        """Implement `Store.save_conf_state`."""
         self.set_meta(
             "conf_state",
             msgpack.packb(
@@ -220,11 +223,11 @@ class SqliteStore(SessionTable):
         )
 
     def save_cluster_version(self, version: str) -> None:
-        """See Store."""
+        """Implement `Store.save_cluster_version`."""
         self.set_meta("cluster_version", version)
 
     def save_downgrade(self, target: str) -> None:
-        """See Store."""
+        """Implement `Store.save_downgrade`."""
         self.set_meta("downgrade", target)
 
     def set_meta(self, name: str, value: bytes | str | int) -> None:
@@ -232,11 +235,11 @@ class SqliteStore(SessionTable):
         self.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (name, value))
 
     def save_release(self, release: int) -> None:
-        """See Store."""
+        """Implement `Store.save_release`."""
         self.set_meta(RELEASE, release)
 
     def save_member(self, member: Member) -> None:
-        """See Store."""
+        """Implement `Store.save_member`."""
         self.execute(
             "INSERT OR REPLACE INTO members VALUES (?, ?, ?, ?, ?)",
             (
@@ -249,38 +252,38 @@ class SqliteStore(SessionTable):
         )
 
     def delete_member(self, member_id: int) -> None:
-        """See Store."""
+        """Implement `Store.delete_member`."""
         self.execute("DELETE FROM members WHERE id = ?", (signed(member_id),))
 
     def save_past(self, past: Past) -> None:
-        """See Store."""
+        """Implement `Store.save_past`."""
         self.set_meta("members_past", msgpack.packb((list(past.removed.items()), past.requests)))
 
     def save_alarms(self, alarms: Iterable[tuple[int, int]]) -> None:
-        """See Store."""
+        """Implement `Store.save_alarms`."""
         self.execute("DELETE FROM alarms")
         self.executemany(
             "INSERT INTO alarms VALUES (?, ?)", [(signed(m), alarm) for m, alarm in alarms]
         )
 
     def auth_rows(self, prefix: str) -> dict[str, bytes]:
-        """See AuthRows."""
+        """Implement `AuthRows.auth_rows`."""
         return load_auth_rows(self, prefix)
 
     def save_auth(self, name: str, value: bytes) -> None:
-        """See AuthRows."""
+        """Implement `AuthRows.save_auth`."""
         self.set_meta(name, value)
 
     def delete_auth(self, name: str) -> None:
-        """See AuthRows."""
+        """Implement `AuthRows.delete_auth`."""
         self.execute("DELETE FROM meta WHERE name = ?", (name,))
 
     def save_auth_state(self, packed: int) -> None:
-        """See AuthRows."""
+        """Implement `AuthRows.save_auth_state`."""
         self.set_meta(AUTH, packed)
 
     def v2_rows(self, *, make: bool = False) -> Rows | None:
-        """See Store."""
+        """Implement `Store.v2_rows`."""
         if not make and not self.execute(V2_EXISTS).fetchall():
             return None
         from trouped.storage.db.v2_tree import tree_rows
@@ -308,7 +311,7 @@ def load_auth_rows(queries: Queries, prefix: str) -> dict[str, bytes]:
 
 
 def load_conf_state(queries: Queries) -> ConfState:
-    """Return raft's configuration."""
+    """Return the stored Raft configuration."""
     statement = "SELECT value FROM meta WHERE name = 'conf_state'"
     for (value,) in queries.execute(statement).fetchall():
         voters, learners, outgoing, following, auto_leave = msgpack.unpackb(value)
@@ -319,7 +322,7 @@ def load_conf_state(queries: Queries) -> ConfState:
 
 
 def load_cluster_version(queries: Queries) -> str | None:
-    """Return the decided version of the cluster."""
+    """Return the cluster version; None if it has not been decided yet."""
     statement = "SELECT value FROM meta WHERE name = 'cluster_version'"
     for (value,) in queries.execute(statement).fetchall():
         return str(value)
@@ -327,7 +330,7 @@ def load_cluster_version(queries: Queries) -> str | None:
 
 
 def load_downgrade(queries: Queries) -> str:
-    """Return the version that the cluster is to go down to, "" for none."""
+    """Return the target version of a cluster downgrade; "" if there is none."""
     statement = "SELECT value FROM meta WHERE name = 'downgrade'"
     for (value,) in queries.execute(statement).fetchall():
         return str(value)
@@ -335,7 +338,7 @@ def load_downgrade(queries: Queries) -> str:
 
 
 def load_members(queries: Queries) -> list[Member]:
-    """Return the members by id."""
+    """Return the members, sorted by id."""
     members = [
         Member(
             unsigned(row),
@@ -352,7 +355,7 @@ def load_members(queries: Queries) -> list[Member]:
 
 
 def load_past(queries: Queries) -> Past:
-    """Return what is remembered of changes to the members."""
+    """Return the membership history: removed members and recent change requests."""
     statement = "SELECT value FROM meta WHERE name = 'members_past'"
     for (value,) in queries.execute(statement).fetchall():
         removed, requests = msgpack.unpackb(value)

@@ -1,9 +1,9 @@
-"""The tables of the v2 API, made when it is first used: without it a database has none of them.
+"""Stores the v2 API's tree in SQLite. The tables are created when the API is first used.
 
 Rules:
-1. A node is found by its directory's path and its name, so a directory is a range of one index, and
-   so is all that is below it.
-2. Values stand last in their rows: what is looked for among nodes or events is found without them.
+1. A node is keyed by its parent's path and its name. A directory's children are thus one range of
+   an index, and so are its deeper descendants.
+2. Values are the last column of their rows, so searches of nodes and events do not read them.
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ CREATE TABLE v2_node (
 );
 CREATE UNIQUE INDEX v2_node_path ON v2_node (parent, name);
 CREATE INDEX v2_node_expires ON v2_node (expires, parent, name) WHERE expires != 0;
--- The newest events; those of a transaction together: then pages are full, and are let go without
--- being written again. `heads`: msgpack, (path, kind, length) of each, see kv.v2.rows; `events`:
--- one after the other.
+-- The newest events. A transaction's events share a row, so pages are full and are freed without
+-- being rewritten. `heads` is msgpack: (path, kind, length) of each event, see kv.v2.rows.
+-- `events` is the encoded events, concatenated.
 CREATE TABLE v2_events (
     last INTEGER PRIMARY KEY,
     first INTEGER NOT NULL,
     heads BLOB NOT NULL,
     events BLOB NOT NULL
 );
--- One row: the store's index; how many requests there were, as msgpack.
+-- A single row with the store's index and the request counters (msgpack).
 CREATE TABLE v2_state (
     one INTEGER PRIMARY KEY CHECK (one = 1),
     number INTEGER NOT NULL,
@@ -60,7 +60,7 @@ _LOOK_UP: Final = (
     "CROSS JOIN v2_node node ON parent = ? AND name = wanted.value"
 )
 LOOK_UP_BYTES: Final = 64 << 10
-"""Larger values are read one by one, when it is their turn."""
+"""The largest value that `look_up` prefetches. Larger ones are read when they are needed."""
 _HEADS: Final = (
     "SELECT last, first, heads FROM v2_events WHERE last >= ? AND first <= ? ORDER BY last"
 )
@@ -77,10 +77,13 @@ _CHANGE: Final = (
     "UPDATE v2_node SET is_dir = ?, created = ?, modified = ?, expires = ?, value = ? WHERE id = ?"
 )
 EVENTS_ROW_BYTES: Final = 1 << 20
-"""Whoever reads one event has those of its row in memory."""
+"""The size at which a new row of events starts. Reading one event loads its whole row."""
 BUFFER_BYTES_MAX: Final = 16 << 20
-"""Of the paths, values and events that the writer holds in memory. Requests of a few bytes can
-each produce megabytes of them, and running out of memory would stop every member."""
+"""The limit on the paths, values and events that the writer buffers in memory.
+
+A request of a few bytes can produce megabytes of them, and running out of memory would stop every
+member.
+"""
 _DUE: Final = (
     "SELECT expires, parent, name FROM v2_node WHERE expires != 0 "
     "ORDER BY expires, parent, name LIMIT 1"
@@ -95,11 +98,13 @@ class SqlWriter(Protocol):
 
 
 class TreeReads:
-    """Reads of the tree in one transaction, the caller's; implements kv.v2.rows.Reads.
+    """Reads the tree within the caller's transaction; implements kv.v2.rows.Reads.
 
-    Invariants: `_known` has nodes as they are in it, None for one that is not there; `_ids` has
-    rows of nodes that are in the table; `_places` has (row, offset, length) of the events that
-    `events` told of last, `_row` and `_data` one of those rows.
+    Invariants:
+    - `_known` caches nodes as they are in this transaction, with None for a missing node.
+    - `_ids` holds the row ids of nodes that are in the table.
+    - `_places` holds (row, offset, length) for the events that `events` last returned. `_row` and
+      `_data` cache one of those rows.
     """
 
     __slots__ = (
@@ -123,18 +128,18 @@ class TreeReads:
         self._row, self._data = 0, b""
 
     def index(self) -> int:
-        """See Rows."""
+        """Implement `Rows.index`."""
         if not self._index:
             self._index = self._execute("SELECT number FROM v2_state").get
         return self._index
 
     def counts(self) -> list[int]:
-        """See Rows."""
+        """Implement `Rows.counts`."""
         counts: list[int] = msgpack.unpackb(self._execute("SELECT counts FROM v2_state").get)
         return counts
 
     def node(self, path: bytes) -> Node | None:
-        """See Reads."""
+        """Implement `Reads.node`."""
         known = self._known
         if path in known:
             return known[path]
@@ -149,7 +154,7 @@ class TreeReads:
         self._known, self._ids, self._cached_bytes = {}, {}, 0
 
     def look_up(self, paths: Sequence[bytes]) -> None:
-        """Read many nodes by one statement; `node` is asked for them then."""
+        """Prefetch many nodes with one statement per directory, for later calls of `node`."""
         wanted: dict[bytes, dict[bytes, bytes]] = {}
         for path in paths:
             if path and path not in self._known:
@@ -171,12 +176,12 @@ class TreeReads:
                     known[path] = Node(path, bool(is_dir), value, created, modified, expires)
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
-        """See Reads."""
+        """Implement `Reads.children`."""
         rows = self._execute(_CHILDREN, (path, after, limit)).fetchall()
         return [Node(b"%b/%b" % (path, name), bool(is_dir), *rest) for name, is_dir, *rest in rows]
 
     def events(self, first: int, last: int) -> list[tuple[int, bytes, int]]:
-        """Return (index, path, kind) of the events from `first` to `last` that are there."""
+        """Return (index, path, kind) of each retained event from `first` to `last`."""
         first = max(first, self.index() - EVENTS_KEPT + 1)
         found: list[tuple[int, bytes, int]] = []
         places = self._places = {}
@@ -191,11 +196,11 @@ class TreeReads:
         return found
 
     def event_bytes(self, index: int) -> int:
-        """Return the length of an event that `events` told of."""
+        """Return the length of an event listed by the last call of `events`."""
         return self._places[index][2]
 
     def event(self, index: int) -> bytes:
-        """Return an event that `events` told of, as kv.v2.text.kept_event wrote it."""
+        """Return an event listed by `events`, in the encoding of kv.v2.text.kept_event."""
         row, offset, length = self._places[index]
         if row != self._row:
             self._data = self._execute("SELECT events FROM v2_events WHERE last = ?", (row,)).get
@@ -204,43 +209,43 @@ class TreeReads:
 
 
 class EmptyTree:
-    """The reads of a tree that nobody has used yet."""
+    """Stands in for `TreeReads` in a database where the v2 API has never been used."""
 
     def index(self) -> int:
-        """See Rows."""
+        """Implement `Rows.index`."""
         return FIRST_INDEX
 
     def counts(self) -> list[int]:
-        """See Rows."""
+        """Implement `Rows.counts`."""
         return []
 
     def node(self, path: bytes) -> Node | None:
-        """See Reads."""
+        """Implement `Reads.node`."""
         return None
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
-        """See Reads."""
+        """Implement `Reads.children`."""
         return ()
 
     def events(self, first: int, last: int) -> list[tuple[int, bytes, int]]:
-        """See TreeReads."""
+        """Implement `TreeReads.events`."""
         return []
 
     def event(self, index: int) -> bytes:
-        """See TreeReads."""
+        """Implement `TreeReads.event`."""
         raise LookupError(index)
 
     def look_up(self, paths: Sequence[bytes]) -> None:
-        """See TreeReads."""
+        """Implement `TreeReads.look_up`."""
 
 
 class TreeRows(TreeReads):
     """Implements kv.v2.rows.Rows on the writer's connection.
 
-    Nodes that were put and events are written together when somebody looks for more than a node, or
-    saves: a statement for each costs more than all else about it.
+    New nodes and events are buffered. They are written in bulk by `save`, or before a query that
+    reads more than one node, because one statement per change would dominate the cost.
 
-    Invariant: all that is in `_nodes`, which is not written yet, is in `_known`.
+    Invariant: every node in `_nodes`, the write buffer, is also in `_known`.
     """
 
     __slots__ = ("_event_bytes", "_events", "_heads", "_nodes", "_write")
@@ -254,12 +259,12 @@ class TreeRows(TreeReads):
         self._event_bytes = 0
 
     def children(self, path: bytes, after: bytes = b"", limit: int = -1) -> Sequence[Node]:
-        """See Reads."""
+        """Implement `Reads.children`."""
         self._write_nodes()
         return super().children(path, after, limit)
 
     def save(self, index: int, counts: list[int]) -> None:
-        """See Rows."""
+        """Implement `Rows.save`."""
         self._write_events(index)
         self._execute("UPDATE v2_state SET number = ?, counts = ?", (index, msgpack.packb(counts)))
         self._index = index
@@ -292,7 +297,7 @@ class TreeRows(TreeReads):
         super()._empty_cache()
 
     def put(self, node: Node) -> None:
-        """See Rows."""
+        """Implement `Rows.put`."""
         self._nodes[node.path] = self._known[node.path] = node
 
     def _write_nodes(self) -> None:
@@ -309,17 +314,17 @@ class TreeRows(TreeReads):
                 self._write(_PUT, [_row(node) for path, node in nodes.items() if path not in ids])
 
     def remove(self, node: Node) -> None:
-        """See Rows."""
+        """Implement `Rows.remove`."""
         self._forget()
         parent, _, name = node.path.rpartition(b"/")
         self._execute("DELETE FROM v2_node WHERE parent = ? AND name = ?", (parent, name))
         if node.is_dir:
             self._execute("DELETE FROM v2_node WHERE parent = ?", (node.path,))
-            bounds = node.path + b"/", node.path + b"0"  # what follows the slash in ASCII
+            bounds = node.path + b"/", node.path + b"0"  # "0" follows "/" in ASCII
             self._execute("DELETE FROM v2_node WHERE parent >= ? AND parent < ?", bounds)
 
     def next_expiry(self) -> tuple[int, bytes] | None:
-        """See Rows."""
+        """Implement `Rows.next_expiry`."""
         self._write_nodes()
         for expires, parent, name in self._execute(_DUE).fetchall():
             assert expires != NEVER
@@ -327,7 +332,7 @@ class TreeRows(TreeReads):
         return None
 
     def add_event(self, index: int, path: bytes, kind: int, data: bytes) -> None:
-        """See Rows."""
+        """Implement `Rows.add_event`."""
         self._heads.append((path, kind, len(data)))
         self._events.append(data)
         self._event_bytes += len(data)
@@ -341,14 +346,14 @@ def _row(node: Node) -> tuple[Any, ...]:
 
 
 def tree_reads(queries: Queries) -> TreeReads | EmptyTree:
-    """Return the reads of the tree in an open transaction of a connection that never writes."""
+    """Return a reader for the tree, within the open transaction of a read-only connection."""
     if not queries.has_tree:
         queries.has_tree = bool(queries.execute(V2_EXISTS).fetchall())
     return TreeReads(queries) if queries.has_tree else EmptyTree()
 
 
 def tree_rows(writer: SqlWriter) -> TreeRows:
-    """Return the tables, made in the open transaction if there are none."""
+    """Return a writer for the tree, creating its tables in the open transaction if needed."""
     if not writer.execute(V2_EXISTS).fetchall():
         writer.execute(TABLES)
     return TreeRows(writer)

@@ -1,7 +1,8 @@
-"""Which failures of the disk or of the files on it end the member.
+"""Classifies storage errors: which ones are fatal, and which mean that the disk is full.
 
-Restarting an actor does not mend them: the member stops with STORAGE_EXIT_CODE and one line that
-says why, and whoever runs it decides. A full disk is not among them: that is waited for.
+Restarting an actor cannot fix a failed disk or a corrupt file. The member logs one line with the
+reason and exits with STORAGE_EXIT_CODE, leaving the decision to the operator. A full disk is not
+fatal: the member waits for space.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ STORAGE_EXIT_CODE: Final = 74  # EX_IOERR
 
 
 class LogMismatchError(Exception):
-    """The log and the database don't belong together; names both indexes."""
+    """The Raft log and the database do not match; the message names both indexes."""
 
 
 class LostDataError(Exception):
-    """The cluster knows this member as one with data, and here is none."""
+    """The cluster knows that this member had data, but its data directory has none."""
 
 
 UNUSABLE: Final = (
@@ -45,37 +46,37 @@ UNUSABLE: Final = (
 
 
 DISK_ERRORS: Final = (apsw.FullError, apsw.IOError)
-"""What a statement may raise on a full disk; is_for_space() tells."""
+"""Errors that a statement may raise on a full disk; `is_for_space` decides whether it did."""
 
 
 _FAILED_SYNCS: Final = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
 
 
 def is_failed_sync(error: BaseException) -> bool:
-    """Tell whether SQLite could not sync a file (see failed_sync.py)."""
+    """Return whether SQLite could not sync a file (see failed_sync.py)."""
     return isinstance(error, apsw.IOError) and getattr(error, "extendedresult", 0) in _FAILED_SYNCS
 
 
 def is_for_space(error: Exception, system_errno: int = 0) -> bool:
-    """Tell whether something failed for want of space on the disk, and may succeed later.
+    """Return whether an error means that the disk is full, so that a retry may succeed.
 
-    `system_errno` is what SQLite's connection tells of its last call of the system. A sync that
-    failed for want of space would succeed later, without what it was for.
+    `system_errno` is the errno of the SQLite connection's last system call. A failed sync never
+    counts, even on a full disk: a retry would report success without writing the lost data.
     """
     if is_failed_sync(error):
         return False
     if isinstance(error, apsw.IOError):
-        # The index of the database's log is stretched as that grows, whatever room that has. And
-        # to SQLite a quota that is used up is no full disk.
-        stretched = getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_SHMSIZE
-        return bool(stretched or system_errno == errno.EDQUOT)
+        # The WAL index (-shm) grows with the SQLite WAL, even into preallocated space. SQLite also
+        # reports an exceeded quota as an I/O error and not as a full disk.
+        shm_failed_to_grow = getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_SHMSIZE
+        return bool(shm_failed_to_grow or system_errno == errno.EDQUOT)
     if isinstance(error, OSError):
         return error.errno in (errno.ENOSPC, errno.EDQUOT)
     return isinstance(error, DiskFullError | WalSpaceError)
 
 
 def once_there_is_space(do: Callable[[], T], make_space: Callable[[Exception], object]) -> T:
-    """Do what a start can't go without; between tries on a full disk `make_space` is called."""
+    """Call `do` and return its result; while the disk is full, call `make_space` and retry."""
     while True:
         try:
             return do()

@@ -1,18 +1,21 @@
-"""A disk that is slow, fails or is full, for the isolation and fault tests of living members.
+"""Simulates a slow, failing or full disk, for fault tests of running members and actors.
 
-The control file is read before every sync and every write that makes a file longer; it holds a JSON
-object, and an absent or empty file means a healthy disk:
+A control file is read before every sync and every write that extends a file. It holds a JSON
+object; an absent or empty file means a healthy disk:
 
     {"sync_seconds": 0.5}     every sync takes this much longer
     {"sync_errno": 5}         every sync of a file fails with this error (5 is EIO)
-    {"write_errno": 28}       every write to the log fails with this error (28 is ENOSPC)
-    {"growth_errno": 28}      every write that makes a file longer fails, as on a full disk
-    {"actor": "snapshotter"}  beside these: of this actor alone
+    {"write_errno": 28}       every write to the Raft log fails with this error (28 is ENOSPC)
+    {"growth_errno": 28}      every write that extends a file fails, as on a full disk
+    {"actor": "snapshotter"}  combined with the others: only this actor is affected
 
-As on a real disk that is full, what is allocated already can be written, and a process that removes
-a file may use the space it had: so the applier's ballast does what it is for. The space is that
-process's own here. The log and the snapshot files obey by FaultyFiles, the database by an SQLite
-VFS; whoever only reads the database goes without. SQLite's -shm never fails: it holds no data.
+As on a real full disk, allocated space can still be written, and removing a file frees its space.
+This lets the applier's ballast file work. Here the freed space is available only to the process
+that removed the file.
+
+FaultyFiles injects faults into the Raft log and snapshot files, and an SQLite VFS injects them into
+the database. Read-only connections are unaffected. SQLite's -shm file holds no data and never
+fails.
 """
 
 from __future__ import annotations
@@ -35,73 +38,73 @@ BLOCK_BYTES: Final = 512
 
 
 class FaultyDisk:
-    """What one process is told by a control file. Any thread may use it."""
+    """One process's view of the faults in a control file. Any thread may use it."""
 
     def __init__(self, control: Path, actor: str = "") -> None:
-        """`actor` is who this process is: orders for another one are not obeyed."""
+        """`actor` names this process; faults addressed to another actor are ignored."""
         self._control = control
         self._actor = actor
-        self._order = (0, 0)
-        self._room = 0  # bytes that this process has freed since the disk is full
+        self._control_version = (0, 0)
+        self._freed_bytes = 0  # bytes that this process has freed since the disk became full
         self.last_errno = 0
 
     def wait(self) -> None:
-        """Take as long as a sync is told to."""
-        if seconds := self._orders().get("sync_seconds"):
+        """Sleep for the injected sync delay, if there is one."""
+        if seconds := self._faults().get("sync_seconds"):
             time.sleep(float(seconds))
 
-    def fail(self, order: str) -> None:
-        """Raise OSError if it is ordered."""
-        if number := self._orders().get(order):
+    def fail(self, fault: str) -> None:
+        """Raise OSError if the control file sets an errno for this fault."""
+        if number := self._faults().get(fault):
             raise OSError(int(number), os.strerror(int(number)))
 
     def grow(self, count: int) -> None:
-        """Take room for a file that becomes longer by `count` bytes. Raises OSError."""
-        number = self._orders().get("growth_errno")
+        """Account for a file growing by `count` bytes. Raises OSError if the disk is full."""
+        number = self._faults().get("growth_errno")
         if not number:
             return
-        if count > self._room:
+        if count > self._freed_bytes:
             raise OSError(int(number), os.strerror(int(number)))
-        self._room -= count
+        self._freed_bytes -= count
 
     def freed(self, count: int) -> None:
-        """Note that a file of so many bytes was removed."""
-        if self._orders().get("growth_errno"):
-            self._room += count
+        """Account for the removal of a file of `count` bytes."""
+        if self._faults().get("growth_errno"):
+            self._freed_bytes += count
 
     def room(self) -> int | None:
         """Return how many bytes files may grow by, None if the disk is not full."""
-        return self._room if self._orders().get("growth_errno") else None
+        return self._freed_bytes if self._faults().get("growth_errno") else None
 
-    def _orders(self) -> dict[str, Any]:
+    def _faults(self) -> dict[str, Any]:
         try:
             with self._control.open("rb") as file:
                 status, text = os.fstat(file.fileno()), file.read()
         except FileNotFoundError:
             return {}
-        orders: dict[str, Any] = json.loads(text or b"{}")
-        if orders.get("actor", self._actor) != self._actor:
+        faults: dict[str, Any] = json.loads(text or b"{}")
+        if faults.get("actor", self._actor) != self._actor:
             return {}
-        order = status.st_ino, status.st_mtime_ns
-        if order != self._order:
-            self._order, self._room = order, 0
-        return orders
+        version = status.st_ino, status.st_mtime_ns
+        if version != self._control_version:
+            self._control_version, self._freed_bytes = version, 0
+        return faults
 
 
 @cache
 def disk(control: Path, actor: str) -> FaultyDisk:
-    """Return this process's view of the disk, which its log and its database share."""
+    """Return this process's FaultyDisk, which its Raft log and its database share."""
     return FaultyDisk(control, actor)
 
 
 class FaultyFiles(OsFiles):
-    """Files of the operating system that obey a control file."""
+    """Real file operations with the faults of a control file injected."""
 
     def __init__(self, control: Path) -> None:
         self._disk = disk(control, os.environ.get(ACTOR_VARIABLE, ""))
 
     def pwrite(self, descriptor: int, parts: Sequence[bytes], offset: int) -> int:
-        """See Files."""
+        """Implement `Files.pwrite`."""
         self._disk.fail("write_errno")
         longer = offset + sum(map(len, parts)) - self.size(descriptor)
         if longer > 0:
@@ -109,24 +112,24 @@ class FaultyFiles(OsFiles):
         return super().pwrite(descriptor, parts, offset)
 
     def fdatasync(self, descriptor: int) -> None:
-        """See Files."""
+        """Implement `Files.fdatasync`."""
         self._disk.wait()
         self._disk.fail("sync_errno")
         super().fdatasync(descriptor)
 
     def unlink(self, path: Path) -> None:
-        """See Files."""
+        """Implement `Files.unlink`."""
         size = path.stat().st_blocks * BLOCK_BYTES
         super().unlink(path)
         self._disk.freed(size)
 
     def sync_directory(self, path: Path) -> None:
-        """See Files."""
+        """Implement `Files.sync_directory`."""
         self._disk.wait()
         super().sync_directory(path)
 
     def free_bytes(self, path: Path) -> int:
-        """See Files."""
+        """Implement `Files.free_bytes`."""
         room = self._disk.room()
         return super().free_bytes(path) if room is None else room
 
@@ -180,7 +183,7 @@ _registered: list[_FaultyVfs] = []
 
 @cache
 def faulty_vfs(control: Path, actor: str) -> str:
-    """Register an SQLite VFS that obeys a control file; return its name."""
+    """Register an SQLite VFS that injects the faults of a control file; return its name."""
     name = f"faulty-{len(_registered)}"
     _registered.append(_FaultyVfs(disk(control, actor), name))
     return name

@@ -1,9 +1,11 @@
-"""The few operations on files that the log and the snapshot files need.
+"""The interface for file operations on the Raft log and snapshot files.
 
-Everything that must survive a power loss goes through a `Files`, so that a recording layer (see
-recording.py) or a failing one (see faults.py) can stand in for the operating system. Only what
-the operating system promises counts: bytes are durable after fdatasync of their file, names after
-sync_directory of their folder.
+Everything that must survive a power loss goes through `Files`, so that tests can substitute an
+implementation that records operations (recording.py) or injects faults (faults.py). factory.py
+chooses one.
+
+Callers rely only on what the operating system guarantees: data is durable after an fdatasync of its
+file, and a name is durable after `sync_directory` of its directory.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from trouped.storage.fs.read_ahead import begin_reading
 RECORD_VARIABLE = "TROUPED_RECORD_IO"
 FAULT_VARIABLE = "TROUPED_FAULT_IO"
 ACTOR_VARIABLE = "TROUPED_ACTOR"
-"""Set in each actor's own process: faults can be ordered for one."""
+"""The variable that names the actor in each actor process, so that a fault can target one."""
 SCALE_VARIABLE = "TROUPED_DISK_SCALE"
 
 
@@ -47,74 +49,74 @@ class Files(Protocol):
         ...
 
     def begin_reading(self, descriptor: int, start: int, end: int) -> None:
-        """Hint that these bytes are needed soon; waits for nothing and raises nothing."""
+        """Start prefetching a byte range. This is only a hint; it never blocks or raises."""
         ...
 
     def pwrite(self, descriptor: int, parts: Sequence[bytes], offset: int) -> int:
-        """Write all parts one after the other from `offset` on; return their length in bytes.
+        """Write all parts consecutively at `offset`; return their total length in bytes.
 
-        One system call, unless the operating system takes only a part of it.
+        Uses one system call, unless the operating system does a short write.
         """
         ...
 
     def fdatasync(self, descriptor: int) -> None:
-        """Make all bytes written to a file durable. After an error nothing is known of them."""
+        """Make a file's data durable. After an error, the state of unsynced data is unknown."""
         ...
 
     def truncate(self, descriptor: int, length: int) -> None:
-        """Cut or stretch a file to `length` bytes."""
+        """Truncate or extend a file to `length` bytes."""
         ...
 
     def rename(self, old: Path, new: Path) -> None:
-        """Rename a file or a folder, replacing a file (or an empty folder) at `new`."""
+        """Rename a file or directory, replacing any file or empty directory at `new`."""
         ...
 
     def unlink(self, path: Path) -> None:
-        """Remove a name."""
+        """Unlink a file."""
         ...
 
     def make_directory(self, path: Path) -> None:
-        """Make a folder only its owner may enter (0700, as etcd's)."""
+        """Create a directory that only its owner can access (0700, as in etcd)."""
         ...
 
     def remove_directory(self, path: Path) -> None:
-        """Remove an empty folder."""
+        """Remove an empty directory."""
         ...
 
     def sync_directory(self, path: Path) -> None:
-        """Make the names in a folder durable."""
+        """Make the names in a directory durable."""
         ...
 
     def list(self, path: Path) -> list[str]:
-        """Return the names in a folder, sorted."""
+        """Return the names in a directory, sorted."""
         ...
 
     def free_bytes(self, path: Path) -> int:
-        """Return how much the file system of a folder has room for."""
+        """Return the free space, in bytes, of the file system that holds `path`."""
         ...
 
 
 class OsFiles:
-    """Files of the operating system. Files are made 0600, as etcd's."""
+    """Implements `Files` with system calls. Files are created with mode 0600, as in etcd."""
 
     def create(self, path: Path) -> int:
-        """See Files."""
+        """Implement `Files.create`."""
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
 
     def open(self, path: Path) -> int:
-        """See Files."""
+        """Implement `Files.open`."""
         return os.open(path, os.O_RDWR | os.O_CLOEXEC)
 
     def close(self, descriptor: int) -> None:
-        """See Files."""
+        """Implement `Files.close`."""
         os.close(descriptor)
 
     def size(self, descriptor: int) -> int:
-        """See Files."""
+        """Implement `Files.size`."""
         return os.fstat(descriptor).st_size
 
     def pread(self, descriptor: int, length: int, offset: int) -> bytes:
-        """See Files."""
+        """Implement `Files.pread`."""
         data = os.pread(descriptor, length, offset)
         while data and len(data) < length:
             more = os.pread(descriptor, length - len(data), offset + len(data))
@@ -124,11 +126,11 @@ class OsFiles:
         return data
 
     def begin_reading(self, descriptor: int, start: int, end: int) -> None:
-        """See Files."""
+        """Implement `Files.begin_reading`."""
         begin_reading(descriptor, start, end)
 
     def pwrite(self, descriptor: int, parts: Sequence[bytes], offset: int) -> int:
-        """See Files."""
+        """Implement `Files.pwrite`."""
         written = os.pwritev(descriptor, parts, offset)
         length = sum(map(len, parts))
         if written < length:
@@ -138,31 +140,31 @@ class OsFiles:
         return written
 
     def fdatasync(self, descriptor: int) -> None:
-        """See Files."""
+        """Implement `Files.fdatasync`."""
         os.fdatasync(descriptor)
 
     def truncate(self, descriptor: int, length: int) -> None:
-        """See Files."""
+        """Implement `Files.truncate`."""
         os.ftruncate(descriptor, length)
 
     def rename(self, old: Path, new: Path) -> None:
-        """See Files."""
+        """Implement `Files.rename`."""
         os.rename(old, new)
 
     def unlink(self, path: Path) -> None:
-        """See Files."""
+        """Implement `Files.unlink`."""
         os.unlink(path)
 
     def make_directory(self, path: Path) -> None:
-        """See Files."""
+        """Implement `Files.make_directory`."""
         os.mkdir(path, 0o700)
 
     def remove_directory(self, path: Path) -> None:
-        """See Files."""
+        """Implement `Files.remove_directory`."""
         os.rmdir(path)
 
     def sync_directory(self, path: Path) -> None:
-        """See Files."""
+        """Implement `Files.sync_directory`."""
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(descriptor)
@@ -170,17 +172,17 @@ class OsFiles:
             os.close(descriptor)
 
     def list(self, path: Path) -> list[str]:
-        """See Files."""
+        """Implement `Files.list`."""
         return sorted(os.listdir(path))
 
     def free_bytes(self, path: Path) -> int:
-        """See Files."""
+        """Implement `Files.free_bytes`."""
         disk = os.statvfs(path)
         return disk.f_bavail * disk.f_frsize
 
 
 def write_durably(path: Path, data: bytes, files: Files) -> None:
-    """Make a small file, or replace it: whole and durable, or as it was."""
+    """Atomically and durably create or replace a small file."""
     partial = path.with_name(path.name + ".new")
     if partial.exists():
         files.unlink(partial)
@@ -195,24 +197,24 @@ def write_durably(path: Path, data: bytes, files: Files) -> None:
 
 
 def sync_ancestors(path: Path, files: Files) -> None:
-    """Make the name of a file or folder durable, and the names of all folders it is in.
+    """Sync all directories above a path, so that its name is durable.
 
-    For what is made once in a member's life: nobody knows which of the folders above are new.
-    Stops at the mount point; a folder that may be entered but not read is passed over.
+    Used for files that a member creates only once, when any of the directories may be new. Stops at
+    the mount point and skips directories that cannot be read.
     """
     device = path.stat().st_dev
-    for folder in path.absolute().parents:
-        if folder.stat().st_dev != device:
+    for directory in path.absolute().parents:
+        if directory.stat().st_dev != device:
             return
         with suppress(PermissionError):
-            files.sync_directory(folder)
+            files.sync_directory(directory)
 
 
 def scaled(size: int) -> int:
-    """Return a size, in whatever unit, at which files are rolled, copied or begun again.
+    """Divide a size threshold (for segments, checkpoints or WAL resets) by TROUPED_DISK_SCALE.
 
-    TROUPED_DISK_SCALE divides it: the power loss tests see in seconds and kilobytes what happens to
-    the files of a member in hours and gigabytes.
+    The power-loss tests set this variable to see within seconds and kilobytes what normally takes
+    hours and gigabytes.
     """
     return max(1, size // int(os.environ.get(SCALE_VARIABLE) or 1))
 

@@ -1,7 +1,7 @@
-"""Large files give back their space little by little.
+"""Frees the space of large files in small steps.
 
-Where a file system is mounted with `discard` the disk is told of all that is freed, and takes 40 ms
-for 100 MB; the log, and whoever puts, waits behind it.
+On a file system mounted with `discard`, freeing 100 MB blocks the disk for 40 ms. Syncs of the Raft
+log, and therefore puts, would wait that long.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PAUSE_SECONDS: Final = 0.02
 
 
 def free_gradually(descriptor: int) -> None:
-    """Shorten a file that has no name any more, from its end. Takes its time."""
+    """Truncate an unlinked file step by step, sleeping between the steps."""
     size = os.fstat(descriptor).st_size
     while size > FREED_AT_ONCE:
         size -= FREED_AT_ONCE
@@ -28,7 +28,7 @@ def free_gradually(descriptor: int) -> None:
 
 
 def unlink_gradually(path: Path, files: Files) -> threading.Thread | None:
-    """Remove a file that nobody has open; the thread returned frees its space, if it is large."""
+    """Unlink an unused file. If it is large, return the thread that frees its space."""
     if path.stat().st_size <= FREED_AT_ONCE:
         files.unlink(path)
         return None

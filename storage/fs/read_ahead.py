@@ -1,8 +1,8 @@
-"""A hint to the disk: fetch now what a log is about to write over.
+"""Prefetches the pages that the Raft log or the SQLite WAL is about to overwrite.
 
-Both logs use their files again, and their records end anywhere. To change a part of a page that
-has left the page cache the kernel first reads it, 4 KiB at a time, while the writer waits. The far
-end of a log is what leaves first wherever memory is limited or reclaimed.
+Both reuse their files, and their records can end in the middle of a page. To change part of a page
+that is not in the page cache, the kernel first reads it, 4 KiB at a time, while the writer waits.
+Under memory pressure these long-unused pages are the first to be evicted.
 """
 
 from __future__ import annotations
@@ -13,23 +13,23 @@ from contextlib import suppress
 from typing import Final
 
 PIECE_BYTES: Final = 128 << 10
-"""Of a longer hint Linux may take only this much."""
+"""The size of one prefetch hint; Linux may ignore the rest of a longer one."""
 AHEAD_BYTES: Final = 1 << 20
 AHEAD_BYTES_MAX: Final = 16 << 20
 
 
 class ReadAhead:
-    """Keeps ahead of one who writes a file from its start to its end, again and again."""
+    """Prefetches ahead of a writer that repeatedly overwrites a file from start to end."""
 
     __slots__ = ("_asked", "_begin_reading", "_offset")
 
     def __init__(self, begin_reading: Callable[[int, int], None]) -> None:
-        """`begin_reading(start, end)` gives the hint."""
+        """`begin_reading(start, end)` issues the prefetch hint."""
         self._begin_reading = begin_reading
         self._offset = self._asked = 0
 
     def follow(self, offset: int) -> None:
-        """The next write goes to `offset`: have two as long as the last find their pages."""
+        """Prefetch from `offset`, the next write position, enough for two writes like the last."""
         written, self._offset = offset - self._offset, offset
         if written < 0 or not self._asked:
             written, self._asked = 0, offset
@@ -40,7 +40,7 @@ class ReadAhead:
 
 
 def begin_reading(descriptor: int, start: int, end: int) -> None:
-    """Have bytes of an open file brought into the page cache, without waiting for them."""
+    """Start loading a byte range of an open file into the page cache, without waiting."""
     with suppress(OSError):  # only speed depends on it
         for offset in range(start, end, PIECE_BYTES):
             length = min(PIECE_BYTES, end - offset)
@@ -48,7 +48,10 @@ def begin_reading(descriptor: int, start: int, end: int) -> None:
 
 
 def begin_reading_at(path: bytes, start: int, end: int) -> None:
-    """Do the same for a file by its name, if it can be opened. Drops the process's locks on it."""
+    """Prefetch a byte range by path, if the file can be opened.
+
+    Closing the temporary descriptor drops this process's POSIX locks on the file.
+    """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:

@@ -1,18 +1,18 @@
-"""Records what processes ask of the disk, so that a power loss can be played at any moment.
+"""Records disk operations in a journal, so that tests can simulate a power loss at any point.
 
-One journal file for all processes of a member, opened with O_APPEND and written with one system
-call per event: its order is the order of the events. A change is recorded before it is made, so
-that nobody can act on a change that is not in the journal yet; a sync is recorded at both ends,
-and promises only what was recorded before its beginning.
+All processes of a member share one journal file. It is opened with O_APPEND and each event is one
+write, so the journal's order is the order of events. A change is recorded before it is made, so no
+process can act on a change that is not yet in the journal. A sync is recorded at its start and its
+end, and guarantees only what was recorded before its start.
 
-Event: length u32, CRC-32 u32, then a msgpack array that begins with the Kind:
+An event is a u32 length, a u32 CRC-32, and a msgpack array that begins with the Kind:
 
     OPEN handle path created      WRITE handle offset data     TRUNCATE handle size
     SYNC_BEGIN handle number      SYNC_END handle number
     MAKE_DIRECTORY path           REMOVE_DIRECTORY path        RENAME old new      UNLINK path
     FOLDER_BEGIN path number      FOLDER_END path number       ACK label value
 
-Handles are unique over all processes. The images are built in tests/support/storage/power.
+Handles are unique across processes. tests/support/storage/power builds disk images from a journal.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Kind(IntEnum):
 
 
 class Journal:
-    """The journal as one process writes it; safe to use from any threads."""
+    """One process's writer for the shared journal. Thread-safe."""
 
     def __init__(self, path: Path) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
@@ -70,7 +70,7 @@ class Journal:
         assert written == len(frame), "the journal's disk is full"
 
     def acknowledge(self, label: str, value: Any) -> None:
-        """Record that the application has promised something to somebody."""
+        """Record that the application has acknowledged something as durable."""
         self.record(Kind.ACK, label, value)
 
     def number(self) -> int:
@@ -85,15 +85,18 @@ class Journal:
 
     @contextmanager
     def syncing(self, handle: int) -> Iterator[None]:
-        """Record the sync of a file made inside the block; one that raises promises nothing."""
+        """Record the start and end of a file sync in the block.
+
+        If it raises, no end is recorded.
+        """
         number = self.number()
         self.record(Kind.SYNC_BEGIN, handle, number)
         yield
         self.record(Kind.SYNC_END, handle, number)
 
     @contextmanager
-    def syncing_folder(self, path: Path | str) -> Iterator[None]:
-        """Record the sync of a folder made inside the block."""
+    def syncing_directory(self, path: Path | str) -> Iterator[None]:
+        """Record the start and end of a directory sync in the block."""
         number, name = self.number(), os.path.abspath(path)
         self.record(Kind.FOLDER_BEGIN, name, number)
         yield
@@ -101,7 +104,7 @@ class Journal:
 
 
 def open_journal(directory: Path) -> Journal:
-    """Open the journal in a folder, making both if need be."""
+    """Open the journal in a directory, creating both if necessary."""
     directory.mkdir(parents=True, exist_ok=True)
     return Journal(directory / JOURNAL_NAME)
 
@@ -121,69 +124,69 @@ def read_journal(path: Path) -> list[list[Any]]:
 
 
 class RecordingFiles(OsFiles):
-    """Files of the operating system, recorded."""
+    """Real file operations that are also recorded in a journal."""
 
     def __init__(self, journal: Journal) -> None:
         self.journal = journal
         self._handles: dict[int, int] = {}
 
     def create(self, path: Path) -> int:
-        """See Files."""
+        """Implement `Files.create`."""
         descriptor = super().create(path)
         self._handles[descriptor] = self.journal.opened(path, created=True)
         return descriptor
 
     def open(self, path: Path) -> int:
-        """See Files."""
+        """Implement `Files.open`."""
         descriptor = super().open(path)
         self._handles[descriptor] = self.journal.opened(path, created=False)
         return descriptor
 
     def close(self, descriptor: int) -> None:
-        """See Files."""
+        """Implement `Files.close`."""
         del self._handles[descriptor]
         super().close(descriptor)
 
     def pwrite(self, descriptor: int, parts: Sequence[bytes], offset: int) -> int:
-        """See Files."""
+        """Implement `Files.pwrite`."""
         handle, data = self._handles[descriptor], b"".join(parts)
         self.journal.record(Kind.WRITE, handle, offset, data)
         return super().pwrite(descriptor, [data], offset)
 
     def fdatasync(self, descriptor: int) -> None:
-        """See Files."""
+        """Implement `Files.fdatasync`."""
         with self.journal.syncing(self._handles[descriptor]):
             super().fdatasync(descriptor)
 
     def truncate(self, descriptor: int, length: int) -> None:
-        """See Files."""
+        """Implement `Files.truncate`."""
         self.journal.record(Kind.TRUNCATE, self._handles[descriptor], length)
         super().truncate(descriptor, length)
 
     def rename(self, old: Path, new: Path) -> None:
-        """See Files."""
+        """Implement `Files.rename`."""
         self.journal.record(Kind.RENAME, os.path.abspath(old), os.path.abspath(new))
         super().rename(old, new)
 
     def unlink(self, path: Path) -> None:
-        """See Files. One that fails for want of the file is not recorded."""
+        """Record and perform an unlink. Unlinking a missing file is not recorded."""
         if os.path.lexists(path):
             self.journal.record(Kind.UNLINK, os.path.abspath(path))
         super().unlink(path)
 
     def make_directory(self, path: Path) -> None:
-        """See Files."""
+        """Implement `Files.make_directory`."""
         super().make_directory(path)
         self.journal.record(Kind.MAKE_DIRECTORY, os.path.abspath(path))
 
     def remove_directory(self, path: Path) -> None:
-        """See Files."""
+        """Implement `Files.remove_directory`."""
         super().remove_directory(path)
         self.journal.record(Kind.REMOVE_DIRECTORY, os.path.abspath(path))
 
     def sync_directory(self, path: Path) -> None:
-        """See Files."""
-        with self.journal.syncing_folder(path):
+        """Implement `Files.sync_directory`."""
+        with self.journal.syncing_directory(path):
             super().sync_directory(path)
 
 
@@ -192,9 +195,9 @@ class _RecordingVfsFile(apsw.VFSFile):
         path = name.filename() if isinstance(name, apsw.URIFilename) else name
         self._journal = journal
         self._path = os.path.abspath(path) if path is not None else ""
-        # A file without a name is SQLite's own scratch space and dies with the process. One that is
-        # made is recorded first: as soon as it is there another process may open it and record
-        # that. Two that make it at once both say so.
+        # A nameless file is SQLite's scratch space and disappears with the process. A file's
+        # creation is recorded first, because another process may open it and record that as soon as
+        # it exists. Two processes that create it concurrently both record a creation.
         created = flags[0] & apsw.SQLITE_OPEN_CREATE and path and not os.path.exists(path)
         self._handle = journal.opened(path, created=True) if created else None
         super().__init__("unix", name, flags)
@@ -202,13 +205,14 @@ class _RecordingVfsFile(apsw.VFSFile):
             self._handle = journal.opened(path, created=False)
         self._read_only = bool(flags[0] & apsw.SQLITE_OPEN_READONLY)
         logs = apsw.SQLITE_OPEN_WAL | apsw.SQLITE_OPEN_MAIN_JOURNAL
-        # SQLite's unix layer syncs the folder with the first sync of a log that it might have made,
-        # whoever has made it.
-        self._folder_pending = bool(flags[0] & apsw.SQLITE_OPEN_CREATE and flags[0] & logs)
+        # SQLite's unix VFS syncs the directory at the first sync of a WAL or journal that was
+        # opened with the create flag, even if the file already existed.
+        self._directory_sync_pending = bool(flags[0] & apsw.SQLITE_OPEN_CREATE and flags[0] & logs)
 
     def xLock(self, level: int) -> None:  # noqa: N802 - SQLite's name
-        # The last one to close tries for the exclusive lock, which a read-only file can't have, and
-        # goes without; apsw would raise that error at whoever closes, except for "busy".
+        # The last connection to close tries to take the exclusive lock. On a read-only file that
+        # fails and SQLite carries on, but apsw would raise any error other than "busy" from
+        # close().
         if self._read_only and level == apsw.SQLITE_LOCK_EXCLUSIVE:
             raise apsw.BusyError
         super().xLock(level)
@@ -227,12 +231,12 @@ class _RecordingVfsFile(apsw.VFSFile):
         if self._handle is None:
             super().xSync(flags)
             return
-        folder = os.path.dirname(self._path)
+        parent = os.path.dirname(self._path)
         with self._journal.syncing(self._handle):
-            if self._folder_pending:
-                with self._journal.syncing_folder(folder):
+            if self._directory_sync_pending:
+                with self._journal.syncing_directory(parent):
                     super().xSync(flags)
-                self._folder_pending = False
+                self._directory_sync_pending = False
             else:
                 super().xSync(flags)
 
@@ -249,7 +253,7 @@ class _RecordingVfs(apsw.VFS):
         if os.path.lexists(filename):
             self._journal.record(Kind.UNLINK, os.path.abspath(filename))
         if syncdir:
-            with self._journal.syncing_folder(os.path.dirname(filename)):
+            with self._journal.syncing_directory(os.path.dirname(filename)):
                 super().xDelete(filename, syncdir)
         else:
             super().xDelete(filename, syncdir)
@@ -267,5 +271,5 @@ def recording_vfs(journal: Journal) -> str:
 
 @cache
 def process_vfs(directory: str, process: int) -> str:
-    """Return the recording VFS of a process: a forked child must not go on with its parent's."""
+    """Return the recording VFS for a process id, so that a forked child gets its own."""
     return recording_vfs(open_journal(Path(directory)))

@@ -1,7 +1,7 @@
-"""A hint to the disk: begin now with what would have to be written at the next sync anyway.
+"""Starts writeback early, so that bulk writes do not delay syncs of other files.
 
-What is written and not synced waits in the page cache, and a sync sends all of it to the disk at
-once. Whoever syncs another file meanwhile, be it a few bytes, waits behind it.
+Unsynced data waits in the page cache, and a sync sends all of it to the disk at once. A concurrent
+sync of another file, even of a few bytes, then queues behind it.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ _WRITE_AND_WAIT: Final = 1 | _WRITE | 4
 _libc: Final = ctypes.CDLL(None)
 _PIECE_BYTES: Final = 4 << 20
 _SHORT_SECONDS: Final = 0.0005
-"""A piece that took less had nothing to write."""
+"""A piece whose writeback took less than this had no dirty pages."""
 _SECONDS_MAX: Final = 1.0
 
 
 def begin_writing(descriptor: int, start: int = 0, end: int = 0) -> bool:
-    """Have the bytes from `start` to `end` of an open file written, without waiting for it.
+    """Start writeback of bytes `start` to `end` (by default the whole file), without waiting.
 
-    Without numbers: all that it holds. Nothing is durable by it: what the disk fails to write is
-    told by the next sync. So nobody need care whether the hint is taken, which is returned.
+    This makes nothing durable, and the next sync reports any write error. Callers may therefore
+    ignore the return value, which says whether the kernel accepted the hint.
     """
     return _sync_file_range(descriptor, start, end, _WRITE)
 
 
 def begin_writing_at(path: Path, start: int, end: int) -> bool:
-    """Do the same for a file by its name; the hint is not taken if it has gone."""
+    """Start writeback of a byte range by path; return False if the file cannot be opened."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -43,9 +43,10 @@ def begin_writing_at(path: Path, start: int, end: int) -> bool:
 
 
 def write_in_pieces(descriptor: int) -> None:
-    """Write all that an open file holds, as begin_writing does, but so that others' syncs get by.
+    """Write back a whole file in pieces, leaving gaps for syncs of other files.
 
-    Waits for each piece, and as long again for them; what is left after a second goes together.
+    Waits for each piece and then sleeps for the same time. After a second, the rest is submitted at
+    once.
     """
     size = os.fstat(descriptor).st_size
     end = time.monotonic() + _SECONDS_MAX
@@ -67,16 +68,15 @@ def _sync_file_range(descriptor: int, start: int, end: int, flags: int) -> bool:
 
 
 def descriptor_of(path: Path) -> int:
-    """Return the descriptor by which this process has a file open.
+    """Return a descriptor that this process already has open for a file. Raises LookupError.
 
-    For a database: opened once more and closed, it would lose the locks that SQLite holds on it.
-    Raises LookupError.
+    Opening and closing a database file a second time would drop SQLite's locks on it.
     """
     wanted = path.stat()
     for name in os.listdir("/proc/self/fd"):
         try:
             if os.path.samestat(os.fstat(int(name)), wanted):
                 return int(name)
-        except OSError:  # closed since: the one of the listing
+        except OSError:  # the descriptor used by listdir, which is closed by now
             continue
     raise LookupError(path)

@@ -1,9 +1,8 @@
-"""Making what was applied durable.
+"""Checkpoints the SQLite WAL, which makes applied entries durable in the database.
 
-The database's log (-wal) is not synced at a commit. An applied index is durable only if it was read
-first, in a transaction, and *then* a checkpoint copied and synced the whole log, or found that
-everything had been copied. Anything else proves nothing: a checkpoint may well return success and
-have done nothing.
+A commit does not sync the SQLite WAL. An applied index is known to be durable only if it was read
+first, and *then* a checkpoint copied and synced the whole WAL or found nothing left to copy. A
+checkpoint's success alone proves nothing, because it may have done no work.
 """
 
 from __future__ import annotations
@@ -20,15 +19,16 @@ from trouped.storage.fs.failures import is_for_space
 from trouped.storage.fs.write_behind import begin_writing_at, descriptor_of, write_in_pieces
 
 WRITE_OUT_BYTES: Final = 256 << 10
-"""Fewer are left to the next checkpoint's sync."""
+"""The least growth of the SQLite WAL that triggers early writeback."""
 
 
 @frozen
 class Checkpoint:
-    """What a checkpoint came to.
+    """The outcome of a checkpoint.
 
-    `durable_index` and `durable_term` are of the last entry whose effects are certainly on disk,
-    None if this checkpoint proves nothing. `bytes_left` of the log are still to be copied.
+    `durable_index` and `durable_term` identify the last entry whose effects are known to be on
+    disk; the index is None if this checkpoint proves nothing. `bytes_left` is how much of the
+    SQLite WAL remains to be copied.
     """
 
     durable_index: int | None
@@ -37,7 +37,7 @@ class Checkpoint:
 
 
 class Checkpointer:
-    """The snapshotter's connection. It writes nothing but what others have committed."""
+    """The snapshotter's database connection, used only to checkpoint committed transactions."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -58,18 +58,19 @@ class Checkpointer:
         self._written_out = 0
 
     def applied_index(self) -> int:
-        """Return what the database has applied, durable or not."""
+        """Return the database's applied index, which may not be durable yet."""
         ((index,),) = self._execute("SELECT applied_index FROM progress").fetchall()
         return int(index)
 
     def run(self) -> Checkpoint:
-        """Copy what no reader needs any more from the log to the database file, and sync.
+        """Run a passive checkpoint: copy the WAL pages that no reader blocks to the database file.
 
-        Passive: waits for nobody. A busy database is an ordinary answer. Raises DiskFullError, also
-        where it is a quota that is used up.
+        It waits for no other connection, and a busy database is a normal outcome. Raises
+        DiskFullError, also for an exceeded quota.
 
-        SQLite syncs the file only if nothing was committed meanwhile. Under load that is when the
-        applier has the log begin anew, and whoever puts waits: so most of it is on disk by then.
+        SQLite syncs the database file only if nothing was committed meanwhile. Under load that
+        happens only when the applier resets the SQLite WAL, while puts wait. The copied pages are
+        therefore written back here, which keeps that sync short.
         """
         ((index, term),) = self._execute(
             "SELECT applied_index, applied_term FROM progress"
@@ -91,22 +92,22 @@ class Checkpointer:
         return Checkpoint(index, term, 0)
 
     def reopen(self) -> bool:
-        """Go over to the file that CURRENT names; True if it is another."""
+        """Switch to the file that CURRENT names; return True if it has changed."""
         if generation(self._directory) == self._generation:
             return False
-        # Nobody needs what the old file's log still holds.
+        # The replaced file's WAL is no longer needed, so skip the checkpoint on close.
         self._connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         self.close()
         self._open()
         return True
 
     def write_out(self, size: int) -> None:
-        """Have the disk begin with what the log has grown by, if that is enough; wait for nothing.
+        """Start writeback of the new part of the SQLite WAL, whose length is now `size`.
 
-        `size`: its length. Left to the checkpoint's sync, all of it would stand before the log of
-        entries, and whoever waits for that.
+        Does not wait, and ignores small growth. If the data were left to the checkpoint's sync, all
+        of it would reach the disk at once and delay the Raft log.
         """
-        if size < self._written_out:  # it has begun anew
+        if size < self._written_out:  # the SQLite WAL has been reset
             self._written_out = 0
         if size - self._written_out >= WRITE_OUT_BYTES:
             path = self._directory / f"{self._generation}-wal"

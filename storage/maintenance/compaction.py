@@ -1,13 +1,14 @@
-"""Pruning: removing from disk what a compaction has forgotten, a slice at a time.
+"""Prunes compacted history from the database, one slice at a time.
 
-One ascending pass over the history up to the compact revision C:
-1. A row that follows another of the same key is proof that the other isn't needed: it is removed.
-2. A tombstone below C is removed, and its key with it, if nothing has followed. One *at* C stays
-   until the next compaction: a watch that starts at C must see the delete.
-3. The pass remembers its place in the transaction that removes. A pass for a later C starts again
-   at the earlier C, for the tombstones kept there.
+Pruning is one ascending pass over the history up to the compact revision C:
+1. A row that has a predecessor for the same key makes that predecessor obsolete, so the predecessor
+   is deleted.
+2. A tombstone below C is deleted, along with its key if the key has no later row. A tombstone *at*
+   C stays until the next compaction, because a watch that starts at C must see the delete.
+3. The pass saves its position in the same transaction as the deletions. A pass for a later C starts
+   at the earlier C, to delete the tombstones kept there.
 
-Nothing that can be read at C or later changes, so a pass may stop anywhere and for any time.
+Nothing readable at C or later changes, so a pass can pause anywhere for any length of time.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from trouped.storage.db.store import SqliteStore, meta
 
 @frozen
 class PruneProgress:
-    """What one slice did: rows looked at, rows removed, whether the pass is through."""
+    """The work of one slice: `rows` examined, `keys` (rows) deleted, and whether the pass ended."""
 
     rows: int
     keys: int
@@ -27,10 +28,11 @@ class PruneProgress:
 
 
 def prune_slice(store: SqliteStore, rows: int, revision: int = REVISION_MAX) -> PruneProgress:
-    """Look at up to `rows` rows of history and remove what they prove needless.
+    """Examine up to `rows` history rows and delete those that they make obsolete.
 
-    What was compacted above `revision` is left for later. Opens a transaction of its own; about 4
-    microseconds a row. Raises DiskFullError, after which nothing has changed.
+    History above `revision` is left for later, even if it is compacted. Runs in its own
+    transaction, at about 4 microseconds per row. Raises DiskFullError, in which case nothing has
+    changed.
     """
     compact: int = store.execute("SELECT compact_revision FROM progress").get
     allowed = min(compact, revision)
@@ -47,26 +49,26 @@ def prune_slice(store: SqliteStore, rows: int, revision: int = REVISION_MAX) -> 
 
 
 def _prune(store: SqliteStore, compact: int, rows: int) -> PruneProgress:
-    place = meta(store, "prune_place", 0)
+    position = meta(store, "prune_place", 0)
     target = meta(store, "prune_target", -1)
     if target != compact:
-        place = min(place, row_id(max(target, 0)))
+        position = min(position, row_id(max(target, 0)))
         store.set_meta("prune_target", compact)
     seen = store.execute(
         "SELECT id, key, prev, version FROM history WHERE id >= ? AND id < ? ORDER BY id LIMIT ?",
-        (place, row_id(compact + 1), rows),
+        (position, row_id(compact + 1), rows),
     ).fetchall()
-    needless = [(previous,) for _, _, previous, _ in seen if previous]
+    obsolete = [(previous,) for _, _, previous, _ in seen if previous]
     dead = [(row, key) for row, key, _, version in seen if version == 0 and row < row_id(compact)]
-    removed = _delete_rows(store, needless) + _delete_rows(store, [(row,) for row, _ in dead])
+    removed = _delete_rows(store, obsolete) + _delete_rows(store, [(row,) for row, _ in dead])
     store.executemany("DELETE FROM key WHERE id = ? AND key = ?", dead)
     finished = len(seen) < rows
     if finished:
         store.set_meta("pruned_to", compact)
-        place = row_id(max(compact, 0))
+        position = row_id(max(compact, 0))
     else:
-        place = seen[-1][0] + 1
-    store.set_meta("prune_place", place)
+        position = seen[-1][0] + 1
+    store.set_meta("prune_place", position)
     return PruneProgress(len(seen), removed, finished)
 
 

@@ -1,12 +1,13 @@
-"""What a failed sync leaves to the next start: the database's log is written again.
+"""Recovers from a failed sync by rewriting the SQLite WAL at the next start.
 
-A sync that fails is reported once. From then on the page cache holds what the disk may not have,
-and the next sync returns success: a checkpoint would be taken for durable, and the log of entries
-be cut behind it. So a member that ends by such an error leaves a marker, as the log of entries does
-(wal/replay.py), and the next start copies the whole -wal file to a new place and syncs that.
+The kernel reports a failed sync only once. Afterwards the page cache holds data that the disk may
+lack, and the next sync succeeds. A checkpoint would then be considered durable, and Raft log
+entries that are still needed would be released. So a member that exits on such an error leaves a
+marker file, as the Raft log does (wal/replay.py). The next start copies the whole -wal file to a
+new file and syncs that.
 
-The database file itself needs nothing: what a checkpoint copied to it without success is still in
-the -wal file, and SQLite copies all of that again after every start.
+The database file needs no repair. Whatever a checkpoint failed to copy is still in the -wal file,
+and SQLite copies all of it again after every start.
 """
 
 from __future__ import annotations
@@ -18,20 +19,23 @@ from typing import Final
 from trouped.storage.fs.files import Files
 
 MARKER: Final = "sync-failed"
-"""Not synced itself: it has to live exactly as long as the page cache it warns of."""
+"""The marker file.
+
+It is not synced, since it need not outlive the page cache that it warns about.
+"""
 PIECE_BYTES: Final = 1 << 20
 
 
 def note_failed_sync(directory: Path, files: Files) -> None:
-    """Leave the marker in a database's folder; best effort."""
+    """Create the marker in the database directory, ignoring errors."""
     with suppress(OSError):
         files.close(files.create(directory / MARKER))
 
 
 def write_again(directory: Path, files: Files) -> bool:
-    """Do that if there is a marker; tell whether there was. Raises OSError.
+    """Rewrite the SQLite WAL if the marker exists; return whether it did. Raises OSError.
 
-    Nobody may have the database open: its -wal file is replaced.
+    No process may have the database open, because its -wal file is replaced.
     """
     if not (directory / MARKER).exists():
         return False
@@ -45,7 +49,7 @@ def write_again(directory: Path, files: Files) -> bool:
 
 def _replace(path: Path, files: Files) -> None:
     copy = path.with_name(path.name + ".new")
-    if copy.exists():  # of a start that was cut short
+    if copy.exists():  # left by an interrupted start
         files.unlink(copy)
     source, target = files.open(path), files.create(copy)
     try:
@@ -53,7 +57,7 @@ def _replace(path: Path, files: Files) -> None:
         while piece := files.pread(source, PIECE_BYTES, offset):
             offset += files.pwrite(target, [piece], offset)
         files.fdatasync(target)
-    except OSError:  # a full disk needs the room
+    except OSError:  # free the space, in case the disk is full
         files.unlink(copy)
         raise
     finally:

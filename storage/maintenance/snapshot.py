@@ -1,16 +1,16 @@
-"""Snapshot files: copies of the living database, and what is received of another member's.
+"""Creates Raft snapshot files from the live database, and verifies those received from peers.
 
 Rules:
-1. A file is made from one read transaction, so it holds the state after one entry; which one is
-   read from the file itself. The writer is never waited for and never waits.
+1. A snapshot is copied in one read transaction, so it holds the state after one entry. That entry's
+   index is read from the copy. Copying and the database's writer never wait for each other.
 2. A received file gets its final name, `db.<term>-<index>`, only when it is complete, verified and
-   synced; nothing is ever written or renamed over a file of that name.
-3. What is not finished has a name that says so, and that no database ever has.
-4. Nobody reads a file as bytes while this process has it open through SQLite: closing the
+   synced. A file with such a name is never overwritten or replaced.
+3. Unfinished files have names that start with `snapshot.`, which no database has.
+4. A file is never read directly while this process has it open through SQLite, because closing the
    descriptor would drop SQLite's locks.
 
-Everything that takes long is a generator that yields after about a millisecond's work and returns
-its result: its caller has other things to do, and decides how fast it goes.
+Long operations are generators that yield after about a millisecond of work and return their result.
+The caller interleaves them with other work and sets the pace.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ STEP_BYTES: Final = 1 << 20
 CHECKSUM_BYTES: Final = 32
 PROGRESS_STEPS: Final = 100_000  # of SQLite's virtual machine
 SPARE_BYTES: Final = 16 << 20
-"""What a snapshot file leaves free on the disk: a full one stops puts."""
+"""The free disk space that a snapshot must leave, because a full disk stops puts."""
 MAKING: Final = "snapshot.making"
 _OUTGOING: Final = r"snapshot\.out\.(\d+)-(\d+)\.([0-9a-f]{64})"
 _INCOMING: Final = r"snapshot\.in\.(\d+)-(\d+)\.(\d+)\.([0-9a-f]{64})"
@@ -58,18 +58,19 @@ UNREADABLE: Final = (
     apsw.NotADBError,
     apsw.SQLError,
 )
-"""What reading a file raises that is no snapshot."""
+"""The errors that reading an invalid snapshot file can raise."""
 
 
 class SnapshotError(Exception):
-    """A received file is not what was announced; the text says why."""
+    """A received file does not match what the sender announced; the message says how."""
 
 
 @frozen
 class SnapshotFile:
-    """A complete file to be sent: the state after entry `index` of `term`.
+    """A complete snapshot file, ready to send. It holds the state after entry `index` of `term`.
 
-    `conf_state` is raft's configuration then, `size` is in bytes, `checksum` is SHA-256.
+    `conf_state` is the Raft configuration at that entry, `size` is in bytes, and `checksum` is
+    SHA-256.
     """
 
     path: Path
@@ -80,7 +81,7 @@ class SnapshotFile:
     checksum: bytes
 
     def holds_member(self, member_id: int) -> bool:
-        """Tell whether a member belongs to the configuration in the file."""
+        """Return whether a member belongs to the configuration in the file."""
         conf = self.conf_state
         groups = (conf.voters, conf.learners, conf.voters_outgoing, conf.learners_next)
         return any(member_id in group for group in groups)
@@ -88,7 +89,7 @@ class SnapshotFile:
 
 @frozen
 class Announced:
-    """What a file that is being received should turn out to be. Same units as SnapshotFile."""
+    """The sender's description of an incoming snapshot. Fields are as in SnapshotFile."""
 
     index: int
     term: int
@@ -97,21 +98,21 @@ class Announced:
 
     @property
     def partial_name(self) -> str:
-        """Name of the file while it is incomplete: says all that is needed to go on with it."""
+        """The name of the incomplete file. It encodes everything needed to resume the transfer."""
         return f"snapshot.in.{self.term}-{self.index}.{self.size}.{self.checksum.hex()}"
 
     @property
     def final_name(self) -> str:
-        """Name of the file as a database."""
+        """The name that the file gets once it is complete and verified."""
         return snapshot_name(self.term, self.index)
 
 
 def make(directory: Path, files: Files) -> Generator[None, None, SnapshotFile]:
-    """Copy the database in use to a file of its own.
+    """Copy the current database to a new snapshot file.
 
-    The file is not synced: it only lives until it has been sent, and its checksum tells if a power
-    loss has spoilt it. Raises DiskFullError, before anything is written where that is foreseen;
-    what is half done is removed.
+    The file is not synced. It exists only until it has been sent, and its checksum reveals damage
+    from a power loss. Raises DiskFullError, before writing if the lack of space is predictable. A
+    partial file is removed.
     """
     path = directory / MAKING
     _remove(path, files)
@@ -135,8 +136,8 @@ def _copy(directory: Path, path: Path, files: Files) -> Generator[None, None, No
         if files.free_bytes(directory) < size + SPARE_BYTES:
             raise DiskFullError(f"no room for {size} bytes")
         source.execute("BEGIN")
-        # The transaction begins with its first read; without one every commit would start the
-        # copy again.
+        # The transaction starts with its first read. Without it, every commit would restart the
+        # copy.
         source.execute("SELECT applied_index FROM progress").fetchall()
         copy = open_copy(path)
         try:
@@ -144,10 +145,10 @@ def _copy(directory: Path, path: Path, files: Files) -> Generator[None, None, No
             with copy.backup("main", source, "main") as backup:
                 while not backup.done:
                     backup.step(STEP_BYTES // page_bytes)
-                    begin_writing(descriptor)  # or somebody's sync would have all of it at once
+                    begin_writing(descriptor)  # otherwise a later sync would write it all at once
                     yield
             source.execute("COMMIT")
-            mode = copy.pragma("journal_mode", "DELETE")  # a file of its own, nothing beside it
+            mode = copy.pragma("journal_mode", "DELETE")  # one file, with no -wal or -shm
             assert mode == "delete", f"the copy stays in mode {mode}"
         except apsw.IOError as error:
             if not is_for_space(error, copy.system_errno):
@@ -160,7 +161,7 @@ def _copy(directory: Path, path: Path, files: Files) -> Generator[None, None, No
 
 
 def read_facts(path: Path) -> tuple[int, int, ConfState]:
-    """Return (index, term, configuration) that a file at rest holds. Raises DatabaseError."""
+    """Return (index, term, Raft configuration) of a snapshot file. Raises DatabaseError."""
     connection = open_snapshot(path)
     try:
         queries = Queries(connection)
@@ -187,7 +188,7 @@ def checksum_of(path: Path, files: Files) -> Generator[None, None, tuple[bytes, 
 
 
 def recheck(path: Path, files: Files) -> Generator[None, None, SnapshotFile | None]:
-    """Return the file that an earlier process made, None if it is not whole any more."""
+    """Verify an outgoing snapshot left by an earlier process; return None if it is damaged."""
     found = re.fullmatch(_OUTGOING, path.name)
     assert found is not None, f"{path.name} was not made to be sent"
     checksum, size = yield from checksum_of(path, files)
@@ -204,11 +205,11 @@ def verify(
     files: Files,
     goes_on: Callable[[], None] = lambda: None,
 ) -> Generator[None, None, None]:
-    """Check a received file against what was announced. Raises SnapshotError.
+    """Verify a received file against its announcement. Raises SnapshotError.
 
-    Every byte (SHA-256), the format, the structure of all tables (quick_check), and that it holds
-    the state after the very entry, with the very configuration, that raft was told of. The check of
-    the structure is one step, however large the file is: `goes_on()` is called now and then.
+    Checks the SHA-256, the format, the structure of all tables (quick_check), and that the index,
+    term and configuration are those given to Raft. The structure check is a single step for any
+    file size, so it calls `goes_on()` periodically to report progress.
     """
     checksum, size = yield from checksum_of(path, files)
     if size != announced.size:
@@ -217,7 +218,7 @@ def verify(
         raise SnapshotError("the checksum differs")
     try:
         connection = open_snapshot(path)
-        connection.set_progress_handler(partial(_go_on, goes_on), PROGRESS_STEPS)
+        connection.set_progress_handler(partial(_report_progress, goes_on), PROGRESS_STEPS)
         try:
             ((answer,),) = connection.execute("PRAGMA quick_check(1)").fetchall()
         finally:
@@ -232,20 +233,20 @@ def verify(
         raise SnapshotError(f"holds {found}, not index {announced.index} of {announced.term}")
 
 
-def _go_on(goes_on: Callable[[], None]) -> bool:
-    """Tell SQLite not to stop."""
+def _report_progress(goes_on: Callable[[], None]) -> bool:
+    """Report progress, and return False so that SQLite continues."""
     goes_on()
     return False
 
 
 def publish(directory: Path, announced: Announced, files: Files) -> Path:
-    """Give a verified file its final name, durably: content, then name, then folder.
+    """Durably give a verified file its final name: sync it, rename it, sync the directory.
 
-    Raises OSError, and then there is no such file.
+    Raises OSError, in which case no file has the final name.
     """
     partial, final = directory / announced.partial_name, directory / announced.final_name
     assert not final.exists(), f"{final} exists: it may be in use"
-    for suffix in ("-wal", "-shm", "-journal"):  # left over, they would be taken for its own
+    for suffix in ("-wal", "-shm", "-journal"):  # SQLite would apply stale ones to this file
         _remove(directory / (announced.final_name + suffix), files)
     descriptor = files.open(partial)
     try:
@@ -263,14 +264,14 @@ def publish(directory: Path, announced: Announced, files: Files) -> Path:
 
 @frozen
 class Leftovers:
-    """What an earlier process has left: the newest file to send, the newest half-received one."""
+    """Files left by an earlier process: the newest outgoing and the newest partly received one."""
 
     outgoing: Path | None
     incoming: Announced | None
 
 
 def sort_leftovers(directory: Path, files: Files) -> Leftovers:
-    """Remove every unfinished file that nobody can go on with; return the others."""
+    """Remove leftover snapshot files that cannot be resumed, and return the rest."""
     outgoing: dict[tuple[int, int], str] = {}
     incoming: dict[tuple[int, int], Announced] = {}
     for name in files.list(directory):

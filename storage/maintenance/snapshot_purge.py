@@ -1,9 +1,11 @@
-"""Removing database files that snapshots have replaced, once every process has let go.
+"""Removes database files that snapshots have replaced, once no process has them open.
 
-A file may go if CURRENT does not name it and its index is not above what the database has applied:
-an installation of it would be ignored. One above that may be waiting for the raft node's record or
-for the applier. Whether a process has it open, its locks tell: every connection to a database in
-WAL mode holds a shared lock on the file for as long as it is open.
+A file is obsolete if CURRENT does not name it and its index is at or below the applied index,
+because installing it would have no effect. A file with a higher index may still be waiting for the
+raft node's snapshot record or for the applier.
+
+Locks show whether a file is in use: in WAL mode, every connection holds a shared lock on the
+database file for as long as it is open.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from trouped.storage.fs.gradual_removal import unlink_gradually
 # Where SQLite takes shared locks on a database file (its file format, "pending byte").
 SHARED_FIRST: Final = 0x4000_0000 + 2
 SHARED_BYTES: Final = 510
-BESIDE: Final = ("-wal", "-shm", "-journal")
+SIDECAR_SUFFIXES: Final = ("-wal", "-shm", "-journal")
 _DATABASE: Final = re.compile(r"(db\.\d+-\d+)(-wal|-shm|-journal)?")
 
 
@@ -34,7 +36,7 @@ def waiting(directory: Path, applied_index: int, files: Files) -> list[str]:
 
 
 def replaced(directory: Path, applied_index: int, files: Files) -> list[str]:
-    """Return the files that nobody needs. `applied_index` must have been read before the call."""
+    """Return the obsolete database files. `applied_index` must have been read before the call."""
     current = generation(directory)
     return [
         name
@@ -44,9 +46,9 @@ def replaced(directory: Path, applied_index: int, files: Files) -> list[str]:
 
 
 def purge(directory: Path, applied_index: int, files: Files, own: str) -> list[str]:
-    """Remove what `replaced` names and nobody has open; return the names removed.
+    """Remove the obsolete files that no process has open; return their names.
 
-    `own` is the file this process has open through SQLite: its locks must not be touched.
+    `own` is the file that this process has open through SQLite. It is skipped, to keep its locks.
     """
     removed = [
         name
@@ -70,8 +72,8 @@ def _remove_unused(directory: Path, name: str, files: Files) -> bool:
         try:
             fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, SHARED_BYTES, SHARED_FIRST)
         except OSError:
-            return False  # somebody has it open
-        for suffix in BESIDE:  # first: a log must never outlive its file
+            return False  # another process has it open
+        for suffix in SIDECAR_SUFFIXES:  # these go first: a WAL must never outlive its database
             if (directory / (name + suffix)).exists():
                 unlink_gradually(directory / (name + suffix), files)
         unlink_gradually(directory / name, files)
@@ -81,7 +83,7 @@ def _remove_unused(directory: Path, name: str, files: Files) -> bool:
 
 
 def _remove_orphans(directory: Path, files: Files) -> list[str]:
-    """Remove logs whose database is gone: a removal that was cut short."""
+    """Remove sidecar files whose database is gone, left by an interrupted removal."""
     names = set(files.list(directory))
     orphans = [
         name

@@ -1,8 +1,8 @@
-"""Giving free pages back to the file system, a slice at a time; or all, of a member that is down.
+"""Defragments the database: in slices on a running member, or at once on a stopped one.
 
-Pages from the end of the file move into free ones, in transactions like any other; the file itself
-becomes shorter when a checkpoint has copied the whole of the database's log and nobody has
-committed meanwhile. Only the writer can see to that.
+Ordinary transactions move pages from the end of the file into free pages. The file itself shrinks
+only when a checkpoint copies the whole SQLite WAL with no commit in between, which only the writer
+can ensure.
 """
 
 from __future__ import annotations
@@ -22,17 +22,20 @@ from trouped.storage.read.reader import Reader
 
 SLICE_SECONDS: Final = 0.005
 SLICE_BYTES: Final = 1 << 20
-"""Whichever comes first: moving a page takes microseconds, or a read of the disk; and what was
-moved has to be written at the commit."""
+"""A slice ends at SLICE_SECONDS or at this size, whichever comes first.
+
+Moving a page takes anything from microseconds to a disk read, and the commit must write every page
+that was moved.
+"""
 LOG_BYTES_MAX: Final = 64 << 20
-"""Of the database's log before it begins anew, where nobody else has it open."""
+"""The size at which offline defragmentation resets the SQLite WAL."""
 FAILURES: Final = (*DISK_ERRORS, apsw.CorruptError)
 
 
 def vacuum_slice(store: SqliteStore) -> bool:
-    """Move some pages; True when no free page is left. Opens a transaction of its own.
+    """Vacuum one slice in its own transaction; return True when no free page is left.
 
-    Raises one of FAILURES on a full or broken disk, after which nothing has changed.
+    Raises one of FAILURES on a full or broken disk, in which case nothing has changed.
     """
     store.begin()
     try:
@@ -51,7 +54,10 @@ def vacuum_slice(store: SqliteStore) -> bool:
 
 
 def sizes(directory: Path) -> tuple[int, int]:
-    """Return bytes of the database, or of its file if that is longer, and how many are in use."""
+    """Return (size, bytes in use).
+
+    The size is the database's or its file's, whichever is larger.
+    """
     reader = Reader(directory)
     size, in_use = reader.sizes()
     reader.close()
@@ -59,9 +65,9 @@ def sizes(directory: Path) -> tuple[int, int]:
 
 
 def vacuum_all(directory: Path) -> None:
-    """Make the file of a database that nobody has open as short as it can be.
+    """Fully defragment a database that no process has open.
 
-    Whoever is killed meanwhile loses nothing. Raises DatabaseError and one of FAILURES.
+    Killing the process midway loses no data. Raises DatabaseError or one of FAILURES.
     """
     store = SqliteStore(open_writer(directory))
     try:

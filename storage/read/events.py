@@ -1,9 +1,9 @@
-"""Reads the history as a watch hub needs it: by row id, in slices, a transaction for each.
+"""Reads the history for the watch hub, by row id and in slices of one transaction each.
 
 Rules:
-1. A slice says what its transaction knows: the store's revision, the compact revision and the row
-   id from which on nothing has been pruned. Nobody believes rows below both.
-2. The transaction ends with the slice; nothing is pinned between slices.
+1. A slice reports the store's revision, the compact revision, and the row id from which nothing has
+   been pruned. Rows below both of the last two may be incomplete and must not be used.
+2. The transaction ends with the slice, so nothing pins the SQLite WAL between slices.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _SOME: Final = (
 
 
 class Slice:
-    """One read transaction. `rows` is what `read` found, `rest` the first row id left out."""
+    """One read transaction. `read` fills `rows` and sets `rest` to the first row id it left out."""
 
     __slots__ = ("_execute", "auth", "compact_revision", "intact_from", "rest", "revision", "rows")
 
@@ -54,7 +54,10 @@ class Slice:
         self.rest = 0
 
     def read(self, place: int, to: int, rows_max: int, bytes_max: int) -> None:
-        """Read rows from row id `place` up to all of revision `to`; at least one, if there is."""
+        """Read rows from row id `place` through revision `to`, within the limits.
+
+        If any row exists, at least one is read.
+        """
         rows = self.rows
         cursor = self._execute(_ROWS, (place, row_id(to + 1), rows_max + 1))
         size = 0
@@ -67,7 +70,7 @@ class Slice:
         cursor.close()
 
     def previous(self, ids: Collection[int]) -> dict[int, HistoryRow]:
-        """Return rows by id; what was pruned is missing."""
+        """Return history rows by id, omitting those that were pruned."""
         if not ids:
             return {}
         found = self._execute(
@@ -77,10 +80,10 @@ class Slice:
 
 
 class EventReader(FollowingReader):
-    """One connection of one process to the history. Not thread-safe."""
+    """A connection that reads the history for watches. Not thread-safe."""
 
     auth: int | None = None
-    """The state of users and roles as of the last read (AuthState.packed)."""
+    """The auth state (AuthState.packed) as of the last read."""
 
     def _open(self) -> None:
         super()._open()

@@ -1,7 +1,8 @@
-"""HashKV: etcd's hash over the history of keys, the same number for the same content.
+"""Computes HashKV, the hash of the key history, with the same result as etcd.
 
-It goes over the rows that a finished compaction leaves, as etcd would have written them, so neither
-pruning nor who keeps them makes a difference. A compaction while it runs begins it anew.
+It covers the rows that a finished compaction would leave, encoded as etcd encodes them. The result
+thus depends neither on how far pruning has got nor on whether etcd or trouped stores the data. A
+compaction during the computation restarts it.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from trouped.storage.bolt.records import KEY, Change, encode_change, revision_ke
 from trouped.storage.read.scan import SlicedHash
 
 BLANKS: Final = "etcd_blanks"
-"""In the table meta: revisions without a change, msgpack; a restored backup may have some."""
+"""The `meta` key for revisions that change no key (msgpack); a restored backup may have some."""
 ROWS_MAX: Final = 500
 BYTES_MAX: Final = 256 << 10
-"""Of rows read at once, whichever comes first."""
+"""One read stops at ROWS_MAX rows or at this many bytes, whichever comes first."""
 KEYS_KEPT: Final = 1000
-# Cast, because who damages a value with an SQLite shell mostly leaves a text: that has a hash too.
+# A value edited in the SQLite shell usually becomes TEXT. The casts let such damage be hashed.
 _ROWS: Final = (
     "SELECT h.id, CAST(h.key AS BLOB), h.create_revision, h.version, h.lease, "
     "CAST(h.value AS BLOB), ifnull(k.id, 0) "
@@ -35,7 +36,7 @@ class HistoryHash(SlicedHash):
     """Hashes the history up to a revision, 0 for the newest."""
 
     def work(self) -> Iterator[None]:
-        """See SlicedRead."""
+        """Implement `SlicedRead.work`."""
         compact = -2
         while compact != self.compact_revision:
             compact = self.compact_revision
@@ -49,14 +50,14 @@ class HistoryHash(SlicedHash):
                 living = True
                 break
             yield
-        # Where no key lives etcd's compaction is taken to have left what lived at its revision.
+        # If no key exists, etcd's compaction is assumed to keep the keys of the compact revision.
         kept_at = self.at if living else compact
         last_blank = blanks[-1] if blanks else 0
         bound = row_id(kept_at + 1)
-        kept: dict[bytes, int] = {}  # the row at `kept_at` of some keys that have changed since
+        kept: dict[bytes, int] = {}  # caches the row at `kept_at` of keys that changed later
         crc = google_crc32c.value(KEY)
-        place = 0
-        while rows := self._rows(place):
+        last_row = 0
+        while rows := self._rows(last_row):
             pieces: list[bytes] = []
             for *change, newest in rows:
                 row, key, _, version, *_ = change
@@ -74,24 +75,24 @@ class HistoryHash(SlicedHash):
                 if compact != self.compact_revision:
                     return
             crc = google_crc32c.extend(crc, b"".join(pieces))
-            place = rows[-1][0]
+            last_row = rows[-1][0]
         for blank in blanks:
             crc = google_crc32c.extend(crc, b"".join(_blank(blank, last_blank, compact)))
         self.hash = crc
 
     def _row_at(self, revision: int, row: int, compact: int) -> Generator[None, None, int]:
-        """Return a key's row at a revision; any that is newer if a compaction comes between."""
-        there = False
-        while not there and compact == self.compact_revision:
-            row, there = self._queries.walk(row, revision)
+        """Return a key's row id at a revision, or a newer one if a compaction interrupts."""
+        done = False
+        while not done and compact == self.compact_revision:
+            row, done = self._queries.walk(row, revision)
             yield
         return row
 
-    def _rows(self, place: int) -> list[Any]:
-        """Return some of the rows behind a row id."""
+    def _rows(self, last_row: int) -> list[Any]:
+        """Return the next batch of history rows after a row id."""
         rows: list[Any] = []
         size = 0
-        cursor = self._queries.execute(_ROWS, (place, row_id(self.at + 1)))
+        cursor = self._queries.execute(_ROWS, (last_row, row_id(self.at + 1)))
         for row in cursor:
             rows.append(row)
             size += len(row[1]) + len(row[5])
@@ -107,7 +108,7 @@ class HistoryHash(SlicedHash):
 
 
 def _blank(revision: int, last: int, compact: int) -> list[bytes]:
-    """Return a revision without a change, which counts as a living key without a name."""
+    """Return the bytes to hash for a blank revision, which etcd treats as a key with no name."""
     return [revision_key(revision)] if revision > compact or revision == last else []
 
 

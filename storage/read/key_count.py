@@ -1,8 +1,8 @@
-"""How many keys there are, without anybody counting them as they come and go.
+"""Counts the keys on demand, so that the write path does not have to.
 
-The first look counts the key table, a later one only what the history says has been created and
-deleted since. What compaction may have pruned of that, or what would be more to read than the
-table, is counted anew.
+The first refresh counts the key table. Later ones add only the creations and deletions in the
+history since then. The table is counted again if compaction may have pruned that history, or if the
+history is longer than the table.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from trouped.storage.db.database import DatabaseError, open_current
 
 _PROGRESS: Final = "SELECT revision, compact_revision FROM progress"
 _ALL: Final = "SELECT count(*) FROM key WHERE version > 0"
-# A key's first version creates it, version 0 is its end.
+# Version 1 creates a key, and version 0 deletes it.
 _CHANGE: Final = (
     "SELECT count(*) FILTER (WHERE version = 1) - count(*) FILTER (WHERE version = 0) "
     "FROM history WHERE id >= ?"
@@ -27,21 +27,22 @@ _CHANGE: Final = (
 
 
 class KeyCount:
-    """`look` takes from a fraction of a millisecond to a second for some million keys.
+    """A cached count of the keys in the database.
 
-    Any thread may call it, one at a time.
+    A refresh takes from under a millisecond to a second for a few million keys. Any thread may
+    refresh, but only one at a time.
     """
 
     def __init__(self, directory: Path) -> None:
         self.keys = 0
-        """As of the last look."""
+        """The number of keys as of the last refresh."""
         self._directory = directory
         self._generation = ""
         self._revision = 0
 
     def look(self) -> None:
-        """Bring `keys` up to date; it stays as it is while the database can't be read."""
-        with suppress(DatabaseError, apsw.Error, OSError):  # who depends on it will say so
+        """Refresh `keys`. It keeps its value if the database cannot be read."""
+        with suppress(DatabaseError, apsw.Error, OSError):  # other readers report such errors
             generation, connection = open_current(self._directory)
             with closing(connection):
                 self._count(connection, generation)

@@ -1,11 +1,11 @@
-"""A gateway's read-only window on the database.
+"""A gateway actor's read-only access to the database.
 
 Rules:
-1. The applied index is read in the same transaction as the data: whoever waits for an index looks
-   at the view, not at messages.
-2. Every statement on the point connection is exhausted in the method that runs it, and no
-   transaction is open between views.
-3. What takes long has a connection of its own (scan.py).
+1. The applied index is read in the same transaction as the data. Code that waits for an index
+   checks the view and does not rely on messages.
+2. Point reads share one connection. Each statement on it is exhausted by the method that runs it,
+   and no transaction stays open between views.
+3. Long reads get a connection of their own (scan.py).
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ _SIZES: Final = "SELECT page_count, freelist_count FROM pragma_page_count, pragm
 
 
 class View:
-    """One read transaction: all that is asked of it is of the same moment."""
+    """One read transaction: every read through it sees the same state."""
 
     __slots__ = (
         "_execute",
@@ -101,9 +101,9 @@ class View:
         ) = progress
 
     def range(self, request: RangeRequest) -> bytes:
-        """Return a RangeResponse without header. Raises EtcdError.
+        """Return a serialized RangeResponse without its header. Raises EtcdError.
 
-        For what `is_small` says is small; anything else takes as long as it takes.
+        Meant for requests that pass `is_small`; a larger one blocks until it is done.
         """
         if (
             request.range_end
@@ -153,15 +153,15 @@ class View:
         )
 
     def session_open(self, session_id: int) -> bool:
-        """Tell whether a session is open."""
+        """Return whether a session is open."""
         statement = "SELECT 1 FROM sessions WHERE id = ? AND NOT closed"
         return bool(self._execute(statement, (signed(session_id),)).fetchall())
 
     def session_results(self, session_id: int, ids: Iterable[int]) -> dict[int, Result]:
-        """Return the results kept of these requests.
+        """Return the stored results of these requests.
 
-        What is missing was not applied, or is below the mark, or is too big to be kept: the applier
-        gives it again to whoever proposes the request again.
+        A missing result was not applied, is below the session's low-water mark, or was too large to
+        store. The applier recomputes a large result if the request is proposed again.
         """
         wanted = set(ids)
         if not wanted:
@@ -187,15 +187,15 @@ class View:
         return self._v2
 
     def members(self) -> list[Member]:
-        """Return the members of the cluster, by id."""
+        """Return the members of the cluster, sorted by id."""
         return load_members(self._queries)
 
     def release(self) -> int:
-        """Return what all members can do, see kv.version.RELEASE."""
+        """Return the feature level that all members support (kv.version.RELEASE)."""
         return meta(self._queries, RELEASE, 0)
 
     def past(self) -> Past:
-        """Return what is remembered of changes to the members."""
+        """Return the membership history: removed members and recent change requests."""
         return load_past(self._queries)
 
     def cluster_version(self) -> str | None:
@@ -203,7 +203,7 @@ class View:
         return load_cluster_version(self._queries)
 
     def downgrade(self) -> str:
-        """Return the version that the cluster is to go down to, "" for none."""
+        """Return the target version of a cluster downgrade; "" if there is none."""
         return load_downgrade(self._queries)
 
     def alarms(self) -> list[tuple[int, int]]:
@@ -215,11 +215,11 @@ class View:
         return load_lease(self._queries, lease_id)
 
     def lease_keys(self, lease_id: int) -> list[bytes]:
-        """Return the keys attached to a lease, in their order."""
+        """Return the keys attached to a lease, sorted."""
         return load_lease_keys(self._queries, lease_id)
 
     def lease_key(self, lease_id: int, key: bytes) -> bytes | None:
-        """Return the first key attached to a lease from `key` on, or None."""
+        """Return the lease's first key at or after `key`, or None."""
         return load_lease_key(self._queries, lease_id, key)
 
     def leases(self) -> list[Lease]:
@@ -251,10 +251,10 @@ class View:
 
 
 class Reader:
-    """Connections of one process to the database in use. Not thread-safe."""
+    """One process's read-only connections to the current database. Not thread-safe."""
 
     def __init__(self, directory: Path, rests: Callable[[], bool] = never) -> None:
-        """`rests()` tells whether scans are to let go of the database for a moment."""
+        """`rests()` returns whether scans must pause so that the SQLite WAL can be reset."""
         self._directory = directory
         self._open()
         self.rests = rests
@@ -271,9 +271,9 @@ class Reader:
         return self._generation
 
     def reopen(self) -> bool:
-        """Go over to the file that CURRENT names; True if it is another.
+        """Switch to the file that CURRENT names; return True if it has changed.
 
-        Scans under way go on there, at the same revision.
+        Running scans continue in the new file, at the same revision.
         """
         if generation(self._directory) == self._generation:
             return False
@@ -283,7 +283,7 @@ class Reader:
         return True
 
     def keep_scan_connection(self) -> None:
-        """Have a connection for scans from now on, whatever descriptors there will be later."""
+        """Open a connection for scans now, in case file descriptors run out later."""
         self._pool.open_one()
 
     def close(self) -> None:
@@ -310,22 +310,22 @@ class Reader:
         *,
         stream: bool = False,
     ) -> Scan:
-        """Start a big range over a state that has applied the index `floor` at least.
+        """Start a large range read that waits until the index `floor` has been applied.
 
-        `auth` is what it was allowed by (View.auth).
+        `auth` is the auth state (View.auth) under which the read was authorized.
         """
         scan = Scan(self._pool, request, floor, stream=stream)
         scan.auth = auth
         return scan
 
     def scan_txn(self, request: TxnRequest, floor: int = 0, auth: int | None = None) -> TxnScan:
-        """Start a big read-only txn, as `scan` does."""
+        """Start a large read-only txn; `floor` and `auth` are as for `scan`."""
         scan = TxnScan(self._pool, request, floor)
         scan.auth = auth
         return scan
 
     def scan_tree(self, floor: int, write: Write) -> TreeScan:
-        """Start a long answer about the tree of the v2 API."""
+        """Start a large listing of the v2 API's tree."""
         from trouped.storage.read.v2_scan import TreeScan
 
         return TreeScan(self._pool, floor, write)
@@ -333,7 +333,7 @@ class Reader:
     def hash_kv(
         self, revision: int = 0, floor: int = 0, release: int = 1
     ) -> HashScan | HistoryHash:
-        """Start hashing the keys up to a revision, 0 for the newest, as all members can."""
+        """Start HashKV up to a revision (0 for the newest), using an algorithm all members have."""
         if release:
             return self.hash_history(revision, floor)
         return HashScan(self._pool, revision, floor)
@@ -345,15 +345,15 @@ class Reader:
         return HistoryHash(self._pool, revision, floor)
 
     def hash_state(self, floor: int = 0) -> StateHash:
-        """Start hashing everything that members must agree about."""
+        """Start hashing all replicated state, for Maintenance.Hash."""
         from trouped.storage.read.state_hash import StateHash
 
         return StateHash(self._pool, 0, floor)
 
     def sizes(self) -> tuple[int, int]:
-        """Return bytes of the database and how many of them are in use.
+        """Return the database's size and the bytes in use.
 
-        Asked for regularly, so scans that nobody steps are put to rest here.
+        This is called periodically, so it also ends the overdue transactions of stalled scans.
         """
         self._pool.rest()
         ((pages, free),) = self._queries.execute(_SIZES).fetchall()

@@ -1,4 +1,4 @@
-"""A read-only connection that goes over to the new file when a snapshot was installed."""
+"""A read-only connection that can switch to the new database file after a snapshot install."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from trouped.storage.db.queries import Queries
 
 
 class FollowingReader:
-    """One connection of one process. Not thread-safe."""
+    """Base class for readers with one connection to the current database. Not thread-safe."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -20,7 +20,7 @@ class FollowingReader:
         self._queries = Queries(self._connection)
 
     def reopen(self) -> bool:
-        """Go over to the file that CURRENT names; True if it is another."""
+        """Switch to the file that CURRENT names; return True if it has changed."""
         if generation(self._directory) == self._generation:
             return False
         self.close()

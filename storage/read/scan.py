@@ -1,15 +1,16 @@
-"""Work too long for one turn of an event loop: big ranges and hashes, a millisecond at a time.
+"""Runs large range reads and hashes in steps of a millisecond, to keep the event loop free.
 
 Rules:
-1. A scan has a connection of its own, taken from a small pool. Where none is free it gets that of
-   the scan with the oldest transaction, which goes on when it has another: a short read is not to
-   wait for long ones. What can't go on in another transaction takes half of the pool at most.
-2. Everything is read at one revision, the one the scan started at.
-3. A read transaction lasts SECONDS_MAX at most, or the database's log could never be restarted.
-   Past that the scan goes on in a new one, at the same revision as an old one, and believes rows
-   only while that revision isn't compacted. Who asked for the newest revision did not ask for
-   that one: unless part of the answer has been sent, the scan begins again at what is newest now.
-   When the log has outgrown its limit all scans rest together (actors/shared/sqlite_wal_reset.py).
+1. Each scan takes its own connection from a small pool. If none is free, it preempts the scan with
+   the oldest transaction, which resumes when it gets another; short reads thus do not wait for long
+   ones. Scans that cannot switch transactions may use at most half of the pool.
+2. A scan reads everything at the revision at which it started.
+3. A read transaction lasts at most SECONDS_MAX; otherwise the SQLite WAL could never be reset. The
+   scan then continues in a new transaction, reading its revision from the history, provided that
+   revision has not been compacted. If it has, a scan that asked for the newest revision starts over
+   at the current one, unless part of its response has been sent.
+4. When the SQLite WAL outgrows its limit, all scans pause together
+   (actors/shared/sqlite_wal_reset.py).
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ SECONDS_MAX: Final = 2.0
 STEP_SECONDS: Final = 0.001
 POOL_MAX: Final = 4
 SHARE_SECONDS: Final = 0.1
-"""A scan keeps its connection so long, whoever waits."""
+"""The minimum time that a scan keeps its connection before it can be preempted."""
 COUNT_KEYS: Final = 4000
 RUN_KEYS: Final = 2000
 RESTARTS_MAX: Final = 20
@@ -58,14 +59,14 @@ _PROGRESS: Final = (
 
 
 def never() -> bool:
-    """Say no."""
+    """Return False; the default for `rests`, so that scans never pause."""
     return False
 
 
 class ScanPool:
-    """Connections for scans, opened when first needed.
+    """A pool of connections for scans, opened on demand.
 
-    `rests()` tells whether all scans are to let go of the database for a moment.
+    `rests()` returns whether all scans must pause so that the SQLite WAL can be reset.
     """
 
     def __init__(self, path: Path, rests: Callable[[], bool] = never) -> None:
@@ -76,13 +77,13 @@ class ScanPool:
         self.running: set[SlicedRead] = set()
 
     def take(self, *, whole: bool = False) -> apsw.Connection | None:
-        """Return a connection, None if there is none now or no descriptor for one more.
+        """Return a connection; None if none is available or file descriptors have run out.
 
-        `whole`: for a read that can't let go of it before its end.
+        `whole` marks a read that must keep its connection until it finishes.
         """
         if whole and self._lent >= POOL_MAX // 2:
             return None
-        if self._lent == POOL_MAX and not self._free_one():
+        if self._lent == POOL_MAX and not self._preempt_oldest():
             return None
         if not self._idle:
             try:
@@ -94,9 +95,9 @@ class ScanPool:
         self._lent += 1
         return self._idle.pop()
 
-    def _free_one(self) -> bool:
-        divisible = [scan for scan in self.running if not scan.whole]
-        oldest = min(divisible, key=lambda scan: scan.began, default=None)
+    def _preempt_oldest(self) -> bool:
+        preemptible = [scan for scan in self.running if not scan.whole]
+        oldest = min(preemptible, key=lambda scan: scan.began, default=None)
         if oldest is None or time.monotonic() - oldest.began < SHARE_SECONDS:
             return False
         oldest.close()
@@ -113,21 +114,21 @@ class ScanPool:
         self._idle.append(connection)
 
     def rest(self) -> None:
-        """End the transactions of scans that nobody has stepped for long."""
+        """End the transactions that are overdue, even if their scans are not being stepped."""
         now = time.monotonic()
         for scan in self.running:
             scan.rest(now)
 
     def move(self, path: Path) -> None:
-        """Go over to another file; scans under way go on there."""
-        there_were = bool(self._lent or self._idle)
+        """Switch to another database file; running scans continue there."""
+        had_connections = bool(self._lent or self._idle)
         self.close()
         self._path = path
-        if there_were:
+        if had_connections:
             self.open_one()
 
     def close(self) -> None:
-        """Close everything; scans under way are over."""
+        """Close all connections, including those of running scans."""
         for scan in list(self.running):
             scan.close()
         for connection in self._idle:
@@ -136,14 +137,14 @@ class ScanPool:
 
 
 class SlicedRead:
-    """A read of one moment, done in steps.
+    """Base class for a point-in-time read that runs in short steps.
 
-    `revision` is the store's revision when the read began (for the header), `at` the one it reads.
-    `compact_revision` and `applied_index` are those of the transaction it is in.
+    `revision` is the store's revision when the read started, for the response header. `at` is the
+    revision being read. `compact_revision` and `applied_index` come from the current transaction.
     """
 
     restartable = True
-    guarded = True  # of keys that not everybody may read
+    guarded = True  # reads keys, so a change of the auth state aborts it
     whole = False  # must be read in one transaction
 
     def __init__(self, pool: ScanPool, floor: int) -> None:
@@ -157,7 +158,7 @@ class SlicedRead:
         self._newest = True  # the open transaction is still the one the read began in
         self._steps: Iterator[None] | None = None
         self._restarts = 0
-        self.auth: int | None = None  # the state of users and roles that allowed it
+        self.auth: int | None = None  # the auth state under which the read was authorized
         self.revision = 0
         self.compact_revision = -1
         self.applied_index = 0
@@ -168,7 +169,7 @@ class SlicedRead:
         raise NotImplementedError
 
     def work(self) -> Iterator[None]:
-        """Do it from the beginning, yielding often."""
+        """Perform the read from the start, yielding often."""
         raise NotImplementedError
 
     def read_at(self, asked: int) -> None:
@@ -182,7 +183,7 @@ class SlicedRead:
     # --- steps ------------------------------------------------------------------------------------
 
     def step(self) -> bool:
-        """Work about a millisecond; True when done. Raises EtcdError."""
+        """Work for about a millisecond; return True when done. Raises EtcdError."""
         now = time.monotonic()
         if not self._ready(now):
             return False
@@ -196,12 +197,12 @@ class SlicedRead:
         return True
 
     def rest(self, now: float) -> None:
-        """End a transaction that has lasted too long; the next step begins another."""
+        """End the transaction if it is overdue or scans must pause; a later step starts another."""
         if self._in_transaction and (now - self.began >= SECONDS_MAX or self._pool.rests()):
             self._end()
 
     def close(self) -> None:
-        """Let go of the connection, finished or not; a step after that goes on with another."""
+        """Return the connection to the pool. An unfinished read takes another at its next step."""
         if self._connection is not None:
             self._end()
             self._pool.running.discard(self)
@@ -230,7 +231,7 @@ class SlicedRead:
         if auth != self.auth and auth & 1 and self.guarded:
             raise EtcdError(AUTH_OLD_REVISION)
         if self._steps is not None and compact_revision > self.at:
-            self._start_again()
+            self._restart()
         if self._steps is not None:
             self._newest = False
         elif applied_index < self._floor:
@@ -242,8 +243,8 @@ class SlicedRead:
             self.read_at(self.asked_revision())
         return True
 
-    def _start_again(self) -> None:
-        """Forget what was read. Raises EtcdError where that can't be, or was done too often."""
+    def _restart(self) -> None:
+        """Restart the read. Raises EtcdError if it cannot restart or has done so too often."""
         if self.asked_revision() > 0 or not self.restartable or self._restarts == RESTARTS_MAX:
             raise EtcdError(COMPACTED)
         self._restarts += 1
@@ -261,13 +262,16 @@ class SlicedRead:
     # --- rows -------------------------------------------------------------------------------------
 
     def kvs(self, key: bytes, end: bytes | None, *, values: bool = True) -> Iterator[KV | None]:
-        """Yield the keys of a range at `at`, and None where time may have passed for nothing."""
+        """Yield the key-value pairs of a range at revision `at`.
+
+        None is yielded after work that found no key, so that the caller can check its deadline.
+        """
         if self._fresh:
             statement = scan_statement(bounded=end is not None, values=values)
             cursor = self._cursor = self._queries.execute(statement, bindings(key, end, -1))
             for kv in cursor:
                 yield kv
-                if self._cursor is not cursor:  # the transaction has been ended: go on from here
+                if self._cursor is not cursor:  # the transaction has ended; resume after this key
                     key = kv[0] + b"\0"
                     break
             else:
@@ -276,20 +280,20 @@ class SlicedRead:
         yield from self._old_kvs(key, end)
 
     def _old_kvs(self, key: bytes, end: bytes | None) -> Iterator[KV | None]:
-        while True:  # the connection may be another after each yield
+        while True:  # the connection may change at each yield
             part = self._queries.slice(key, end, SLICE_KEYS)
             for name, newest in part:
-                row, there = self._queries.walk(newest, self.at)
-                while not there:
+                row, done = self._queries.walk(newest, self.at)
+                while not done:
                     yield None
-                    row, there = self._queries.walk(row, self.at)
+                    row, done = self._queries.walk(row, self.at)
                 yield self._queries.row(row, name)
             if len(part) < SLICE_KEYS:
                 return
             key = part[-1][0] + b"\0"
 
     def counts(self, key: bytes, end: bytes | None) -> Iterator[int]:
-        """Yield numbers of keys that add up to how many a range has at `at`."""
+        """Yield partial counts that add up to the number of keys in a range at revision `at`."""
         bound = "" if end is None else "AND key < ?"
         statement = (
             "SELECT count(*), max(key) FROM (SELECT key FROM key "
@@ -308,7 +312,7 @@ class SlicedRead:
 
 
 class RangePieces:
-    """A RangeRequest over a sliced read: pieces of a serialised RangeResponse without header."""
+    """Answers a RangeRequest in steps, as pieces of a serialized RangeResponse without header."""
 
     def __init__(self, read: SlicedRead, request: RangeRequest) -> None:
         self._read = read
@@ -320,7 +324,7 @@ class RangePieces:
         self.pieces: list[bytes] = []
 
     def work(self) -> Iterator[None]:
-        """Read, yielding often."""
+        """Read the range into `pieces`, yielding often."""
         request = self._request
         key = request.key
         end = range_bounds(request.range_end) if request.range_end else key + b"\0"
@@ -345,7 +349,7 @@ class RangePieces:
         self._cut()
 
     def _arranged(self, key: bytes, end: bytes | None) -> Iterator[None]:
-        """Sort in runs and merge them: neither step takes long, however many keys there are."""
+        """Sort short runs and then merge them, so that no single step takes long."""
         limit = fetch_limit(self._request)
         runs: list[Sequence[KV]] = []
         run: list[KV] = []
@@ -397,7 +401,7 @@ class RangePieces:
 
 
 class Scan(SlicedRead):
-    """A RangeRequest, answered in pieces of a serialised RangeResponse that only need joining."""
+    """A large range read. Its pieces concatenate to a serialized RangeResponse."""
 
     def __init__(
         self, pool: ScanPool, request: RangeRequest, floor: int, *, stream: bool = False
@@ -409,11 +413,11 @@ class Scan(SlicedRead):
         self._done = False
 
     def asked_revision(self) -> int:
-        """See SlicedRead."""
+        """Implement `SlicedRead.asked_revision`."""
         return self._request.revision
 
     def work(self) -> Iterator[None]:
-        """See SlicedRead."""
+        """Implement `SlicedRead.work`."""
         self._answer = RangePieces(self, self._request)
         yield from self._answer.work()
         self._done = True
@@ -458,19 +462,19 @@ class SlicedHash(SlicedRead):
         return self.at
 
     def asked_revision(self) -> int:
-        """See SlicedRead."""
+        """Implement `SlicedRead.asked_revision`."""
         return self._asked
 
 
 class HashScan(SlicedHash):
-    """A CRC-32 over the keys as they are at a revision: HashKV of the first release.
+    """A CRC-32 of the keys at a revision. This is the HashKV algorithm of release 0.1.
 
-    It covers what can be read at the revision and nothing else, so neither compaction up to there
-    nor pruning changes it.
+    It covers only what is readable at that revision, so neither compaction up to that revision nor
+    pruning changes it.
     """
 
     def work(self) -> Iterator[None]:
-        """See SlicedRead."""
+        """Implement `SlicedRead.work`."""
         self.hash = 0
         for kv in self.kvs(b"", None):
             if kv is not None:

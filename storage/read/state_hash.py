@@ -1,8 +1,8 @@
-"""Maintenance.Hash: one number for the whole state, so that members can be compared.
+"""Computes Maintenance.Hash, one number for the whole state, so that members can be compared.
 
-It covers what the log decides and clients can tell: the keys as they are now, how far they are
-compacted, leases, members, alarms, the cluster's version, users and roles, and what the v2 API has
-changed last. Not how far a member has pruned, and not the sessions of gateways.
+It covers the replicated state that clients can observe: the current keys, the compact revision,
+leases, members, alarms, the cluster version, users, roles and the latest v2 events. It excludes
+pruning progress and the sessions of gateway actors.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from trouped.storage.read.scan import HashScan
 
 _ROWS: Final = 1000
 _EVENTS_BYTES: Final = 4 << 20
-"""Of more only the lengths count: everybody else waits while they are read."""
+"""Above this total size only the lengths of v2 events are hashed; reading them would block."""
 _LEASES: Final = (
     "SELECT id, ttl, remaining_ttl, granted_index FROM leases WHERE id > ? ORDER BY id LIMIT ?"
 )
@@ -30,10 +30,13 @@ _SMALL: Final = (
 
 
 class StateHash(HashScan):
-    """What is small comes first, while the transaction is the one the read began in."""
+    """Hashes the whole state.
+
+    Small tables come first, while the first transaction is still open.
+    """
 
     def work(self) -> Iterator[None]:
-        """See SlicedRead."""
+        """Implement `SlicedRead.work`."""
         rest = crc32(b"%d %d" % (self.at, self.compact_revision))
         for statement in _SMALL:
             rest = crc32(repr(self._queries.execute(statement).fetchall()).encode(), rest)
@@ -48,11 +51,12 @@ class StateHash(HashScan):
         self.hash = crc32(b"%d" % rest, self.hash)
 
     def _of_tree(self, rest: int) -> int:
-        """Go on with the newest changes of the v2 API's tree, all in one step.
+        """Extend the hash with the latest v2 events, in a single step.
 
-        It may be large, and has no older state to go on with.
+        The tree itself is not hashed: it may be large, and it has no history from which a later
+        transaction could continue.
         """
-        from trouped.storage.db.v2_tree import TreeReads  # most members have no use for it
+        from trouped.storage.db.v2_tree import TreeReads  # most members never need it
 
         reads = TreeReads(self._queries)
         index = reads.index()

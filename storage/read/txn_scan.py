@@ -1,4 +1,4 @@
-"""A read-only txn in slices: its compares and ranges may go over any number of keys."""
+"""Runs a read-only txn in steps, because its compares and ranges may cover many keys."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trouped.storage.read.scan import RangePieces, ScanPool, SlicedRead
 
 
 class TxnScan(SlicedRead):
-    """Does what kv.txn.read_txn does, a millisecond at a time, all of it at one revision."""
+    """The equivalent of kv.txn.read_txn in steps of a millisecond, all at one revision."""
 
     def __init__(self, pool: ScanPool, request: TxnRequest, floor: int) -> None:
         super().__init__(pool, floor)
@@ -22,11 +22,11 @@ class TxnScan(SlicedRead):
         self._done = False
 
     def asked_revision(self) -> int:
-        """See SlicedRead."""
+        """Implement `SlicedRead.asked_revision`."""
         return 0
 
     def work(self) -> Iterator[None]:
-        """See SlicedRead."""
+        """Implement `SlicedRead.work`."""
         self._succeeded = True
         self._answers = []
         for compare in self._request.compare:

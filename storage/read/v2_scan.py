@@ -1,7 +1,7 @@
-"""A directory too long for one turn of an event loop: a millisecond at a time, in one transaction.
+"""Lists a large v2 directory in steps of a millisecond, within one transaction.
 
-There is no older state of the tree to go on with, so the transaction lasts until all is read. After
-an installed snapshot it begins again in the new file.
+The v2 tree has no history from which a new transaction could continue, so the transaction lasts
+until the listing is complete. If a snapshot is installed, the listing restarts in the new file.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Write = Callable[[TreeReads | EmptyTree], Iterator[str]]
 
 
 class TreeScan(SlicedRead):
-    """`body` is what `write(reads)` has yielded, `index` the store's at that moment."""
+    """A v2 listing. `body` collects what `write(reads)` yields; `index` is the v2 store's index."""
 
     guarded = False
     whole = True
@@ -32,11 +32,11 @@ class TreeScan(SlicedRead):
         return self._in_transaction
 
     def asked_revision(self) -> int:
-        """See SlicedRead."""
+        """Implement `SlicedRead.asked_revision`."""
         return 0
 
     def work(self) -> Iterator[None]:
-        """See SlicedRead."""
+        """Implement `SlicedRead.work`."""
         reads = tree_reads(self._queries)
         self.index = reads.index()
         self.body.clear()
@@ -45,9 +45,9 @@ class TreeScan(SlicedRead):
             yield
 
     def rest(self, now: float) -> None:
-        """Go on in the same transaction."""
+        """Do nothing: a listing must keep its transaction."""
 
     def close(self) -> None:
-        """See SlicedRead; a step after that begins again."""
+        """Return the connection to the pool. An unfinished listing restarts at its next step."""
         super().close()
         self._steps = None

@@ -1,1 +1,1 @@
-"""The write-ahead log: what raft has promised."""
+"""The Raft log on disk: a write-ahead log of entries, hard state and snapshot records."""

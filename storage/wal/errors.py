@@ -1,4 +1,4 @@
-"""What the write-ahead log raises. Errors of the caller are assertions and not here."""
+"""Errors of the on-disk Raft log. Misuse by the caller fails an assertion instead."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ class WalError(Exception):
 
 
 class WalMissingError(WalError):
-    """There is no log in the folder."""
+    """The directory holds no Raft log."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(f"wal: no log in {directory}")
 
 
 class WalCorruptError(WalError):
-    """The log was durable here once and can't be read any more: data is lost, do not start."""
+    """Data that was once durable is unreadable. It is lost, and the member must not start."""
 
     def __init__(self, path: Path, offset: int, reason: str) -> None:
         super().__init__(f"wal: {path}: {reason} at offset {offset}")
@@ -27,11 +27,11 @@ class WalCorruptError(WalError):
 
 
 class WalDiskError(WalError):
-    """The disk failed. The log refuses further use: what is in the page cache can't be believed."""
+    """The disk failed. The Raft log refuses further use, as the page cache cannot be trusted."""
 
 
 class WalSyncError(WalDiskError):
-    """A sync failed, so nobody knows which of the records since the last good sync are there."""
+    """A sync failed, so any record written since the last successful sync may be lost."""
 
 
 class WalWriteError(WalDiskError):
@@ -39,4 +39,4 @@ class WalWriteError(WalDiskError):
 
 
 class WalSpaceError(WalError):
-    """No space for the next segment. Nothing was changed; the append may be tried again."""
+    """The disk has no space for the next segment. Nothing changed; the append can be retried."""

@@ -1,4 +1,4 @@
-"""Which record holds which entry: two columns of integers, 16 bytes a record."""
+"""Maps entry indexes to their records in the Raft log, using 16 bytes of memory per record."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _OFFSET_BITS = 32  # a segment has at most twice SEGMENT_BYTES; the number has t
 
 
 class Place(NamedTuple):
-    """A batch of the log: the entries [first, stop) of it are valid, the rest was overwritten."""
+    """The location of a batch. Its entries [first, stop) are valid; later ones were overwritten."""
 
     segment: int
     offset: int
@@ -18,14 +18,14 @@ class Place(NamedTuple):
     stop: int
 
 
-def to_word(segment: int, offset: int) -> int:
-    """Return a place in the log as one word; they ascend along the log."""
+def pack_position(segment: int, offset: int) -> int:
+    """Pack a segment number and an offset into one integer that ascends along the Raft log."""
     return segment << _OFFSET_BITS | offset
 
 
-def from_word(word: int) -> tuple[int, int]:
-    """Return the number of a segment and an offset in it, from to_word()."""
-    return word >> _OFFSET_BITS, word & (1 << _OFFSET_BITS) - 1
+def unpack_position(position: int) -> tuple[int, int]:
+    """Unpack a position into (segment number, offset)."""
+    return position >> _OFFSET_BITS, position & (1 << _OFFSET_BITS) - 1
 
 
 class LogIndex:
@@ -49,7 +49,7 @@ class LogIndex:
         return self._firsts[0] if self._firsts else self.last + 1
 
     def note(self, segment: int, offset: int, first: int, count: int) -> None:
-        """Note a batch as written; entries it overlaps and those after them are void."""
+        """Record a written batch, discarding existing entries from index `first` on."""
         firsts = self._firsts
         assert first <= self.last + 1, f"entry {first} after entry {self.last}"
         if firsts and first <= firsts[-1]:
@@ -57,11 +57,11 @@ class LogIndex:
             del firsts[cut:]
             del self._places[cut:]
         firsts.append(first)
-        self._places.append(to_word(segment, offset))
+        self._places.append(pack_position(segment, offset))
         self.last = first + count - 1
 
     def restart(self, snapshot_index: int) -> None:
-        """Forget all entries: a snapshot replaced them and the log goes on after it."""
+        """Discard all entries, because a snapshot has replaced them; the next entry follows it."""
         del self._firsts[:]
         del self._places[:]
         self.last = snapshot_index
@@ -75,12 +75,12 @@ class LogIndex:
         offset = place & (1 << _OFFSET_BITS) - 1
         return Place(place >> _OFFSET_BITS, offset, self._firsts[at], stop)
 
-    def word(self, index: int) -> int:
-        """Return the place of an entry's batch as one word; 0 if none has it."""
+    def position(self, index: int) -> int:
+        """Return the packed position of the batch that holds an entry; 0 if there is none."""
         if not self.first <= index <= self.last:
             return 0
         place = self.find(index)
-        return to_word(place.segment, place.offset)
+        return pack_position(place.segment, place.offset)
 
     def forget(self, segment: int) -> None:
         """Forget the segments below `segment`."""

@@ -1,15 +1,15 @@
-"""The write-ahead log: what raft has promised, in segment files.
+"""The Raft log on disk: a write-ahead log in segment files.
 
     wal, replay = Wal.open(directory, files)
     wal.append(entries, hard_state)     one record, one write
-    wal.sync()                          one fdatasync: now it may be acknowledged
+    wal.sync()                          one fdatasync; now the entries may be acknowledged
 
-The format is in record.py, the files in segment.py, what an open does in replay.py;
-DESIGN.md says why.
+record.py defines the format, segment.py manages the files and replay.py recovers after a restart.
+DESIGN.md gives the reasons.
 
-Threads: append(), save_snapshot() and release() belong to one thread at a time. sync() may run in
-another while append() goes on; it makes durable what was appended before it began. entries(),
-term() and prepare_slice() may be called from any thread.
+Threads: only one thread at a time may call append(), save_snapshot() and release(). sync() may run
+concurrently in another thread, and makes durable whatever was appended before it started.
+entries(), term() and prepare_slice() may be called from any thread.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.read_ahead import ReadAhead
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError, WalSyncError
-from trouped.storage.wal.index import to_word
+from trouped.storage.wal.index import pack_position
 from trouped.storage.wal.record import (
     Batch,
     Body,
@@ -49,18 +49,19 @@ from trouped.storage.wal.segment import (
 from trouped.storage.wal.state import LogState
 
 SEGMENT_BYTES = 4 << 20  # etcd's are 64 MiB; DESIGN.md says why
-UNUSED_SHARE = 512  # of a segment: what a member writes that starts and is not used
+UNUSED_SHARE = 512  # an idle member's restarts write less than 1/512 of a segment
 
 
 class Wal:
-    """The log of one member.
+    """One member's Raft log on disk.
 
     Invariants:
-    - Records below `_synced` are durable; `_synced` <= `_sequence`, the number of the next record.
-    - A segment is begun only when the header of the one before is durable, and with it all that
-      came before that: at most the last two segments hold records that are not. A sync makes the
-      older of the two durable first.
-    - After an error of the disk nothing is written any more; every call raises that error again.
+    - Records numbered below `_synced` are durable. `_synced` <= `_sequence`, the next record's
+      number.
+    - A segment is started only when the previous segment's header, and everything before it, is
+      durable. So only the last two segments can hold unsynced records. A sync handles the older one
+      first.
+    - After a disk error nothing more is written, and every call raises that error again.
     """
 
     def __init__(
@@ -84,35 +85,44 @@ class Wal:
         self._synced = tail.sequence
         self._begun = tail.begun
         self._finished: tuple[int, int] | None = None
-        """The segment before, if it is not known durable: its descriptor, and its end by number."""
-        self._snapshot_sequence = 0  # behind the record of the newest snapshot
-        self._covered_before = state.snapshot.index  # by the snapshot before, which is durable
+        """(descriptor, end sequence number) of the previous segment, while it is not fully synced.
+        """
+        self._snapshot_sequence = 0  # the sequence number after the newest snapshot record
+        self._covered_before = state.snapshot.index  # of the previous, durable snapshot
         self._half_rolled = False
-        """Whether a roll has left a header in the next segment, and no room to name it: until that
-        is done nothing is written, for an open() would go on there."""
+        """Whether a rollover wrote the next segment's header but had no space to rename the file.
+
+        Nothing is appended until the rollover completes, because open() would continue in that
+        segment.
+        """
         self._named = False
-        """Whether the name of the last segment is known durable: none before it goes until then."""
-        self._start = 0  # where the segment's first record after its header stands, if known
+        """Whether the last segment's name is durable. Until it is, no older segment is removed."""
+        self._start = 0  # the offset of the first record after the segment's header, if known
         self._next = following
         self._directory = segments[-1].path.parent
         self._descriptor = segments[-1].descriptor
         self._read_ahead = ReadAhead(self._begin_reading)
-        self._lock = threading.Lock()  # the index, the list of segments, what a sync has to do
-        self._sync_lock = threading.Lock()  # an error is told to one of two concurrent syncs only
+        self._lock = threading.Lock()  # guards the index, the segment list and pending syncs
+        self._sync_lock = threading.Lock()  # the kernel reports an error to only one of two syncs
         self._error: WalDiskError | None = None
         self.resume_at = 0
-        """Where an open() need only begin to read: the batch of the first entry that the snapshot
-        saved last did not cover, or that snapshot's record; 0 if none was saved."""
+        """The position from which open() needs to read; 0 if no snapshot has been saved.
+
+        It is the newest snapshot's record, or the batch with the first entry after that snapshot if
+        that comes earlier.
+        """
         self.bytes_written = 0
         self.write_ns = 0
-        """What the last record's write(2) took."""
+        """The duration of the last record's write system call."""
         self.outgrows = False
-        """Whether a segment may grow to twice its size while the next one is not ready: another
-        thread prepares it, and a roll would have to wait for that."""
+        """Whether a segment may grow to twice its size while the next one is not ready.
+
+        Set when another thread prepares the next segment, which a rollover would have to wait for.
+        """
 
     @classmethod
     def exists(cls, directory: Path, files: Files) -> bool:
-        """Whether there is a log in the folder."""
+        """Return whether the directory holds a Raft log."""
         try:
             return any(map(SEGMENT_NAME.fullmatch, files.list(directory)))
         except FileNotFoundError:
@@ -122,10 +132,10 @@ class Wal:
     def create(
         cls, directory: Path, metadata: bytes, files: Files, *, segment_bytes: int = SEGMENT_BYTES
     ) -> Wal:
-        """Make a new log: in <directory>.tmp first, so that there is all of it or nothing.
+        """Create a Raft log atomically, by building it in <directory>.tmp and renaming that.
 
-        `metadata` is kept as it is and given back by open(). Raises FileExistsError if there is a
-        log, WalSpaceError, WalDiskError.
+        `metadata` is stored unchanged and returned by open(). Raises FileExistsError if a Raft log
+        exists, WalSpaceError or WalDiskError.
         """
         if cls.exists(directory, files):
             raise FileExistsError(f"wal: {directory} holds a log already")
@@ -162,11 +172,14 @@ class Wal:
         from_index: int = 0,
         resume_at: int = 0,
     ) -> tuple[Wal, Replay]:
-        """Open a log and read it. All that the Replay holds is durable when this returns.
+        """Open and replay a Raft log. Everything in the returned Replay is durable.
 
-        Entries above both the newest snapshot's index and `from_index` are returned in memory;
-        those before stay readable by entries() from first_index on. `resume_at` is what a Wal of
-        this log said last, or anything: it saves the time to read what stands before that place.
+        The Replay holds the entries above both the newest snapshot's index and `from_index`.
+        Earlier ones, from first_index on, remain readable through entries().
+
+        `resume_at` is the last `resume_at` of a previous Wal, and saves reading the records before
+        that position. It is only a hint, so any value is safe.
+
         Raises WalMissingError, WalCorruptError, WalDiskError, WalSpaceError.
         """
         opening = Opening(directory, files, segment_bytes)
@@ -199,10 +212,10 @@ class Wal:
         return [segment.path.name for segment in self._segments]
 
     def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
-        """Write entries (consecutive; they void what they overlap) and a hard state: one record.
+        """Write consecutive entries and a hard state as one record, replacing overlapped entries.
 
-        Not durable before sync(). Raises WalDiskError; WalSpaceError if more than what was
-        prepared is needed and there is no room, in which case nothing was changed.
+        The record is not durable until sync(). Raises WalDiskError. Raises WalSpaceError if the
+        preallocated space does not suffice and the disk is full, in which case nothing has changed.
         """
         state = self._state
         if entries:
@@ -221,9 +234,9 @@ class Wal:
                 state.index.note(self._segments[-1].number, offset, first, count)
 
     def sync(self) -> None:
-        """Make durable all that was appended before this call; one fdatasync, two after a roll.
+        """Make everything appended so far durable, with one fdatasync (two after a rollover).
 
-        Raises WalSyncError; then the log refuses further use, and so do all later calls.
+        Raises WalSyncError, after which the Raft log refuses further use.
         """
         with self._sync_lock:
             if self._error is not None:
@@ -247,11 +260,12 @@ class Wal:
         self._synced = sequence
 
     def save_snapshot(self, metadata: SnapshotMetadata, *, now: bool = True) -> None:
-        """Record that a durable snapshot covers the log up to metadata.index, and sync.
+        """Record that a durable snapshot covers the entries up to metadata.index, and sync.
 
-        Unless `now`, the record is left to the next sync; release() keeps what it needs until then.
-        If the log does not hold the entry at that index and term, it goes on after the snapshot
-        and its entries are void: a snapshot of the leader was installed.
+        If `now` is false the record waits for the next sync, and release() ignores it until then.
+
+        If the Raft log has no entry with that index and term, the snapshot came from the leader.
+        All entries are then discarded, and the Raft log continues after the snapshot.
         """
         state = self._state
         assert metadata.index >= state.snapshot.index, "a snapshot older than the last one"
@@ -266,8 +280,8 @@ class Wal:
             state.snapshot = metadata
             if restarts:
                 state.index.restart(metadata.index)
-            own = to_word(self._segments[-1].number, offset)
-            self.resume_at = min(own, state.index.word(metadata.index + 1) or own)
+            own = pack_position(self._segments[-1].number, offset)
+            self.resume_at = min(own, state.index.position(metadata.index + 1) or own)
         if now or restarts:
             self.sync()
 
@@ -278,9 +292,9 @@ class Wal:
         return self._covered_before
 
     def entries(self, low: int, high: int, max_size: int | None = None) -> list[Entry]:
-        """Read entries [low, high) from the files, cut to `max_size` bytes of data but not to none.
+        """Read entries [low, high) from disk, up to `max_size` bytes of data but at least one.
 
-        Raises raft's CompactedError below first_index and UnavailableError above last_index.
+        Raises CompactedError below first_index and UnavailableError above last_index.
         """
         with self._lock:
             index = self._state.index
@@ -312,14 +326,15 @@ class Wal:
             return batch.term(index - batch.first)
 
     def prepare(self) -> None:
-        """Make the next segment ready; from a thread that may block."""
+        """Preallocate the next segment completely. This blocks."""
         while not self.prepare_slice(1 << 20):
             pass
 
     def prepare_slice(self, count: int) -> bool:
-        """Write up to `count` bytes of the next segment, one fdatasync; True when it is ready.
+        """Preallocate up to `count` bytes of the next segment; return True once it is ready.
 
-        Raises WalSpaceError or WalDiskError; the log goes on and will try again when it rolls.
+        Costs one fdatasync. Raises WalSpaceError or WalDiskError; the Raft log stays usable and
+        retries at the rollover.
         """
         return self._next.fill(count)
 
@@ -330,15 +345,15 @@ class Wal:
 
     @property
     def in_use(self) -> bool:
-        """Whether the last segment holds more than a few starts have written."""
+        """Whether the last segment holds more than a few restarts of an idle member would write."""
         return self._offset > self._segment_bytes // UNUSED_SHARE
 
     def release(self, index: int, keep: int) -> list[str]:
-        """Remove segments that neither the snapshot nor `index` needs, down to `keep` segments.
+        """Remove old segments, keeping at least `keep`; return their names. Raises WalDiskError.
 
-        A segment goes only if all its entries are at or below both `index` and the newest durable
-        snapshot; `keep` 0 removes nothing, as etcd's --max-wals. One of them waits to be recycled.
-        Returns the names removed. Raises WalDiskError.
+        A segment is removed only if all its entries are at or below both `index` and the newest
+        durable snapshot. A `keep` of 0 removes nothing, as with etcd's --max-wals. One removed file
+        is kept for recycling.
         """
         if self._error is not None:
             raise self._error
@@ -361,7 +376,7 @@ class Wal:
         return removed
 
     def close(self) -> None:
-        """Sync and close. After an error of the disk only close."""
+        """Sync and close. After a disk error, only close."""
         try:
             if self._error is None:
                 self.sync()
@@ -401,7 +416,7 @@ class Wal:
         try:
             written = self._files.pwrite(self._descriptor, parts, offset)
         except OSError as error:
-            raise self._refused(error, "write") from error
+            raise self._write_error(error, "write") from error
         self.write_ns = monotonic_ns() - started
         self._offset = offset + written
         self._previous = crc
@@ -413,9 +428,9 @@ class Wal:
         self._files.begin_reading(self._descriptor, start, end)
 
     def _roll(self) -> None:
-        """Go on in the next segment; makes it here, with one sync, if it is not ready.
+        """Roll over to the next segment. If it is not ready, prepare it here, with one sync.
 
-        What is not durable of the segment before is left to the next sync.
+        Unsynced records of the previous segment are left to the next sync.
         """
         if self._synced <= self._begun:
             self.sync()
@@ -433,16 +448,16 @@ class Wal:
         final = self._directory / segment_name(number, next_index)
         try:
             written = self._files.pwrite(descriptor, parts, 0)
-            # Not synced: a lost rename leaves a .next file with a good header, which open() adopts
-            # behind the segment before.
+            # The rename is not synced. If it is lost, open() finds a .next file with a valid header
+            # and adopts it as the next segment.
             self._named = False
             self._files.rename(path, final)
         except OSError as error:
-            refused = self._refused(error, "rolling")
-            if isinstance(refused, WalSpaceError):
+            failure = self._write_error(error, "rolling")
+            if isinstance(failure, WalSpaceError):
                 self._next.give_back(path, descriptor)
                 self._half_rolled = True
-            raise refused from error
+            raise failure from error
         self._half_rolled = False
         with self._lock:
             if self._synced < self._sequence:
@@ -461,10 +476,10 @@ class Wal:
         if size != self._segment_bytes or not self._next.offer_free(free):
             self._files.unlink(free)
 
-    def _refused(self, error: OSError, doing: str) -> WalDiskError | WalSpaceError:
-        """Return what to raise for a failed write. For want of space the same may be tried again.
+    def _write_error(self, error: OSError, doing: str) -> WalDiskError | WalSpaceError:
+        """Return the error to raise for a failed write. After WalSpaceError it can be retried.
 
-        A part of the record that was written is a torn tail until then.
+        Until the retry, any part of the record that was written is a torn tail.
         """
         found = disk_error(error, doing)
         if isinstance(found, WalDiskError):

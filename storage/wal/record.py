@@ -1,31 +1,30 @@
-"""The format of the log on disk, and how records are read back.
+"""The on-disk format of the Raft log, and the code that reads records back.
 
-A segment is a row of records, each starting at a multiple of 8 bytes, little endian:
+A segment is a sequence of little-endian records, each starting at a multiple of 8 bytes:
 
     crc       u32       CRC-32 of all that follows, without the padding
     magic     4 bytes   "TRWL"
-    seed      u32       random, the same for all records of a segment: tells them from those that
-                        the file held before it was recycled
-    previous  u32       the CRC of the record before, over segments as well
-    length    u32       of the body, without padding
+    seed      u32       random per segment; distinguishes its records from those of a recycled file
+    previous  u32       CRC of the previous record, also across segments
+    length    u32       length of the body, without padding
     type      u16       RecordType
     flags     u16       STATE: the body holds a hard state
-    sequence  u64       number of the record in the whole log, from 0, without gaps
-    first     u64       index of the first entry; of a snapshot, of the entry that follows it
-    count     u32       of entries
-    doubted   u32       records before this one that were not known durable when it was written
+    sequence  u64       number of the record in the whole Raft log, from 0, without gaps
+    first     u64       index of the first entry; for a snapshot, of the entry that follows it
+    count     u32       number of entries
+    doubted   u32       number of preceding records not yet known to be durable at this write
     body      msgpack, padded with zeros
 
-A reader that only needs to know what is where looks at no body: a record costs it about 1.2 us.
+Building the index decodes no bodies, and takes about 1.2 us per record.
 
 Rules for reading:
-1. The first bad record ends the log, and it is a torn tail, unless rule 2 or 3 says otherwise.
-2. A good record further on, in the next segment too, that does not count the bad one among its
-   `doubted` proves that the bad one was durable: the log is corrupt. If there is none, what follows
-   the torn tail in the next segment is void.
-3. A record that is good in itself but does not continue the chain of CRCs proves the same.
-4. A segment's records end where the next segment's header begins by number: what follows them was
-   written again into that next segment, after a sync had failed.
+1. The first bad record ends the Raft log. It is a torn tail, unless rule 2 or 3 applies.
+2. If a later valid record, in this segment or the next, does not count the bad one among its
+   `doubted`, the bad one was durable and the Raft log is corrupt. If there is no such record,
+   everything after the torn tail is discarded, including the next segment.
+3. A valid record that does not continue the chain of CRCs also proves corruption.
+4. A segment's records end at the sequence number of the next segment's header. Any later ones were
+   rewritten into that next segment after a failed sync.
 """
 
 from __future__ import annotations
@@ -52,14 +51,14 @@ _REST: Final = struct.Struct("<4sIIIHHQQII")
 _COVERED: Final = _CRC.size  # the CRC covers the record from here on
 ALIGN: Final = 8
 CHUNK_BYTES: Final = 1 << 20
-LOOK_BYTES: Final = 1 << 16
-"""Read at once where only zeros should be: memory that is used again and again, none of it new."""
-_ZEROS: Final = bytes(LOOK_BYTES)
+SCAN_BYTES: Final = 1 << 16
+"""The read size when scanning space that should be zeros; small, so that memory is reused."""
+_ZEROS: Final = bytes(SCAN_BYTES)
 PADDING: Final = tuple(bytes(-length % ALIGN) for length in range(ALIGN))
 
 
 class RecordType(IntEnum):
-    """What a body holds. Append only."""
+    """The kind of a record's body. The numbers are stored on disk, so only add new ones."""
 
     SEGMENT = 1
     BATCH = 2
@@ -67,7 +66,7 @@ class RecordType(IntEnum):
 
 
 class Record(NamedTuple):
-    """One good record as read. Its body is chunk[start:end], of the chunk it was read with."""
+    """A valid record that has been read. Its body is `chunk[start:end]`."""
 
     type: int
     flags: int
@@ -82,12 +81,12 @@ class Record(NamedTuple):
 
     @property
     def body(self) -> memoryview:
-        """A view of the body: made when it is asked for, as most are not."""
+        """A view of the body, created on demand because most bodies are never needed."""
         return self.chunk[self.start : self.end]
 
 
 class Body(NamedTuple):
-    """What is written as one record, less its place in the log."""
+    """The content of a record to be written, without the fields that depend on its position."""
 
     type: int
     flags: int
@@ -97,7 +96,7 @@ class Body(NamedTuple):
 
 
 class SegmentHeader(NamedTuple):
-    """The first record of a segment: all that replay must know of the segments before."""
+    """A segment's first record. It summarizes what replay needs from the earlier segments."""
 
     number: int
     metadata: bytes
@@ -110,7 +109,7 @@ class SegmentHeader(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """Entries with consecutive indexes, by columns; a term or type that all share stands alone."""
+    """Consecutive entries, stored by column. A term or type shared by all is stored only once."""
 
     first: int
     terms: int | list[int]
@@ -118,7 +117,7 @@ class Batch(NamedTuple):
     datas: list[bytes]
 
     def entries(self, start: int = 0, stop: int | None = None) -> list[Entry]:
-        """Return the entries at these places of the batch (not indexes)."""
+        """Return the entries at positions [start, stop) of the batch (not Raft indexes)."""
         terms, types, first = self.terms, self.types, self.first + start
         datas = self.datas[start:stop]
         if isinstance(terms, int) and isinstance(types, int):
@@ -128,12 +127,12 @@ class Batch(NamedTuple):
             for i, data in enumerate(datas, first)
         ]
 
-    def term(self, place: int) -> int:
-        """Return the term of the entry at a place of the batch."""
-        return self.terms if isinstance(self.terms, int) else self.terms[place]
+    def term(self, position: int) -> int:
+        """Return the term of the entry at a position in the batch."""
+        return self.terms if isinstance(self.terms, int) else self.terms[position]
 
-    def _type(self, place: int) -> int:
-        return self.types if isinstance(self.types, int) else self.types[place]
+    def _type(self, position: int) -> int:
+        return self.types if isinstance(self.types, int) else self.types[position]
 
 
 _packer = msgpack.Packer(autoreset=True)
@@ -154,7 +153,7 @@ def encode_batch(entries: Sequence[Entry], hard_state: HardState | None) -> Body
         first = entries[0].index
         terms = [entry.term for entry in entries]
         types = [int(entry.type) for entry in entries]
-        if terms[0] == terms[-1]:  # terms never fall along a log
+        if terms[0] == terms[-1]:  # terms never decrease along the Raft log
             terms = terms[0]
         if types.count(types[0]) == len(types):
             types = types[0]
@@ -163,25 +162,25 @@ def encode_batch(entries: Sequence[Entry], hard_state: HardState | None) -> Body
 
 
 def decode_batch(first: int, body: memoryview) -> Batch:
-    """Decode the entries of what encode_batch made."""
+    """Decode the entries of a batch record."""
     _, terms, types, datas = msgpack.unpackb(body)
     return Batch(first, terms, types, datas)
 
 
 def decode_hard_state(body: memoryview) -> HardState:
-    """Decode the hard state of what encode_batch made; the record's flags say that there is one."""
+    """Decode the hard state of a batch record that has the STATE flag."""
     state, _, _, _ = msgpack.unpackb(body)
     return HardState(*state)
 
 
 def encode_snapshot(snapshot: SnapshotMetadata, next_index: int, *, restarts: bool) -> Body:
-    """Encode snapshot metadata, and whether the entries so far are void."""
+    """Encode a snapshot record. `restarts` means that it invalidates all earlier entries."""
     content = bytes(_packer.pack((_snapshot_columns(snapshot), restarts)))
     return Body(RecordType.SNAPSHOT, 0, next_index, 0, content)
 
 
 def decode_snapshot(body: memoryview) -> tuple[SnapshotMetadata, bool]:
-    """Decode what encode_snapshot made."""
+    """Decode a snapshot record into (metadata, whether it invalidates all earlier entries)."""
     columns, restarts = msgpack.unpackb(body, use_list=False)
     return _snapshot(columns), restarts
 
@@ -238,9 +237,9 @@ def record_bytes(body_length: int) -> int:
 
 
 def read_header(files: Files, descriptor: int) -> SegmentHeader | None:
-    """Return a segment's header; None if the file has no good one.
+    """Return a segment's header; None if the file has no valid one.
 
-    A recycled file that was not written yet has the header of a lower number.
+    A recycled file that has not been written yet still has its old header, with a lower number.
     """
     chunk = files.pread(descriptor, HEADER_BYTES, 0)
     if len(chunk) < HEADER_BYTES:
@@ -277,11 +276,12 @@ def read_body(files: Files, descriptor: int, path: Path, offset: int) -> memoryv
 
 
 class SegmentReader:
-    """Reads one segment from its header on, in chunks.
+    """Reads the records of one segment sequentially, in chunks.
 
-    Invariants: [0, offset) holds good records, the next of which would have number `sequence` and
-    name `previous` as the CRC before it; `durable` is the number of the first that none of them
-    proves durable.
+    Invariants:
+    - Bytes [0, offset) hold valid records.
+    - The next record must have the number `sequence` and name `previous` as the preceding CRC.
+    - `durable` is the number of the first record that the records read so far do not prove durable.
     """
 
     def __init__(self, files: Files, descriptor: int, path: Path, header: SegmentHeader) -> None:
@@ -293,13 +293,13 @@ class SegmentReader:
         self._descriptor = descriptor
         self._path = path
         self._seed = header.seed
-        self._read_ahead = LOOK_BYTES  # most logs are short when they are opened
+        self._read_ahead = SCAN_BYTES  # most logs are short when they are opened
 
     def begin_at(self, offset: int) -> int:
-        """Begin with the record at an offset; its own word is taken for what came before it.
+        """Start at the record at `offset`, trusting its sequence number and previous CRC.
 
-        Returns the index that comes next there. If no record of this segment stands there it is
-        anything, and there are no records.
+        Returns the next entry index at that record. If no record of this segment is there, the
+        result is arbitrary and `records` returns nothing.
         """
         self.offset = offset
         head = self._files.pread(self._descriptor, HEADER_BYTES, offset)
@@ -309,9 +309,9 @@ class SegmentReader:
         return int(first)
 
     def records(self, until: int | None = None) -> list[Record]:
-        """Return the good records from here on, up to record number `until` exclusively.
+        """Return the valid records from the current offset up to, but excluding, number `until`.
 
-        Raises WalCorruptError by rule 3; rules 1, 2 and 4 are the caller's.
+        Raises WalCorruptError under rule 3. The caller applies rules 1, 2 and 4.
         """
         found: list[Record] = []
         note, new = found.append, tuple.__new__
@@ -320,15 +320,15 @@ class SegmentReader:
         chunk, base, offset = memoryview(b""), 0, self.offset
         number, before, durable = self.sequence, self.previous, self.durable
         while number != until:
-            place = offset - base
-            start = place + header_bytes
+            position = offset - base
+            start = position + header_bytes
             if start > len(chunk):
                 chunk, base = self._chunk(0, offset), offset
-                place, start = 0, header_bytes
+                position, start = 0, header_bytes
                 if len(chunk) < header_bytes:
                     break
             crc, magic, seed, previous, length, kind, flags, sequence, first, count, doubted = (
-                unpack(chunk, place)
+                unpack(chunk, position)
             )
             if magic != MAGIC or seed != own_seed or sequence != number:
                 break
@@ -336,10 +336,10 @@ class SegmentReader:
             if end > len(chunk):
                 if offset + header_bytes + length > size:
                     break
-                chunk, base = self._chunk(end - place, offset), offset
-                place, start = 0, header_bytes
+                chunk, base = self._chunk(end - position, offset), offset
+                position, start = 0, header_bytes
                 end = header_bytes + length
-            if crc32(chunk[place + _COVERED : end]) != crc:
+            if crc32(chunk[position + _COVERED : end]) != crc:
                 break
             if previous != before:
                 raise WalCorruptError(self._path, offset, "broken chain of records")
@@ -365,7 +365,7 @@ class SegmentReader:
 
 
 class Remains(NamedTuple):
-    """What stands behind the last good record of a segment."""
+    """What was found after the last valid record of a segment."""
 
     end: int  # everything that looks like a record of this segment ends here
     proof: int | None  # offset of a record that proves the log was durable further (rule 2)
@@ -374,47 +374,47 @@ class Remains(NamedTuple):
 def read_remains(
     files: Files, descriptor: int, offset: int, *, sequence: int, seed: int | None
 ) -> Remains:
-    """Search a segment from `offset` on, where record number `sequence` should be and is not.
+    """Search for records after `offset`, where record number `sequence` is missing or bad.
 
-    With `seed` None (the segment's header is bad) records of any seed count. Most of a segment is
-    zeros: a chunk of them is passed over at the speed of a comparison, 60 us a MiB.
+    If `seed` is None, because the segment's header is bad, records with any seed count. Most of a
+    segment is zeros, which are skipped by a plain comparison at 60 us per MiB.
     """
     key = MAGIC if seed is None else MAGIC + struct.pack("<I", seed)
     size = files.size(descriptor)
     end, proof, base = offset, None, offset + _COVERED
     while base < size:
-        chunk = files.pread(descriptor, LOOK_BYTES, base)
+        chunk = files.pread(descriptor, SCAN_BYTES, base)
         if chunk == _ZEROS[: len(chunk)]:
-            base += LOOK_BYTES
+            base += SCAN_BYTES
             continue
         chunk += files.pread(descriptor, len(key), base + len(chunk))
-        place = chunk.find(key)
-        while 0 <= place < LOOK_BYTES:
-            at = base + place - _COVERED
-            found, good = _judge(files, descriptor, size, at)
+        position = chunk.find(key)
+        while 0 <= position < SCAN_BYTES:
+            at = base + position - _COVERED
+            found, good = _inspect(files, descriptor, size, at)
             if found is not None:
                 end = max(end, min(size, at + record_bytes(found.length)))
                 if good and found.sequence - found.doubted > sequence and proof is None:
                     proof = at
-            place = chunk.find(key, place + 1)
-        base += LOOK_BYTES
+            position = chunk.find(key, position + 1)
+        base += SCAN_BYTES
     return Remains(end, proof)
 
 
-class _Looks(NamedTuple):
+class _Candidate(NamedTuple):
     length: int
     sequence: int
     doubted: int
 
 
-def _judge(files: Files, descriptor: int, size: int, at: int) -> tuple[_Looks | None, bool]:
-    """Return what stands at an offset, taken for a record, and whether it is a good one."""
+def _inspect(files: Files, descriptor: int, size: int, at: int) -> tuple[_Candidate | None, bool]:
+    """Parse the bytes at an offset as a record; return its header and whether its CRC matches."""
     head = files.pread(descriptor, HEADER_BYTES, at)
     if len(head) < HEADER_BYTES:
         return None, False
     crc, _, _, _, length, _, _, sequence, _, _, doubted = HEADER.unpack(head)
-    looks = _Looks(length, sequence, doubted)
+    candidate = _Candidate(length, sequence, doubted)
     if length > size - at - HEADER_BYTES:
-        return looks, False
+        return candidate, False
     body = files.pread(descriptor, length, at + HEADER_BYTES)
-    return looks, zlib.crc32(body, zlib.crc32(head[_COVERED:])) == crc
+    return candidate, zlib.crc32(body, zlib.crc32(head[_COVERED:])) == crc

@@ -1,19 +1,22 @@
-"""Opening a log: find its segments, read them, and make its tail durable again.
+"""Recovers the Raft log: finds its segments, replays them and makes the tail durable again.
 
-What the page cache shows after a failed sync can't be believed, and a process that was killed
-leaves records that were written and never synced. So an open never trusts the tail: all records
-that no later one proves durable (usually one) are written again in place, which makes their pages
-dirty once more, together with zeros over a torn record, and synced: one write, one fdatasync.
-These records may begin in the segment before the last one, which the log leaves without waiting for
-its sync. If that one is torn, nothing of the last one was ever promised: it is dropped, durably,
-before anything is written where it would follow.
-If the log that is opened has told where it need only be begun to be read, that is tried first.
-That place is a hint from memory and believed only for what stands there: a good record, from which
-an unbroken row of good ones leads to the end, with a snapshot that covers all before it, a hard
-state, and all that is doubted. Else the log is read as if there had been no hint.
-If the marker says that a sync failed here, the same place is not tried again: these records go
-into a new segment, which voids them where they stood. The marker itself needs no sync:
-it has to live exactly as long as the page cache that it warns of.
+The tail is never trusted. A killed process leaves records that were written but not synced, and
+after a failed sync the page cache may differ from the disk. So the *doubted* records, those that no
+later record proves durable (usually one), are rewritten in place to make their pages dirty again.
+The same write zeroes any torn record, and one fdatasync follows.
+
+The doubted records may start in the second-to-last segment, because a rollover does not wait for a
+sync. If that segment is torn, nothing in the last one was ever acknowledged. The last segment is
+then durably removed before anything more is written.
+
+If the caller gives a resume position, replay tries to start there. The position is only a hint. It
+is accepted if an unbroken chain of valid records leads from there to the end, and includes a
+snapshot that covers everything earlier, a hard state, and all doubted records. Otherwise replay
+proceeds as without a hint.
+
+If the marker file shows that a sync failed, the same disk blocks are not tried again. The doubted
+records are written to a new segment, which supersedes the old copies. The marker needs no sync,
+because it need not outlive the page cache that it warns about.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from trouped.base.records import slotted
 from trouped.raft.state import Entry, HardState, SnapshotMetadata
 from trouped.storage.fs.files import Files
 from trouped.storage.wal.errors import WalCorruptError, WalMissingError, WalSyncError, WalWriteError
-from trouped.storage.wal.index import from_word
+from trouped.storage.wal.index import unpack_position
 from trouped.storage.wal.record import (
     Body,
     Record,
@@ -56,19 +59,19 @@ from trouped.storage.wal.state import LogState
 
 @slotted
 class Replay:
-    """What the log says. `entries` are those after the newest snapshot, without gaps."""
+    """The state recovered from the Raft log. `entries` are those after the newest snapshot."""
 
     metadata: bytes
     hard_state: HardState
     snapshot: SnapshotMetadata
     entries: list[Entry] = field(default_factory=list)
-    cut_bytes: int = 0  # of a torn tail that was cut off
-    resumed: bool = False  # what stands before the place to resume at was not read
+    cut_bytes: int = 0  # the size of the torn tail that was discarded
+    resumed: bool = False  # replay started at the resume position and skipped earlier records
 
 
 @slotted
 class Tail:
-    """Where the log goes on: the position after the last good record of the last segment."""
+    """The append position, just after the last valid record of the last segment."""
 
     offset: int
     sequence: int
@@ -87,11 +90,11 @@ class _Found:
 
 
 class _ReadInFullError(Exception):
-    """What stands from the place to resume at on does not suffice."""
+    """The resume position is unusable, so replay must start again without it."""
 
 
 class Opening:
-    """One attempt to open the log in a folder."""
+    """One attempt to open and recover the Raft log in a directory."""
 
     def __init__(self, directory: Path, files: Files, segment_bytes: int) -> None:
         self._directory = directory
@@ -101,25 +104,25 @@ class Opening:
         self._spare: tuple[Path, int] | None = None
         self._free: list[Path] = []
         self._orphans: list[_Found] = []
-        self._marked = False
+        self._sync_failed = False
         self._behind: list[Record] = []
-        """Records of the segment before the last one that the last one does not prove durable."""
+        """Records of the second-to-last segment that the last segment does not prove durable."""
         self._behind_end = 0
         self._resume: tuple[int, int] | None = None
-        """Number of the segment and offset in it to begin at, if it is not its header."""
+        """(segment number, offset) of the resume position; None to start at a segment header."""
 
     def run(
         self, from_index: int, resume_at: int = 0
     ) -> tuple[list[Segment], LogState, Tail, NextSegment, Replay]:
-        """Return all that a Wal needs to go on, and what there was. See Wal.open().
+        """Recover the Raft log; return the state for a new Wal and the Replay. See Wal.open().
 
         Raises WalMissingError, WalCorruptError, WalSyncError, WalWriteError.
         """
         try:
             with _collector_paused():
                 self._find()
-                if resume_at and not self._marked:
-                    self._resume = from_word(resume_at)
+                if resume_at and not self._sync_failed:
+                    self._resume = unpack_position(resume_at)
                     with suppress(_ReadInFullError):
                         return self._run(from_index)
                     self._resume = None
@@ -137,7 +140,9 @@ class Opening:
                 newest, _ = decode_snapshot(record.body)
                 break
         start, first = self._start(newest)
-        if self._marked and self._behind:  # what is written again begins in the segment before
+        if (
+            self._sync_failed and self._behind
+        ):  # the records to rewrite start in the previous segment
             start = min(start, len(self._found) - 2)
             first = self._found[start].header.next_index
         header = self._found[start].header
@@ -145,7 +150,7 @@ class Opening:
         state.keep_after = max(newest.index, from_index)
         for number in range(start, len(self._found) - 1):
             self._read_inner(number, state)
-        if self._marked:
+        if self._sync_failed:
             self._write_tail_again(records, reader.durable, state)
             self._close()
             self._orphans, self._found = [], []
@@ -170,7 +175,7 @@ class Opening:
             self._resume is not None,
         )
         state.entries, state.keep_after = [], None
-        while self._orphans:  # taken out first: what fails here is not closed twice
+        while self._orphans:  # pop first, so that a failure does not close a file twice
             orphan = self._orphans.pop(0)
             self._remove(orphan.path, orphan.descriptor)
         header = last.header
@@ -182,7 +187,7 @@ class Opening:
         return segments, state, tail, self._next(last.header.number + 1), replay
 
     def _find(self) -> None:
-        """Open the newest unbroken row of segments, and sort out what stands beside it."""
+        """Open the newest gapless run of segments, and classify the other files."""
         files, directory = self._files, self._directory
         try:
             names = files.list(directory)
@@ -193,8 +198,8 @@ class Opening:
         if not paths:
             raise WalMissingError(directory)
         self._free = [directory / name for name in names if FREE_NAME.fullmatch(name)]
-        self._marked = MARKER_NAME in names
-        # A segment's name may have been lost, and that of the next one not.
+        self._sync_failed = MARKER_NAME in names
+        # A crash may have undone one segment's rename but kept that of the next.
         for number in sorted({*paths, *ready}):
             if number in paths:
                 self._take(number, paths[number], newest=max(paths))
@@ -202,7 +207,7 @@ class Opening:
                 self._adopt(number, ready[number], newest=max(paths))
 
     def _take(self, number: int, path: Path, *, newest: int) -> None:
-        """Handle a segment; forget those before it if there is a gap."""
+        """Add a segment to those found; if there is a gap, the earlier ones become orphans."""
         descriptor = self._files.open(path)
         header = read_header(self._files, descriptor)
         if header is None or header.number != number:
@@ -211,22 +216,23 @@ class Opening:
             self._remove(path, descriptor)
             return
         if self._found and self._found[-1].header.number + 1 != number:
-            # The unlinks of a purge reached the disk in part: older ones than needed are left.
+            # Only some unlinks of a purge reached the disk, which left obsolete segments.
             self._orphans += self._found
             self._found = []
         self._found.append(_Found(path, descriptor, header))
 
     def _never_synced(self, number: int, descriptor: int, header: SegmentHeader | None) -> bool:
-        """Whether a file without its own header can't have been the log's last segment.
+        """Return whether a file that lacks its header never held durable records.
 
-        A header is synced with the first records, so it is missing only if they never were.
+        A header is synced with the segment's first records, so it can be missing only if they were
+        never synced.
         """
         if not self._found or self._found[-1].header.number + 1 != number:
             return False
         if header is not None:
-            return header.number < number  # recycled, and still as it was
+            return header.number < number  # recycled and not yet written
         if read_remains(self._files, descriptor, 0, sequence=0, seed=None).end == 0:
-            return True  # nothing in it looks like a record: no need to know where the log ends
+            return True  # it holds nothing like a record, so the previous segment is irrelevant
         before = self._found[-1]
         reader = SegmentReader(self._files, before.descriptor, before.path, before.header)
         reader.records()
@@ -234,7 +240,7 @@ class Opening:
         return remains.proof is None
 
     def _adopt(self, number: int, path: Path, *, newest: int) -> None:
-        """Handle a .next file: a segment whose rename was lost, a spare one, or rubbish."""
+        """Handle a .next file: a segment whose rename was lost, an unused spare, or garbage."""
         files = self._files
         descriptor = files.open(path)
         header = read_header(files, descriptor)
@@ -259,15 +265,15 @@ class Opening:
         self._files.unlink(path)
 
     def _read_tail(self) -> tuple[SegmentReader, list[Record], int]:
-        """Read the last segment; drop it if it was begun behind records that are lost.
+        """Read the last segment, first dropping it if records that precede it were lost.
 
-        As _read_last(), for what is the last one then. A segment is begun only when the header of
-        the one before is durable, so there is never more than one to drop.
+        Returns the same as _read_last(). At most one segment is dropped, because a segment is
+        started only when the previous one's header is durable.
         """
         last = self._found[-1]
         reader, records, end = self._read_last(last)
         durable, begun = reader.durable, last.header.sequence
-        if durable >= begun or len(self._found) == 1:  # one that was released was durable
+        if durable >= begun or len(self._found) == 1:  # a released segment was durable
             return reader, records, end
         before, files = self._found[-2], self._files
         earlier = SegmentReader(files, before.descriptor, before.path, before.header)
@@ -280,14 +286,14 @@ class Opening:
             raise WalCorruptError(before.path, earlier.offset, "bad record")
         self._found.pop()
         self._remove(last.path, last.descriptor)
-        if self._spare is not None:  # made for the number after the one that is dropped
+        if self._spare is not None:  # it was prepared to follow the dropped segment
             self._remove(*self._spare)
             self._spare = None
         files.sync_directory(self._directory)
         return self._read_last(before)
 
     def _read_last(self, last: _Found) -> tuple[SegmentReader, list[Record], int]:
-        """Read the last segment, its header first; return where what looks like records ends."""
+        """Read the last segment; return its reader, its records and the end of any torn data."""
         files = self._files
         reader = SegmentReader(files, last.descriptor, last.path, last.header)
         resumed = self._resumed(last, reader)
@@ -307,47 +313,47 @@ class Opening:
         return reader, records, remains.end
 
     def _resumed(self, found: _Found, reader: SegmentReader) -> int | None:
-        """If this is the segment to resume in, have it read from there; return the first index."""
+        """If replay resumes in this segment, position the reader and return its next index."""
         if self._resume is None or found.header.number != self._resume[0]:
             return None
         return reader.begin_at(self._resume[1])
 
     def _start(self, newest: SnapshotMetadata) -> tuple[int, int]:
-        """Return the place of the segment that replay starts at, and the next index there.
+        """Return the list position of the segment where replay starts, and the next index there.
 
-        The last one that was begun when entry newest.index + 1 was not there yet: every version
-        of the entries after the snapshot that counts was written in it or after it.
+        This is the last segment that was started before entry newest.index + 1 existed. Every
+        relevant version of the entries after the snapshot is in that segment or a later one.
         """
-        for place in range(len(self._found) - 1, -1, -1):
-            found = self._found[place]
+        for position in range(len(self._found) - 1, -1, -1):
+            found = self._found[position]
             if self._resume is not None:
                 reader = SegmentReader(self._files, found.descriptor, found.path, found.header)
                 first = self._resumed(found, reader)
                 if first is not None and 0 < first <= newest.index + 1:
-                    return place, first
+                    return position, first
             elif found.header.next_index <= newest.index + 1:
-                return place, found.header.next_index
+                return position, found.header.next_index
         if self._resume is not None:
             raise _ReadInFullError
         found = self._found[0]
         raise WalCorruptError(found.path, 0, f"the segments from index {newest.index + 1} are gone")
 
-    def _read_inner(self, place: int, state: LogState) -> None:
-        """Read a segment that is not the last: everything in it is good.
+    def _read_inner(self, position: int, state: LogState) -> None:
+        """Replay a segment other than the last. Any bad record in it is corruption.
 
-        What has to be written again elsewhere is not taken into the state.
+        Records that must be rewritten into a new segment are not added to the state.
         """
-        found, follower = self._found[place], self._found[place + 1]
+        found, follower = self._found[position], self._found[position + 1]
         until = follower.header.sequence
         if until <= found.header.sequence:
             return
         reader = SegmentReader(self._files, found.descriptor, found.path, found.header)
         resumed = self._resumed(found, reader)
-        # From number `until` on stands what was written again in the next segment.
+        # Records from number `until` on were rewritten into the next segment.
         records = reader.records(until) if reader.sequence < until else []
         if resumed is not None and not records:
             raise _ReadInFullError
-        if self._marked and self._behind:
+        if self._sync_failed and self._behind:
             records = records[: self._behind[0].sequence - found.header.sequence]
         state.feed(found.header.number, records)
         if reader.sequence != until:
@@ -356,7 +362,7 @@ class Opening:
             raise WalCorruptError(follower.path, 0, "broken chain of segments")
 
     def _write_in_place(self, found: _Found, start: int, end: int, remains_end: int) -> None:
-        """Make bytes [start, end) of a segment durable, with zeros over what follows them."""
+        """Rewrite and sync bytes [start, end) of a segment, zeroing from there to `remains_end`."""
         kept = self._files.pread(found.descriptor, end - start, start)
         try:
             self._files.pwrite(found.descriptor, [kept, bytes(remains_end - end)], start)
@@ -369,12 +375,12 @@ class Opening:
             raise WalSyncError(f"wal: {found.path}: {error}") from error
 
     def _write_tail_again(self, records: list[Record], durable: int, state: LogState) -> None:
-        """Write the doubted records into another segment than those they are in, and sync it."""
+        """Rewrite the doubted records into a new segment, and sync it."""
         last, doubted = self._found[-1].header, _since(records, durable)
         state.feed(last.number, records[: len(records) - len(doubted)])
         state.settle()
-        # A header that is doubted itself may never reach the disk: the new segment takes its name,
-        # so that no segment without a header is left before the last one.
+        # A doubted header may never reach the disk. The new segment then takes over the old one's
+        # name, so that no segment without a header is left before the last.
         replaces = doubted[0].type == RecordType.SEGMENT
         number = last.number if replaces else last.number + 1
         doubted = self._behind + doubted
@@ -395,9 +401,9 @@ class Opening:
         ]
         parts: list[bytes] = []
         previous = first.previous
-        for place, body in enumerate(bodies):
+        for position, body in enumerate(bodies):
             written, previous = encode_record(
-                body, seed=seed, sequence=sequence + place, doubted=place, previous=previous
+                body, seed=seed, sequence=sequence + position, doubted=position, previous=previous
             )
             parts += written
         name = self._found[-1].path.name if replaces else segment_name(number, next_index)
@@ -439,7 +445,7 @@ class Opening:
 
 @contextmanager
 def _collector_paused() -> Iterator[None]:
-    """Keep the cyclic garbage collector from walking a growing heap that has no cycles."""
+    """Pause the cyclic garbage collector, which would rescan a growing heap that has no cycles."""
     enabled = gc.isenabled()
     gc.disable()
     try:
@@ -455,6 +461,6 @@ def _since(records: list[Record], number: int) -> list[Record]:
 
 
 def leave_marker(directory: Path, files: Files) -> None:
-    """Note for the next open that a sync failed; best effort, see the module's text."""
+    """Create the marker file that tells the next open() that a sync failed, ignoring errors."""
     with suppress(OSError):
         files.close(files.create(directory / MARKER_NAME))

@@ -1,14 +1,15 @@
-"""Segment files: their names, and the one that is made ready ahead of need.
+"""Segment files of the Raft log: their names, and preallocation of the next one.
 
-Names in the log's folder:
-    <number>-<first index>.wal   a segment, as etcd names them (16 hexadecimal digits each)
+Files in the Raft log's directory:
+
+    <number>-<first index>.wal   a segment, named as in etcd (16 hexadecimal digits each)
     <number>.next                the file for the next segment: zeros, or a released segment
-    <number>.free                a released segment waiting to become the next one
-    sync-failed                  a sync failed since the machine started
+    <number>.free                a released segment waiting to be recycled
+    sync-failed                  a sync has failed since the machine started
 
-A segment is filled with zeros by writing them, so that a later fdatasync has no block allocation
-to write: that halves its time. A file keeps its old records when it is recycled; their
-seed differs.
+A new segment is filled by writing zeros, so that later fdatasyncs have no block allocation to
+write. That halves their duration. A recycled file keeps its old records, which are recognized by
+their different seed.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def segment_name(number: int, first_index: int) -> str:
 
 @slotted
 class Segment:
-    """One segment of the log that is open. `next_index` follows the last entry before it."""
+    """An open segment. `next_index` is the last entry index before this segment, plus one."""
 
     number: int
     path: Path
@@ -49,17 +50,17 @@ class Segment:
 
 
 def disk_error(error: OSError, doing: str) -> WalSpaceError | WalWriteError:
-    """Return the log's own error for an error of the disk."""
+    """Convert an OSError to WalSpaceError if the disk is full, and otherwise to WalWriteError."""
     if error.errno in SPACE_ERRNOS:
         return WalSpaceError(f"wal: {doing}: {error}")
     return WalWriteError(f"wal: {doing}: {error}")
 
 
 class NextSegment:
-    """Makes the next segment's file ready in slices; safe to use from any threads.
+    """Preallocates the next segment's file in slices. Thread-safe.
 
-    Invariant: a name that ends in .next is durable in the folder, and the file filled and synced,
-    before take() hands it out. So a segment's first records need no sync of the folder.
+    Invariant: before take() returns a file, it is filled and synced and its .next name is durable.
+    A segment's first records therefore need no directory sync.
     """
 
     def __init__(self, directory: Path, files: Files, segment_bytes: int, number: int) -> None:
@@ -81,9 +82,10 @@ class NextSegment:
         return self._ready
 
     def adopt(self, path: Path, descriptor: int) -> None:
-        """Use a file that stood filled when the log was opened.
+        """Use a preallocated file that was found when the Raft log was opened.
 
-        Who made it may have been killed before its name was durable, which is seen to here.
+        Its creator may have been killed before the name was durable, so the directory is still
+        synced before the file is used.
         """
         with self._lock:
             assert self._path is None
@@ -98,9 +100,9 @@ class NextSegment:
             return True
 
     def fill(self, count: int) -> bool:
-        """Write up to `count` bytes of zeros and sync them once; return whether it is ready.
+        """Write and sync up to `count` bytes of zeros; return whether the file is ready.
 
-        Raises WalSpaceError, WalWriteError, WalSyncError; the log itself is untouched.
+        Raises WalSpaceError, WalWriteError or WalSyncError. Existing segments are unaffected.
         """
         if self.ready:
             return True
@@ -119,14 +121,14 @@ class NextSegment:
             return taken
 
     def give_back(self, path: Path, descriptor: int) -> None:
-        """Take back the file that take() returned last: it could not be begun."""
+        """Take back the file that take() last returned, because the rollover failed."""
         with self._lock:
             self._number -= 1
             self._path, self._descriptor, self._filled = path, descriptor, self._segment_bytes
             self._ready = True
 
     def close(self) -> None:
-        """Close the file; it stays in the folder for the next start."""
+        """Close the file, leaving it on disk for the next start."""
         with self._lock:
             if self._path is not None:
                 self._files.close(self._descriptor)
@@ -174,7 +176,8 @@ class NextSegment:
         try:
             self._files.fdatasync(self._descriptor)
         except OSError as error:
-            if error.errno in SPACE_ERRNOS:  # a file system may find out only now; nothing is lost
+            # a file system may detect this only now; no data is lost
+            if error.errno in SPACE_ERRNOS:
                 raise
             self._discard()
             raise WalSyncError(f"wal: sync of the next segment: {error}") from error

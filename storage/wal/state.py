@@ -1,4 +1,4 @@
-"""What the records of the log amount to."""
+"""The in-memory state that results from the records of the Raft log."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from trouped.storage.wal.record import (
 
 
 class LogState:
-    """What the records up to a point of the log amount to.
+    """The hard state, snapshot and entry index as of some point in the Raft log.
 
-    Replay feeds it every record, and a running log every record it writes.
+    Replay builds it from the records, and a running Wal updates it with each write.
     """
 
     __slots__ = ("_state", "entries", "hard_state", "index", "keep_after", "snapshot")
 
     def __init__(self, header: SegmentHeader, next_index: int) -> None:
-        """Start in a segment, where entry `next_index` is the next; keep no entries in memory."""
+        """Start from a segment header, at entry `next_index`. No entries are kept in memory yet."""
         self.hard_state = header.hard_state
         self.snapshot = header.snapshot
         self.index = LogIndex(next_index)
@@ -35,7 +35,7 @@ class LogState:
         self._state: Record | None = None
 
     def feed(self, segment: int, records: Sequence[Record]) -> None:
-        """Take in records of one segment, in order. Entries above `keep_after` are kept."""
+        """Apply records of one segment in order, keeping entries above `keep_after` in memory."""
         index, batch = self.index, RecordType.BATCH
         keep_from = None if self.keep_after is None else self.keep_after + 1
         for record in records:
@@ -57,11 +57,14 @@ class LogState:
                     self.entries.clear()
 
     def replaces(self, header: SegmentHeader) -> bool:
-        """Whether records fed say all that the header did. To be asked before settle()."""
+        """Return whether the records supplied both a hard state and a snapshot.
+
+        If so, the header is not needed. Call this before settle().
+        """
         return self._state is not None and self.snapshot is not header.snapshot
 
     def settle(self) -> None:
-        """Decode the last hard state fed; `hard_state` is right only after it."""
+        """Decode the last hard state that was fed. Until then, `hard_state` is stale."""
         if self._state is not None:
             self.hard_state = decode_hard_state(self._state.body)
             self._state = None

@@ -64,8 +64,8 @@ def test_nothing_is_written_for_a_gateway_that_has_gone(tmp_path: Path) -> None:
 def test_it_leaves_the_cpus_to_others_by_process_and_by_session() -> None:
     code = """if True:
         import os, pathlib
-        from trouped.storage.bolt.save import stand_back
-        stand_back()
+        from trouped.storage.bolt.save import lower_priority
+        lower_priority()
         group = pathlib.Path("/proc/self/autogroup")
         print(os.nice(0), group.read_text() if group.exists() and os.access(group, os.W_OK) else "")
     """

@@ -29,7 +29,7 @@ def run_load(folder: Path, journal: Journal) -> None:
     connection.execute("PRAGMA synchronous=FULL")
     connection.execute("PRAGMA wal_autocheckpoint=0")
     connection.execute("CREATE TABLE t (n INTEGER PRIMARY KEY, x BLOB)")
-    with journal.syncing_folder(folder):
+    with journal.syncing_directory(folder):
         pass  # the name of the database is durable from here on
     for number in range(ROWS):
         connection.execute("INSERT INTO t VALUES (?, randomblob(700))", (number,))
@@ -69,7 +69,7 @@ def test_a_commit_that_is_not_synced_is_lost_in_some_image(tmp_path: Path) -> No
     connection.execute("PRAGMA synchronous=NORMAL")
     connection.execute("CREATE TABLE t (n)")
     connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_PASSIVE)
-    with journal.syncing_folder(tmp_path):
+    with journal.syncing_directory(tmp_path):
         pass
     connection.execute("INSERT INTO t VALUES (1)")
     disk = Disk(read_journal(tmp_path / "io" / JOURNAL_NAME), tmp_path)

@@ -20,7 +20,7 @@ from tests.support.storage.wal_bench import (
 )
 from trouped.raft.state import ConfState, HardState, SnapshotMetadata
 from trouped.storage.wal.errors import WalCorruptError
-from trouped.storage.wal.index import LogIndex, from_word, to_word
+from trouped.storage.wal.index import LogIndex, pack_position, unpack_position
 from trouped.storage.wal.log import Wal
 from trouped.storage.wal.replay import Replay, leave_marker
 from trouped.storage.wal.segment import MARKER_NAME
@@ -88,10 +88,10 @@ def test_whatever_place_is_named_the_same_is_read(tmp_path: Path, step: int) -> 
     _, full = reopen(tmp_path)
 
     resumed = []
-    _, right = from_word(wal.resume_at)
+    _, right = unpack_position(wal.resume_at)
     for number in range(len(wal.segments) + 1):
         for offset in (right, *range(0, SEGMENT_BYTES + 8, step), *range(4, 512, step)):
-            at = to_word(number, offset)
+            at = pack_position(number, offset)
             other, replay = resume(tmp_path, at)
             other.close()
             assert story(replay) == story(full), (number, offset)
@@ -109,7 +109,7 @@ def test_a_log_resumes_at_no_record_that_is_doubted_with_others_before_it(tmp_pa
     wal.append([entry(5)], HardState(1, 1, 4))
     wal.save_snapshot(SnapshotMetadata(4, 1, VOTERS), now=False)
     at = wal.resume_at
-    assert from_word(at)[1] == record_offsets(newest(tmp_path))[5]
+    assert unpack_position(at)[1] == record_offsets(newest(tmp_path))[5]
 
     _, replay = resume(tmp_path, at)
 
@@ -201,4 +201,4 @@ def test_a_place_is_one_word_however_long_the_log_has_lived() -> None:
     index.note(latest, furthest, 1, 1)
 
     assert index.find(1)[:2] == (latest, furthest)
-    assert from_word(to_word(latest, furthest)) == (latest, furthest)
+    assert unpack_position(pack_position(latest, furthest)) == (latest, furthest)
