@@ -1,4 +1,4 @@
-"""kill -9 at random moments under load: what was acknowledged is there, once, at its revision."""
+"""kill -9 at random times under load: each acknowledged write survives once, at its revision."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.e2e
 ROUNDS = 3
 ROUNDS_SLOW = 100
 WRITERS = 8
-HEIR_SECONDS = 60.0
+RESTART_SECONDS = 60.0
 # A supervisor gives up at 20 restarts within this time.
 PERIOD_SECONDS = 31.0
 KILLS_IN_PERIOD = 15
@@ -52,22 +52,22 @@ def kill_member(folder: Path, count: int, seed: int, writers: int = WRITERS) -> 
 
 
 def pid_of(member: Member, actor: str) -> int:
-    """Return an actor's pid, waiting until the one killed before has its heir."""
-    deadline = time.monotonic() + HEIR_SECONDS
+    """Return an actor's pid, waiting for its restart if it has just been killed."""
+    deadline = time.monotonic() + RESTART_SECONDS
     while (pid := member.actors().get(actor)) is None:
-        assert time.monotonic() < deadline, f"no {actor} for {HEIR_SECONDS} s"
+        assert time.monotonic() < deadline, f"no {actor} for {RESTART_SECONDS} s"
         time.sleep(0.01)
     return pid
 
 
-class Pace:
-    """Holds up who would kill an actor more often than its supervisor restarts it."""
+class KillLimiter:
+    """Rate-limits kills of each actor to stay below the supervisor's restart limit."""
 
     def __init__(self) -> None:
         self._struck: dict[str, deque[float]] = {}
 
     def wait(self, actor: str) -> None:
-        """Wait until one more kill is not too many, and count it."""
+        """Wait until another kill is within the limit, and count it."""
         struck = self._struck.setdefault(actor, deque(maxlen=KILLS_IN_PERIOD))
         if len(struck) == KILLS_IN_PERIOD:
             time.sleep(max(0.0, struck[0] + PERIOD_SECONDS - time.monotonic()))
@@ -77,8 +77,8 @@ class Pace:
 def kill_actors(
     folder: Path, actors: Sequence[str], count: int, seed: int, writers: int = WRITERS
 ) -> None:
-    """Kill each of the actors `count` times, one a round and each in its turn."""
-    chance, pace = Random(seed), Pace()
+    """Kill each of the actors `count` times, in rotation, with one kill per round."""
+    chance, pace = Random(seed), KillLimiter()
     if not Member(folder).is_trouped:
         pytest.skip("only trouped has actors")
     with Member(folder, flags=["--gateways=1", LONG_REQUEST_TIMEOUT]) as member:
@@ -100,44 +100,44 @@ def kill_actors(
         print(  # noqa: T201
             f"{actor}: {len(struck)} kills, {acknowledged} acknowledged, errors {errors}"
         )
-        if actor != "gateway-0":  # whose clients lose their connections
+        if actor != "gateway-0":  # a killed gateway's clients lose their connections
             assert not errors
 
 
-def test_what_was_acknowledged_survives_kills_of_the_member(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_member_kills(tmp_path: Path) -> None:
     kill_member(tmp_path, ROUNDS, seed=1)
 
 
 @pytest.mark.slow
-def test_what_was_acknowledged_survives_100_kills_of_the_member(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_100_member_kills(tmp_path: Path) -> None:
     kill_member(tmp_path, ROUNDS_SLOW, seed=2)
 
 
 @pytest.mark.long
-def test_what_was_acknowledged_survives_kills_of_actors(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_actor_kills(tmp_path: Path) -> None:
     kill_actors(tmp_path, ["gateway-0", "raft-node", "applier"], 1, seed=3)
 
 
 @pytest.mark.slow
-def test_what_was_acknowledged_survives_100_kills_of_every_actor(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_100_kills_of_every_actor(tmp_path: Path) -> None:
     kill_actors(tmp_path, ACTORS, ROUNDS_SLOW, seed=4)
 
 
 @pytest.mark.long
-def test_what_a_lone_client_was_told_survives_kills(tmp_path: Path) -> None:
-    """The applier executes a lone client's write while the Raft log is still being synced."""
+def test_single_client_writes_survive_kills(tmp_path: Path) -> None:
+    """The applier executes a single client's write while the Raft log is still being synced."""
     kill_member(tmp_path / "a", 1, seed=5, writers=1)
     kill_actors(tmp_path / "b", ["raft-node", "applier", "gateway-0"], 1, seed=6, writers=1)
 
 
 @pytest.mark.slow
-def test_what_a_lone_client_was_told_survives_100_kills(tmp_path: Path) -> None:
+def test_single_client_writes_survive_100_kills(tmp_path: Path) -> None:
     kill_member(tmp_path / "a", ROUNDS_SLOW, seed=7, writers=1)
     kill_actors(tmp_path / "b", ["raft-node", "applier", "gateway-0"], ROUNDS_SLOW, 8, writers=1)
 
 
-class Kept(Client):
-    """A member that holds what a test says it holds."""
+class FakeClient(Client):
+    """A fake client that serves the keys that a test gives it."""
 
     def __init__(self, kvs: dict[bytes, tuple[int, int, int]], revision: int) -> None:
         """Take key -> (create revision, mod revision, version) and the store's revision."""
@@ -166,8 +166,8 @@ WHOLE = {b"p/0/1": (2, 2, 1), b"p/0/2": (3, 3, 1), b"counter/p/0": (2, 3, 2)}
 SEEN = Record(acknowledged={b"p/0/1": 2}, unknown={b"p/0/2"})
 
 
-def test_the_check_accepts_what_is_whole() -> None:
-    with Kept(WHOLE, 3) as client:
+def test_verify_accepts_an_intact_history() -> None:
+    with FakeClient(WHOLE, 3) as client:
         assert verify(client, b"p/", [SEEN], first=2) == 3
 
 
@@ -183,11 +183,11 @@ def test_the_check_accepts_what_is_whole() -> None:
         ({b"p/0/3": (4, 4, 1), b"counter/p/0": (2, 4, 3)}, 4, "never written"),
     ],
 )
-def test_the_check_notices(
+def test_verify_detects_lost_and_duplicated_writes(
     change: dict[bytes, tuple[int, int, int] | None], revision: int, complaint: str
 ) -> None:
     kvs = {key: row for key, row in (WHOLE | change).items() if row is not None}
-    with Kept(kvs, revision) as client, pytest.raises(LostWriteError, match=complaint):
+    with FakeClient(kvs, revision) as client, pytest.raises(LostWriteError, match=complaint):
         verify(client, b"p/", [SEEN], first=2)
 
 

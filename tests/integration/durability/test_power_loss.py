@@ -1,9 +1,10 @@
-"""Power loss at any moment of a member's life: whatever a client was told is still there.
+"""Power loss at any point in a member's run: every acknowledged write must survive.
 
-One life under load is recorded (recorded.py); from it come images of the disk after a power loss
-(tests/support/storage/power), at any moment and right after each sort of event. The member's own start runs
-on each of them, in this process (image.py); on some the whole member starts. A disk that forgets
-one kind of sync must be caught by the same check.
+One run under load is recorded (tests/support/durability/recorded.py). From it, disk images are
+built for power losses at random points and right after each kind of event
+(tests/support/storage/power). The member's recovery code runs on each image in this process
+(image.py), and a whole member starts on a few of them. The same check must catch a disk that
+ignores one kind of sync.
 """
 
 from __future__ import annotations
@@ -44,24 +45,24 @@ LIVES_MAX = 4
 
 @dataclass(frozen=True)
 class Life:
-    """A recorded life and what was true in it."""
+    """A recorded run: its disk operations and its acknowledged history."""
 
     disk: Disk
     truth: Truth
 
     def cuts(self, count: int, seed: int, disk: Disk | None = None) -> list[int]:
-        """Half of the moments anywhere, half right after each sort of event alike often."""
+        """Return power-loss points: half random, half spread evenly over the kinds of event."""
         disk = disk or self.disk
         return sorted(disk.cuts(count // 2, seed) + disk.rare_cuts(count - count // 2, seed))
 
 
 @pytest.fixture(scope="module")
 def life(tmp_path_factory: pytest.TempPathFactory) -> Life:
-    return lived(tmp_path_factory.mktemp("life"), SECONDS, seed=1)
+    return record_run(tmp_path_factory.mktemp("life"), SECONDS, seed=1)
 
 
-def lived(folder: Path, seconds: float, seed: int) -> Life:
-    """Record a life; a longer one if it was uneventful, as on a busy machine."""
+def record_run(folder: Path, seconds: float, seed: int) -> Life:
+    """Record a run, repeating it for longer if too little happened, as on a busy machine."""
     numbers = count()
 
     def live(seconds: float) -> Disk:
@@ -78,7 +79,7 @@ def lived(folder: Path, seconds: float, seed: int) -> Life:
 
 @pytest.fixture
 def image(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A folder in memory, if there is such: nobody cuts the power of the images themselves."""
+    """A directory for disk images, in memory if possible, since they need not be durable."""
     monkeypatch.setenv(SCALE_VARIABLE, SCALE)
     memory = Path("/dev/shm")
     folder = Path(tempfile.mkdtemp(dir=memory if os.access(memory, os.W_OK) else None))
@@ -95,7 +96,7 @@ def write_image(disk: Disk, cut: int, seed: int, target: Path) -> Path:
 
 
 def failures(life: Life, disk: Disk, cuts: Sequence[int], image: Path) -> Iterator[str]:
-    """Start on an image of each moment; say what is wrong with which."""
+    """Recover from an image at each cut, and yield a description of each failure."""
     states = States()
     for seed, cut in enumerate(cuts):
         data_dir = write_image(disk, cut, seed, image)
@@ -104,7 +105,7 @@ def failures(life: Life, disk: Disk, cuts: Sequence[int], image: Path) -> Iterat
 
 
 def caught(life: Life, disk: Disk, image: Path) -> bool:
-    """Whether some image of a disk that is not as it should be fails; it has more than one try."""
+    """Return whether any image of a faulty disk fails the check, trying several sets of cuts."""
     tries = (life.cuts(IMAGES_OF_A_BAD_DISK, seed, disk) for seed in range(10))
     return any(True for cuts in tries for _ in failures(life, disk, cuts, image))
 
@@ -123,7 +124,7 @@ def events_of(disk: Disk, kind: Kind, pattern: str) -> list[int]:
 
 
 def missing(disk: Disk) -> dict[str, int]:
-    """Return what can happen to a member's files under load, and has not happened often enough."""
+    """Return the kinds of file activity that the run has not exercised often enough."""
     labels = Counter(label for label, _ in disk.acknowledged(len(disk.events)))
     starts_of_log = [
         n for n in events_of(disk, Kind.WRITE, r"/db\.0-0-wal$") if disk.events[n][2] == 0
@@ -133,7 +134,7 @@ def missing(disk: Disk) -> dict[str, int]:
         "segments begun": (len(events_of(disk, Kind.RENAME, r"\.next$")), 5),
         "segments released": (len(events_of(disk, Kind.RENAME, r"\.wal$")), 2),
         "checkpoints": (len(events_of(disk, Kind.SYNC_END, r"/db\.0-0$")), 3),
-        "the database's log begun again": (len(starts_of_log), 3),
+        "SQLite WAL resets": (len(starts_of_log), 3),
     }
     return {what: often for what, (often, least) in happened.items() if often < least}
 
@@ -151,8 +152,8 @@ def test_every_image_starts_with_all_that_was_acknowledged(life: Life, image: Pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_many_images_of_longer_lives(tmp_path: Path, image: Path, seed: int) -> None:
-    life = lived(tmp_path, SECONDS_SLOW, seed=100 + 10 * seed)
+def test_many_images_of_longer_runs(tmp_path: Path, image: Path, seed: int) -> None:
+    life = record_run(tmp_path, SECONDS_SLOW, seed=100 + 10 * seed)
 
     wrong = list(failures(life, life.disk, life.cuts(IMAGES_SLOW, seed), image))
 
@@ -173,12 +174,12 @@ def test_many_images_of_longer_lives(tmp_path: Path, image: Path, seed: int) -> 
         (Kind.FOLDER_END, r"/m1\.etcd/member$"),
         (Kind.FOLDER_END, r"/m1\.etcd$"),
     ],
-    ids=["any file", "log", "database", "database's log", "files", "member folder", "data folder"],
+    ids=["any file", "Raft log", "database", "SQLite WAL", "files", "member dir", "data dir"],
 )
 def test_a_disk_that_forgets_a_kind_of_sync_is_caught(
     life: Life, image: Path, kind: Kind, pattern: str
 ) -> None:
-    """The same journal, had this kind of fdatasync done nothing."""
+    """Replays the journal as if this kind of sync had done nothing."""
     forgotten = set(events_of(life.disk, kind, pattern))
     events = [e for number, e in enumerate(life.disk.events) if number not in forgotten]
     disk = Disk(events, life.disk.root)
@@ -187,8 +188,8 @@ def test_a_disk_that_forgets_a_kind_of_sync_is_caught(
     assert caught(life, disk, image)
 
 
-def test_an_answer_ahead_of_its_sync_is_caught(life: Life, image: Path) -> None:
-    """The same journal, had every sync of the log ended some answers later than it did."""
+def test_acknowledgement_before_its_sync_is_caught(life: Life, image: Path) -> None:
+    """Replays the journal as if each sync of the Raft log had finished some responses later."""
     late = set(events_of(life.disk, Kind.SYNC_END, r"/wal/"))
     order = sorted(range(len(life.disk.events)), key=lambda n: n + 100.5 if n in late else float(n))
     disk = Disk([life.disk.events[number] for number in order], life.disk.root)
@@ -199,7 +200,7 @@ def test_an_answer_ahead_of_its_sync_is_caught(life: Life, image: Path) -> None:
 def check_second_losses(
     life: Life, folder: Path, image: Path, lives: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Record the start on an image, and cut the power of that start."""
+    """Record the recovery from an image, and simulate a second power loss during it."""
     for number, cut in enumerate(life.cuts(lives, seed=5)):
         marks, states = life.disk.acknowledged(cut), States()
         first = folder / str(number)
@@ -216,21 +217,21 @@ def check_second_losses(
             assert text == "", f"cut {cut} seed {number}, then cut {moment}"
 
 
-def test_power_may_go_again_while_a_member_starts(
+def test_second_power_loss_during_recovery(
     life: Life, tmp_path: Path, image: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check_second_losses(life, tmp_path, image, AGAIN, monkeypatch)
 
 
 @pytest.mark.slow
-def test_power_goes_again_often_while_a_member_starts(
+def test_many_second_power_losses_during_recovery(
     life: Life, tmp_path: Path, image: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check_second_losses(life, tmp_path, image, AGAIN_SLOW, monkeypatch)
 
 
 def check_served(life: Life, cut: int, member: Member) -> None:
-    """Read all that a member has kept through its front door, and write on."""
+    """Read all surviving keys through the client API, then check that writes still work."""
     promised = [revision_of(*mark) for mark in life.disk.acknowledged(cut)]
     with Client(member.endpoint) as client:
         kept = {kv.key: kv for kv in paged(client, b"k", b"l")}

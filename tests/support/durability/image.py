@@ -1,9 +1,9 @@
-"""A member's start on what a power loss has left, in this process, and the check of what it has.
+"""Recovers a member from a power-loss disk image, in this process, and checks the result.
 
-The start is the actors' own: `recover` as the raft node does, then every entry of the log that the
-database has not applied goes through the machine in one transaction, as the applier does. (The only
-voter commits all that its log holds.) Then `check` compares the database with every acknowledgement
-that was on record before the power went.
+Recovery uses the actors' own code. `recover` runs as in the raft node, and then all unapplied
+entries go through the state machine in one transaction, as in the applier. (A single voter commits
+its whole Raft log.) Finally `check` compares the database with every acknowledgement recorded
+before the power loss.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ Writes: TypeAlias = dict[bytes, bytes | None]
 
 
 class ImageError(AssertionError):
-    """A member that starts on this image breaks its word."""
+    """A member that recovers from this image has lost or changed acknowledged data."""
 
 
 class Truth:
-    """What every revision was, from the acknowledgements of a whole life.
+    """The writes of every revision, reconstructed from all acknowledgements of a run.
 
-    Each write of that life was answered in the end, so this is all there is; an image holds a first
-    part of it.
+    Every write in the run was eventually acknowledged, so this is the complete history. An image
+    must hold a prefix of it.
     """
 
     def __init__(self, marks: Sequence[Mark]) -> None:
@@ -82,14 +82,14 @@ class Truth:
 
 
 def revision_of(label: str, value: Any) -> int:
-    """Return the revision that an acknowledgement spoke of."""
+    """Return the revision in an acknowledgement."""
     found: int = value if label == "compact" else value[-1]
     return found
 
 
 @dataclass
 class States:
-    """What was seen at each applied index: (revision, hash) must be the same in all images."""
+    """The (revision, hash) seen at each applied index, which must agree across all images."""
 
     seen: dict[int, tuple[int, int]] = field(default_factory=dict)
 
@@ -102,7 +102,7 @@ class States:
 
 
 def verdict(data_dir: Path, truth: Truth, marks: Sequence[Mark], states: States) -> str:
-    """Start on an image and check it; return what is wrong, or nothing."""
+    """Recover from an image and check it; return the error text, or "" if it is correct."""
     try:
         with _recovered(data_dir) as recovered:
             store = SqliteStore(open_or_create(data_dir / "member" / "db"))
@@ -112,14 +112,14 @@ def verdict(data_dir: Path, truth: Truth, marks: Sequence[Mark], states: States)
                 _replay(recovered, store, machine)
                 states.add(machine)
                 check(store, machine, truth, marks)
-    except Exception as error:  # noqa: BLE001 - a member does not start, whatever the cause
+    except Exception as error:  # noqa: BLE001  # any error means that the member would not start
         return f"{type(error).__name__}: {error}"
     return ""
 
 
 @contextmanager
 def _recovered(data_dir: Path) -> Iterator[Recovered]:
-    # Root makes both folders before anything else.
+    # The supervisor creates both directories before anything else.
     (data_dir / "member").mkdir(parents=True, exist_ok=True)
     nowhere = os.open(os.devnull, os.O_WRONLY)
     try:
@@ -165,7 +165,7 @@ def _replay(recovered: Recovered, store: SqliteStore, machine: Machine) -> None:
 
 
 def check(store: SqliteStore, machine: Machine, truth: Truth, marks: Sequence[Mark]) -> None:
-    """Hold the database against all that was acknowledged. Raises ImageError."""
+    """Check the database against all acknowledgements. Raises ImageError."""
     if (found := store.execute("PRAGMA integrity_check").get) != "ok":
         raise ImageError(f"integrity check: {found}")
     compact = machine.compact_revision
@@ -183,7 +183,7 @@ def check(store: SqliteStore, machine: Machine, truth: Truth, marks: Sequence[Ma
 
 
 def _history(store: SqliteStore) -> dict[int, Writes]:
-    """Read all rows; each value must be whole and come once, the key table name the newest row."""
+    """Read the history, checking that values are intact and unique and the key table matches."""
     history: dict[int, Writes] = {}
     newest: dict[bytes, int] = {}
     values: set[bytes] = set()
@@ -205,7 +205,7 @@ def _history(store: SqliteStore) -> dict[int, Writes]:
 
 
 def _check_compacted(history: dict[int, Writes], truth: Truth, compact: int) -> None:
-    """At the compact revision every key has its value still, and none that was deleted is back."""
+    """Check that each key has the right value at the compact revision, and deleted ones none."""
     kept: Writes = {}
     for revision in sorted(history):
         for key, value in history[revision].items():

@@ -1,8 +1,8 @@
-"""Writers that record what was acknowledged, and the check of what a member kept of it.
+"""A write load that records its acknowledgements, and a check that a member kept them.
 
-Every write is a transaction of two puts: a key of its own with a value of its own, and the counter
-of its writer. It was applied once if its key has version 1 and the counter's version is the number
-of the writer's keys: a transaction applied twice, or a lost one, shows up in either.
+Every write is a txn of two puts: a unique key with a unique value, and the writer's counter key.
+Each write was applied exactly once if its key has version 1 and the counter's version equals the
+number of the writer's keys. A duplicated or lost txn violates one of these.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client, paged
 
 CALL_SECONDS: Final = 30.0
-PAUSE_SECONDS: Final = 0.01  # of a writer without a server
+PAUSE_SECONDS: Final = 0.01  # before a writer retries after an error
 
 
 class LostWriteError(AssertionError):
-    """What the member kept is not what it acknowledged."""
+    """The member's data does not match what it acknowledged."""
 
 
 @dataclass
 class Record:
-    """What a writer saw: revisions of acknowledged writes, writes of unknown fate, errors."""
+    """One writer's results: acknowledged revisions, writes with unknown outcome, and errors."""
 
     acknowledged: dict[bytes, int] = field(default_factory=dict)
     unknown: set[bytes] = field(default_factory=set)
@@ -181,7 +181,10 @@ def rounds(
     writers: int,
     strike: Callable[[int, Writers], None],
 ) -> list[Writers]:
-    """Repeat: write, strike (which leaves a serving member), stop, verify; all again at the end."""
+    """Run `count` rounds of write, inject a fault, verify; then verify all rounds again.
+
+    `strike` injects the fault, and must leave the member serving.
+    """
     done: list[Writers] = []
     with Client(endpoint) as client:
         first = client.range(pb.RangeRequest(key=b"x")).header.revision + 1
@@ -203,7 +206,7 @@ def rounds(
 
 
 def _verify_kept(client: Client, load: Writers) -> int:
-    """Check at the end that a round long past is still whole; count its unknown writes kept."""
+    """Check that an earlier round is still intact; count its unacknowledged writes that exist."""
     found = {kv.key: kv for kv in paged(client, load.prefix, prefix_end(load.prefix))}
     for record in load.records:
         _check_acknowledged(record, found)

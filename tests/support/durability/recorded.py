@@ -1,15 +1,16 @@
-"""One life of a member under load, with everything that it asked of the disk on record.
+"""Runs a member under load and records all its disk operations.
 
-Every acknowledgement goes into the same journal the moment the client has it, as (label, value):
+Each acknowledgement goes into the same journal as soon as the client receives it, as (label,
+value):
 
     put      [[key, value, ...], revision]     one put, or the puts of one transaction
     delete   [key, revision]
     compact  revision
-    read     [key, value, revision]            what a linearizable Range has shown
+    read     [key, value, revision]            the result of a linearizable Range
 
-No value is ever written twice, and each says whose it is (`value_of`, `belongs`), so a lost,
-doubled, mixed-up or torn write shows. TROUPED_DISK_SCALE makes all that happens to files happen
-often: segments roll, snapshots are recorded, the database is checkpointed, its log begins again.
+Every value is unique and contains its key and a checksum (`value_of`, `belongs`), so a lost,
+duplicated, misplaced or torn write is detected. TROUPED_DISK_SCALE makes segment rollovers,
+snapshots, checkpoints and SQLite WAL resets happen often.
 """
 
 from __future__ import annotations
@@ -30,13 +31,11 @@ from trouped.pytest_trouped.member import Member
 from trouped.storage.fs.files import RECORD_VARIABLE, SCALE_VARIABLE
 from trouped.storage.fs.recording import JOURNAL_NAME, Journal, Kind, open_journal, read_journal
 
-SCALE: Final = "256"  # segments of 16 KiB; a checkpoint for 32 pages, a new database log after 256
+SCALE: Final = "256"  # 16 KiB segments; checkpoint at 32 pages, SQLite WAL reset at 256
 FLAGS: Final = ("--snapshot-count=100", "--snapshot-catchup-entries=50", "--max-wals=2")
 WRITERS: Final = 5
 PIPELINED: Final = 6  # requests in flight on each connection
-PAUSE_SECONDS_MAX: Final = (
-    0.006  # between requests: leaves the checkpoints, which yield, their turn
-)
+PAUSE_SECONDS_MAX: Final = 0.006  # between requests, so that low-priority checkpoints get to run
 KEYS: Final = 25  # of each writer
 VALUE_BYTES_MAX: Final = 700
 COMPACTIONS: Final = 4  # in each half of the load
@@ -45,11 +44,11 @@ Request: TypeAlias = pb.PutRequest | pb.TxnRequest | pb.DeleteRangeRequest | pb.
 
 
 def record_life(folder: Path, seconds: float, seed: int) -> Disk:
-    """Run a member under load for so long, with a clean stop and a start in the middle."""
+    """Run a member under load for `seconds`, with a clean restart halfway through."""
     journal = open_journal(folder / "io")
     environ = {RECORD_VARIABLE: str(folder / "io"), SCALE_VARIABLE: SCALE}
     member = Member(folder / "member", flags=FLAGS, environ=environ)
-    # Root makes these before there is a disk to record; whoever needs them has to sync them.
+    # The supervisor creates these before recording starts; the actors that need them sync them.
     journal.record(Kind.MAKE_DIRECTORY, str(member.data_dir))
     journal.record(Kind.MAKE_DIRECTORY, str(member.data_dir / "member"))
     with member:
@@ -68,7 +67,7 @@ def value_of(key: bytes, number: int, chance: Random) -> bytes:
 
 
 def belongs(key: bytes, value: bytes) -> bool:
-    """Whether a value is whole and was once written to this key."""
+    """Return whether a value is intact and was written to this key."""
     content, checksum = value[:-4], value[-4:]
     return content.startswith(key + b" ") and zlib.crc32(content) == int.from_bytes(checksum)
 
@@ -126,7 +125,7 @@ class _Writer:
         self._sequence = 0
 
     def run(self) -> None:
-        """Write until the end; every answer must be a good one."""
+        """Send requests until told to stop. Every response must be a success."""
         flying: deque[tuple[Request, Callable[[], Answer]]] = deque()
         with Client(self._endpoint) as client:
             while flying or not self._ending.is_set():

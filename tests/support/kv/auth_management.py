@@ -1,4 +1,4 @@
-"""Shared by the tests of management and other test modules."""
+"""Provides `Managed`, which applies auth, key and lease requests as a given user."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ HASH = base64.b64encode(b"$2a$04$hash").decode()
 
 
 class Managed:
-    """A machine whose requests come from somebody."""
+    """A state machine driver that attaches a caller to each request."""
 
     def __init__(self, driver: MemoryDriver) -> None:
         self.driver = driver
@@ -44,7 +44,7 @@ class Managed:
         return self.driver.store.load().auth >> 1
 
     def ask(self, request: Any, caller: Caller | None = NOBODY) -> Status | None:
-        """Carry a request out; return why it was refused."""
+        """Apply a request; return its error status, or None if it succeeded."""
         if type(request) in KINDS_OF:
             op, data = Op.AUTH, bytes([KINDS_OF[type(request)]]) + request.SerializeToString()
         elif isinstance(request, bytes):

@@ -1,4 +1,4 @@
-"""Drives a state machine over any store: entries in, answers out, as text or as messages."""
+"""Test drivers that apply entries to a state machine, over the memory or the SQLite store."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ OPS = {
 
 
 class MemoryDriver:
-    """A machine over the memory store."""
+    """Drives a state machine over the memory store."""
 
     def __init__(self) -> None:
         self.store: Any = MemoryStore()
@@ -84,19 +84,19 @@ class MemoryDriver:
         ).SerializeToString()
 
     def prune(self) -> None:
-        """Remove what compaction made needless."""
+        """Prune compacted history."""
         self.store.prune()
 
     def restart(self) -> None:
-        """Forget everything that is not in the store."""
+        """Recreate the state machine from the store, discarding its in-memory state."""
         self.machine = Machine(self.store)
 
     def close(self) -> None:
-        """Let go of files."""
+        """Do nothing: the memory store has no files."""
 
 
 class SqliteDriver(MemoryDriver):
-    """A machine over the database. Every range is asked of a view and of a scan as well."""
+    """Drives a state machine over SQLite. Each range is also read through a view and a scan."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -165,7 +165,7 @@ class SqliteDriver(MemoryDriver):
         self._open()
 
     def close(self) -> None:
-        """Let go of files."""
+        """Close the reader and the store."""
         self.reader.close()
         self.store.close()
 

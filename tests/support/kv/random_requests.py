@@ -1,4 +1,4 @@
-"""Random requests over few keys, so that they collide; everything from one seed."""
+"""Generates seeded random requests over a few keys, so that they often collide."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class RandomRequests:
         self.compact_revision = -1
 
     def write(self) -> Any:
-        """Return a request that goes through the log."""
+        """Return a random write request."""
         kinds = ("put", "delete", "txn", "compact", "grant", "revoke")
         kind = self._random.choices(kinds, (10, 4, 5, 1, 2, 1))[0]
         if kind == "put":
@@ -95,7 +95,7 @@ class RandomRequests:
         return done
 
     def compare(self) -> Compare:
-        """Return a compare with an operand that has a chance."""
+        """Return a compare whose operand is likely to match sometimes."""
         random = self._random
         compare: Any = Compare(key=self._key())
         compare.result, compare.target = random.randint(0, 3), random.randint(0, 4)

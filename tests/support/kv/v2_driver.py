@@ -1,4 +1,4 @@
-"""Drives the v2 store by entries of the log, over memory or the database."""
+"""A test driver that applies v2 requests as Raft entries, over the memory or SQLite store."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SECOND = 1_000_000_000
 
 
 class TreeDriver:
-    """Tells what came of each request as etcd's clients read it. `now` in seconds."""
+    """Applies v2 requests and returns their responses as JSON text. `now` is in seconds."""
 
     def __init__(self, kind: str, folder: Path) -> None:
         self.driver = driver_over(kind, folder)
@@ -51,7 +51,7 @@ class TreeDriver:
         return event_line(rest).decode().strip()
 
     def pass_time(self, seconds: int) -> None:
-        """Let the leader tell what time it is."""
+        """Advance the time and apply the leader's SYNC request."""
         self.now += seconds
         self.entry(V2Request(Verb.SYNC, now=self.now * SECOND))
 
@@ -66,5 +66,5 @@ class TreeDriver:
         return "".join(get_texts(rows, ROOT, self.now * SECOND, recursive=True)).strip()
 
     def paths(self) -> list[str]:
-        """Return the paths of all that is not hidden."""
+        """Return the paths of all nodes that are not hidden."""
         return [part.partition('"')[0] for part in self.list().split('"key":"')[1:]]

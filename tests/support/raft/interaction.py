@@ -42,7 +42,7 @@ HEARTBEAT_TICK = 1
 
 
 class SnapshottingStorage(MemoryStorage):
-    """Its snapshot is always of the newest state applied."""
+    """A storage whose snapshot is always the latest applied state."""
 
     __slots__ = ("history",)
 
@@ -74,7 +74,7 @@ def is_local(message: Message) -> bool:
 
 
 class Environment:
-    """The cluster, the messages under way, and what is said meanwhile."""
+    """The scripted cluster: its members, the messages in flight, and the collected output."""
 
     def __init__(self) -> None:
         self.members: dict[int, Member] = {}
@@ -90,13 +90,13 @@ class Environment:
             self.output.append(text if text.endswith("\n") else text + "\n")
 
     def trace(self, level: int, text: str) -> None:
-        """Take what a node tells."""
+        """Add a node's trace message to the output, if its level is high enough."""
         if level >= self.level:
             self.say(f"{LEVELS[level]} {text}")
 
     @contextmanager
     def section(self, title: str) -> Iterator[None]:
-        """Indent what is said within, under a title."""
+        """Indent the output of the block under a title."""
         self.say(f"> {title}")
         outer, self.output = self.output, []
         yield
@@ -106,7 +106,7 @@ class Environment:
     # Commands
 
     def handle(self, command: Command) -> str:
-        """Run one command and return what was said."""
+        """Run one command and return its output."""
         self.output = []
         name = command.name.replace("-", "_")
         run: Callable[[Command], None] = getattr(self, f"on_{name}")
@@ -263,7 +263,7 @@ class Environment:
             self.say("no messages")
 
     def deliver(self, to: int, *, kind: str = "", drop: bool = False) -> int:
-        """Deliver (or drop) what is under way to a member; return how many messages."""
+        """Deliver or drop the messages in flight to a member; return how many there were."""
         chosen = [m for m in self.messages if self._concerns(m, to, kind, drop)]
         self.messages = [m for m in self.messages if not self._concerns(m, to, kind, drop)]
         for message in chosen:
@@ -374,7 +374,7 @@ class Environment:
         self.level = before
 
     def _stabilize_once(self, members: Sequence[Member]) -> bool:
-        """Let everybody work once; False if there was nothing to do."""
+        """Run each member's pending work once; return False if there was none."""
         busy = False
         for member in members:
             if member.node.has_ready():

@@ -1,4 +1,4 @@
-"""A cluster in memory whose network loses, delays and repeats as it is told."""
+"""An in-memory Raft cluster whose network can be made to lose, delay or repeat messages."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Server:
         )
 
     def restart(self) -> None:
-        """Begin again from what is stored and applied, as after a crash."""
+        """Restart from the stored and applied state, as after a crash."""
         self.storage.set_conf_state(self.conf_state)
         self.node = self._start()
 
@@ -58,7 +58,7 @@ class Server:
         return [e.data for e in self.applied if e.data and e.type == EntryType.NORMAL]
 
     def pump(self) -> list[Message]:
-        """Do what Readys ask for until there is none; return the messages."""
+        """Process Readys until none is left; return their messages."""
         messages: list[Message] = []
         while self.node.has_ready():
             ready = self.node.ready()
@@ -109,7 +109,7 @@ class Network:
         return self.servers[id_]
 
     def settle(self) -> None:
-        """Deliver what is not lost until nobody has anything to say."""
+        """Deliver messages, except the lost ones, until no server sends any more."""
         waiting = self.collect()
         while waiting:
             for message in waiting:
@@ -118,7 +118,7 @@ class Network:
             waiting = self.collect()
 
     def collect(self) -> list[Message]:
-        """Let everybody work and return their messages."""
+        """Process every server's Readys and return their messages."""
         return [m for server in self.servers.values() for m in server.pump()]
 
     def deliver(self, message: Message) -> None:
@@ -136,22 +136,22 @@ class Network:
         return self.servers[id_].node
 
     def tick(self, times: int = 1, *ids: int) -> None:
-        """Let time pass, for all or for some, and messages with it."""
+        """Tick all servers, or those in `ids`, delivering messages after each tick."""
         for _ in range(times):
             for id_ in ids or self.servers:
                 self.servers[id_].node.tick()
             self.settle()
 
     def isolate(self, *ids: int) -> None:
-        """Cut these members off from everybody."""
+        """Partition these members from all others."""
         self.lose = lambda m: m.to in ids or m.from_ in ids
 
     def heal(self) -> None:
-        """Lose nothing any more."""
+        """Stop losing messages."""
         self.lose = never
 
     def leaders(self) -> list[int]:
-        """Return who leads in the highest term there is."""
+        """Return the ids of the leaders in the highest term."""
         term = max(server.node.raft.term for server in self.servers.values())
         return [i for i, s in self.servers.items() if s.node.is_leader and s.node.raft.term == term]
 

@@ -1,4 +1,4 @@
-"""Where golden scripts are: ours, and those of etcd-io/raft if they are at hand."""
+"""Finds the golden scripts: our own, and those of etcd-io/raft if they are available."""
 
 from __future__ import annotations
 

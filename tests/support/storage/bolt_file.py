@@ -1,4 +1,4 @@
-"""Shared by the tests of file and other test modules."""
+"""Helpers that write a bbolt file and generate rows for its `key` bucket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shared by the tests of compaction and other test modules."""
+"""Provides `prune_all`, which runs pruning slices to completion and counts the deleted rows."""
 
 from __future__ import annotations
 

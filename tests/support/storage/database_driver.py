@@ -9,7 +9,7 @@ from trouped.etcdpb.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutReq
 
 
 class Filled(SqliteDriver):
-    """Short words for writes; each is a transaction of its own unless it takes many keys."""
+    """An SQLite driver with shorthand methods for writes. Each call is one transaction."""
 
     def put(self, *names: str, value: bytes = b"v") -> None:
         """Put keys, one revision each, in one transaction."""
@@ -24,7 +24,7 @@ class Filled(SqliteDriver):
         self.propose(CompactionRequest(revision=revision))
 
     def rows(self) -> list[tuple[int, int, str, int]]:
-        """Return what is left of the history: revision, place, key, version."""
+        """Return the remaining history as (revision, sub-revision, key, version)."""
         return [
             (row >> 24, row & 0xFFFFFF, key.decode(), version)
             for row, key, version in self.store.execute(

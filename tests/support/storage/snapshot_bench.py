@@ -1,4 +1,4 @@
-"""A member's database on a bench, and what is done to snapshot files of it."""
+"""A database for snapshot tests, and helpers that make and inspect snapshot files of it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A small log in a folder, and how to look at it and damage it by hand."""
+"""Helpers that create a small on-disk Raft log, inspect it and corrupt it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FILES = OsFiles()
 
 
 class CountingFiles(OsFiles):
-    """Counts what is asked of the disk."""
+    """Counts writes and syncs."""
 
     def __init__(self) -> None:
         self.writes = self.syncs = self.folder_syncs = 0
@@ -63,7 +63,7 @@ def overwrite(path: Path, offset: int, data: bytes) -> None:
 
 
 def record_offsets(path: Path) -> list[int]:
-    """Where the records of a segment that was never recycled start."""
+    """Return the offsets of the records in a segment that was never recycled."""
     content, offsets = path.read_bytes(), []
     place = content.find(b"TRWL")
     while place >= 0:

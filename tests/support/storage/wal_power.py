@@ -1,4 +1,4 @@
-"""Shared by the tests of power and other test modules."""
+"""Provides `FailingFiles`, recorded file operations whose syncs can be made to fail."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from trouped.storage.fs.recording import RecordingFiles
 
 
 class FailingFiles(RecordingFiles):
-    """A disk whose syncs fail from a moment on."""
+    """Recorded file operations whose syncs fail while `failing` is set."""
 
     failing = False
 

@@ -1,4 +1,4 @@
-"""What @message, @frozen and @slotted make is what `dataclass` would make."""
+"""@message, @frozen and @slotted behave like `dataclass`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Sent:
 
 @dataclasses.dataclass(slots=True, unsafe_hash=True)
 class Plain:
-    """The same, by the library."""
+    """The same class, made with `dataclass`."""
 
     to: int
     text: str = "-"
@@ -31,7 +31,7 @@ class Plain:
 
 @frozen(kw_only=True)
 class Named:
-    """Fields by name only, one of them made anew each time."""
+    """Keyword-only fields, one of them with a default factory."""
 
     name: str
     found: list[int] = dataclasses.field(default_factory=list)
@@ -39,7 +39,7 @@ class Named:
 
 @slotted(eq=False)
 class Changing:
-    """One field is no argument."""
+    """One field is not an argument of `__init__`."""
 
     start: int
     seen: list[int] = dataclasses.field(default_factory=list)
@@ -60,7 +60,7 @@ def refusal(cls: type[Any], *arguments: Any) -> str:
     return str(refused.value).replace(cls.__name__, "X")
 
 
-def test_it_is_built_compared_and_shown_as_by_dataclass() -> None:
+def test_init_equality_and_repr_match_dataclass() -> None:
     assert repr(Sent(1, rest=(2,))) == repr(Plain(1, rest=(2,))).replace("Plain", "Sent")
     assert [field.name for field in dataclasses.fields(Sent)] == ["to", "text", "rest"]  # type: ignore[arg-type]
     assert Sent(1) == Sent(1, "-") != Sent(2)
@@ -71,11 +71,11 @@ def test_it_is_built_compared_and_shown_as_by_dataclass() -> None:
 
 
 @pytest.mark.parametrize("arguments", [(), (1, 2, 3, 4)])
-def test_wrong_arguments_are_refused_in_the_same_words(arguments: tuple[int, ...]) -> None:
+def test_wrong_arguments_raise_the_same_errors(arguments: tuple[int, ...]) -> None:
     assert refusal(Sent, *arguments) == refusal(Plain, *arguments)
 
 
-def test_fields_may_be_by_name_only_and_have_a_factory() -> None:
+def test_keyword_only_fields_and_factories() -> None:
     one, other = Named(name="a"), Named(name="a")
     one.found.append(1)
 
@@ -84,7 +84,7 @@ def test_fields_may_be_by_name_only_and_have_a_factory() -> None:
         Named(other="a")  # type: ignore[call-arg]
 
 
-def test_fields_may_be_changed_or_no_argument() -> None:
+def test_mutable_and_non_init_fields() -> None:
     one, other = Changing(1), Changing(1, [2])
     one.start = 7
 
@@ -95,7 +95,7 @@ def test_fields_may_be_changed_or_no_argument() -> None:
         hash(slotted(type("Some", (), {"__annotations__": {"to": int}}))(1))
 
 
-def test_names_and_copies_are_had_without_dataclasses() -> None:
+def test_field_names_and_replaced_do_not_need_dataclasses() -> None:
     assert field_names(Named) == ("name", "found")
     assert replaced(Sent(1, rest=(2,)), text="x") == Sent(1, "x", (2,))
 
@@ -108,7 +108,7 @@ def test_nothing_is_compiled_for_a_class() -> None:
         if event == "compile" and watching[0]:
             compiled.append(arguments)
 
-    sys.addaudithook(note)  # for good: no hook can be taken away
+    sys.addaudithook(note)  # permanent: audit hooks cannot be removed
     message(type("Another", (), {"__doc__": "-", "__annotations__": {"to": int, "text": str}}))
     message(type("Further", (), {"__doc__": "-", "__annotations__": {"of": int, "about": str}}))
     watching[0] = False

@@ -1,4 +1,4 @@
-"""etcd's messages are made without protobuf's implementation in Python, or with it alone."""
+"""etcd's message classes can be built with either the C or the pure-Python protobuf."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ print(rpc_pb2.RangeRequest.DESCEND, rpc_pb2.DESCRIPTOR.GetOptions().ListFields()
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("implementation", ["upb", "python"])
-def test_both_implementations_make_the_same(implementation: str) -> None:
+def test_both_implementations_build_equivalent_classes(implementation: str) -> None:
     command = [sys.executable, "-c", SHOW, implementation]
     shown = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
@@ -35,7 +35,7 @@ def test_both_implementations_make_the_same(implementation: str) -> None:
     ]
 
 
-def test_classes_say_where_they_are() -> None:
+def test_classes_have_their_module_and_qualified_name() -> None:
     order = rpc_pb2.RangeRequest(key=b"a", sort_order=rpc_pb2.RangeRequest.DESCEND)
 
     assert (type(order).__module__, type(order).__qualname__) == (rpc_pb2.__name__, "RangeRequest")

@@ -1,4 +1,4 @@
-"""etcd's two policies of compacting by itself."""
+"""etcd's two auto-compaction policies."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_periodic_compacts_a_revision_once() -> None:
     assert [target for target in targets if target] == [5]
 
 
-def test_a_compaction_that_did_not_come_about_is_asked_for_again_at_the_next_note() -> None:
+def test_lost_compaction_is_retried_at_the_next_poll() -> None:
     periodic = Periodic(100.0)
 
     asked = [second for second in range(131) if periodic.poll(second, 1 + second, 0, leads=True)]
@@ -75,7 +75,7 @@ def test_history_is_compacted_however_often_leadership_moves(
         assert compacted >= second - keeps - interval
 
 
-def test_a_successor_goes_on_from_the_notes_of_who_died() -> None:
+def test_restarted_policy_resumes_from_saved_state() -> None:
     first, second = Periodic(100.0), Periodic(100.0)
     for now in range(95):
         assert first.poll(float(now), 1 + now, 0, leads=True) is None
@@ -90,7 +90,7 @@ def test_a_successor_goes_on_from_the_notes_of_who_died() -> None:
     assert later.poll(REVISION_INTERVAL_SECONDS, 100, 0, leads=True) == 90
 
 
-def test_a_successor_with_half_of_the_notes_keeps_more_history_not_less() -> None:
+def test_truncated_state_keeps_more_history_not_less() -> None:
     first, second = Periodic(100.0), Periodic(100.0)
     for now in range(95):
         first.poll(float(now), 1 + now, 0, leads=True)
@@ -125,7 +125,7 @@ def test_no_retention_is_no_policy() -> None:
     assert isinstance(policy(0.0, 5), Revision)
 
 
-def test_the_next_run_is_foretold() -> None:
+def test_next_run_predicts_the_compaction() -> None:
     periodic = Periodic(100.0)
     assert periodic.next_run is None
 

@@ -8,19 +8,19 @@ import pytest
 from trouped.kv.batch import Batch, BatchDecodeError, Op, decode_batch, encode_batch
 
 
-def test_a_batch_comes_back_as_it_was() -> None:
+def test_batch_round_trips() -> None:
     data = encode_batch((1 << 64) - 1, 3, 7, bytes([Op.PUT, Op.TXN]), [b"one", b""])
 
     assert decode_batch(data) == Batch((1 << 64) - 1, 3, 7, b"\x02\x04", [b"one", b""])
 
 
-def test_fields_of_a_newer_version_are_passed_over() -> None:
+def test_fields_of_a_newer_version_are_ignored() -> None:
     data = msgpack.packb((5, 1, 1, b"\x02", [b"x"], [["anna", 3]], [0], "later"))
 
     assert decode_batch(data) == Batch(5, 1, 1, b"\x02", [b"x"], [("anna", 3)])
 
 
-def test_callers_travel_once_each() -> None:
+def test_each_caller_is_encoded_once() -> None:
     callers = [("anna", 3), ("ben", 3), ("anna", 3), ("", 0)]
 
     data = encode_batch(5, 1, 1, b"\x02" * 4, [b""] * 4, callers)
@@ -43,7 +43,7 @@ def test_callers_travel_once_each() -> None:
         encode_batch(1, 1, 1, b"\x02", [b"x"]) + b"\0",
     ],
 )
-def test_what_is_no_batch_is_refused(data: bytes) -> None:
+def test_malformed_batch_is_refused(data: bytes) -> None:
     with pytest.raises(BatchDecodeError):
         decode_batch(data)
 

@@ -1,4 +1,4 @@
-"""Changes of members: what can't be done, what would endanger the quorum, what is remembered."""
+"""Membership changes: validation, quorum safety checks and history."""
 
 from __future__ import annotations
 
@@ -54,9 +54,7 @@ PAST = Past({9: ("http://z:1",)})
         ("promote", Member(1), MEMBER_NOT_LEARNER),
     ],
 )
-def test_a_change_that_does_not_fit_has_etcds_error(
-    kind: Kind, member: Member, status: Status
-) -> None:
+def test_invalid_change_gets_etcds_error(kind: Kind, member: Member, status: Status) -> None:
     with pytest.raises(EtcdError) as refused:
         check_member_change(MEMBERS, PAST, MemberChange(kind, member), 1)
 
@@ -66,14 +64,14 @@ def test_a_change_that_does_not_fit_has_etcds_error(
 @pytest.mark.parametrize(
     ("kind", "member"),
     [
-        ("add", Member(5, peer_urls=("http://x:1", "http://z:1"))),  # a former member's place
+        ("add", Member(5, peer_urls=("http://x:1", "http://z:1"))),  # a removed member's URL
         ("remove", Member(1)),
         ("remove", Member(4)),
         ("update", Member(1, peer_urls=("http://a:1",))),
         ("promote", Member(4)),
     ],
 )
-def test_any_other_change_fits(kind: Kind, member: Member) -> None:
+def test_valid_change_is_accepted(kind: Kind, member: Member) -> None:
     check_member_change(MEMBERS, PAST, MemberChange(kind, member), 1)
 
 
@@ -104,7 +102,7 @@ def quorum_error(
     return None
 
 
-def test_a_voter_is_added_when_those_there_are_a_quorum_of_one_more() -> None:
+def test_adding_a_voter_needs_a_quorum_of_the_larger_cluster() -> None:
     three = {id_: MEMBERS[id_] for id_ in (1, 2, 3)}
     unstarted = three | {3: Member(3)}
     new, learner = Member(5), Member(5, is_learner=True)
@@ -116,7 +114,7 @@ def test_a_voter_is_added_when_those_there_are_a_quorum_of_one_more() -> None:
     assert quorum_error(unstarted, "add", learner, {1, 2, 3}) is None
 
 
-def test_a_lone_member_may_always_be_joined() -> None:
+def test_single_member_may_always_add_a_second() -> None:
     assert quorum_error({1: MEMBERS[1]}, "add", Member(5), {1}) is None
 
 

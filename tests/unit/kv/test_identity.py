@@ -9,7 +9,7 @@ B = ["http://127.0.0.1:34813", "http://127.0.0.1:34803"]
 C = ["http://127.0.0.1:34805"]
 
 
-def test_founding_members_have_the_ids_etcd_gave_them() -> None:
+def test_initial_members_have_the_ids_etcd_gave_them() -> None:
     found = [member_id(urls, "tok-1") for urls in (A, B, C)]
 
     assert found == [12477949188560845781, 8414164679892374311, 16077781112384422098]

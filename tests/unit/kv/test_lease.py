@@ -1,4 +1,4 @@
-"""The pure lessor: clocks that are handed their time."""
+"""The lessor's timer logic, driven with explicit times."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_lease_is_due_at_its_ttl_and_not_a_nanosecond_before() -> None:
     assert due(lessor, START + 20 * SECOND_NS) == [1, 2]  # 1 was not answered in time
 
 
-def test_a_renewal_starts_the_clock_anew() -> None:
+def test_renewal_restarts_the_timer() -> None:
     lessor = primary(lease(1))
 
     assert lessor.renew(1, START + 9 * SECOND_NS) == 10
@@ -77,7 +77,7 @@ def test_a_lease_under_revocation_stays_until_the_state_machine_says_it_is_gone(
     assert lessor.clocks == {}
 
 
-def test_a_revocation_of_an_earlier_lease_of_that_id_takes_nothing_away() -> None:
+def test_revocation_of_an_earlier_lease_with_the_same_id_is_ignored() -> None:
     lessor = primary(lease(1, granted_index=7))
 
     lessor.revoked(1, 5)
@@ -85,7 +85,7 @@ def test_a_revocation_of_an_earlier_lease_of_that_id_takes_nothing_away() -> Non
     assert lessor.renew(1, START) == 10
 
 
-def test_a_lease_granted_again_has_the_new_ttl_and_its_old_place_does_not_end_it() -> None:
+def test_regranted_lease_is_not_expired_by_its_old_heap_item() -> None:
     lessor = primary(lease(1, ttl=10, granted_index=5))
     lessor.revoked(1, 5)
 
@@ -96,7 +96,7 @@ def test_a_lease_granted_again_has_the_new_ttl_and_its_old_place_does_not_end_it
     assert due(lessor, START + 31 * SECOND_NS) == [1]
 
 
-def test_a_grant_that_is_told_late_changes_nothing() -> None:
+def test_late_grant_event_changes_nothing() -> None:
     lessor = primary(lease(1, granted_index=9))
     assert lessor.renew(1, START + 5 * SECOND_NS) == 10
 
@@ -105,7 +105,7 @@ def test_a_grant_that_is_told_late_changes_nothing() -> None:
     assert lessor.remaining(1, START + 6 * SECOND_NS) == 9
 
 
-def test_at_most_sixteen_revocations_are_under_way() -> None:
+def test_at_most_sixteen_revocations_are_in_flight() -> None:
     lessor = primary(*(lease(number) for number in range(1, 41)))
     now = START + 10 * SECOND_NS
 
@@ -149,14 +149,15 @@ def test_a_promotion_gives_every_lease_its_ttl_again_and_more() -> None:
     assert lessor.remaining(2, START) == 41
 
 
-def test_a_successor_in_the_same_term_goes_on_with_the_clocks_it_finds() -> None:
+def test_lessor_restarted_in_the_same_term_resumes_saved_timers() -> None:
     lessor = Lessor()
     kept = {(1, 5): START + 3 * SECOND_NS, (2, 4): START + 3 * SECOND_NS}
 
     lessor.promote([lease(1), lease(2)], START, SECOND_NS, kept)
 
     assert lessor.remaining(1, START) == 3
-    assert lessor.remaining(2, START) == 11  # granted anew since: not the lease that was kept
+    # granted again since, so the saved timer does not apply
+    assert lessor.remaining(2, START) == 11
 
 
 def test_leases_that_would_expire_together_are_spread_out() -> None:
@@ -199,13 +200,14 @@ def test_a_long_lease_is_checkpointed_and_its_renewal_waits_for_the_reset() -> N
     assert lessor.due_checkpoints(now + 2 + CHECKPOINT_NS) == [(1, 5, 701)]
 
 
-def test_a_checkpoint_under_way_does_not_come_after_a_renewal() -> None:
-    """Who is told its whole TTL must have it from a later leader, too."""
+def test_in_flight_checkpoint_cannot_undo_a_renewal() -> None:
+    """A client that was promised its full TTL must also get it from a later leader."""
     lessor = primary(lease(1, ttl=1000), checkpoint_ns=CHECKPOINT_NS)
     now = START + CHECKPOINT_NS
     assert lessor.due_checkpoints(now) == [(1, 5, 700)]
 
-    assert lessor.renew(1, now + 1) == AGAIN  # the reset goes through the log, behind it
+    # the reset follows the checkpoint through the Raft log
+    assert lessor.renew(1, now + 1) == AGAIN
     assert lessor.due_checkpoints(now + 1) == [(1, 5, 0)]
     lessor.checkpointed(1, 5, 700, now + 2)
     lessor.checkpointed(1, 5, 0, now + 3)
@@ -219,7 +221,7 @@ def test_without_the_feature_nothing_is_checkpointed() -> None:
     assert lessor.due_checkpoints(START + 2 * CHECKPOINT_NS) == []
 
 
-def test_what_was_missed_is_taken_from_the_database() -> None:
+def test_missed_events_are_reconciled_from_the_database() -> None:
     lessor = primary(lease(1), lease(2), lease(3))
     now = START + 4 * SECOND_NS
 
@@ -299,7 +301,7 @@ def test_none_ever_expires_early_and_all_expire_in_the_end(seed: int) -> None:
     assert granted == {}
 
 
-def test_what_runs_out_next_is_told_soonest_first_after_renewals_and_revocations() -> None:
+def test_next_expiries_are_sorted_after_renewals_and_revocations() -> None:
     lessor = primary(lease(1), lease(2, ttl=30), lease(3, ttl=20), lease(4, ttl=15))
     lessor.renew(1, START + 9 * SECOND_NS)
     lessor.revoked(4, 5)

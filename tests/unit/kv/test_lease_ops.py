@@ -205,7 +205,7 @@ def test_a_checkpoint_is_stored_and_reset_under_the_same_fence(driver: MemoryDri
     assert driver.store.lease(1).remaining_ttl == 0
 
 
-def test_what_happened_is_told_once_and_not_if_it_was_rolled_back(driver: MemoryDriver) -> None:
+def test_lease_events_are_reported_once_and_dropped_on_rollback(driver: MemoryDriver) -> None:
     first = grant(driver, 1)
     driver.propose(LeaseRevokeRequest(ID=1))
     assert driver.machine.take_lease_facts() == [
@@ -241,7 +241,7 @@ def test_no_lease_is_granted_without_space_but_one_is_revoked(driver: MemoryDriv
     assert driver.propose(LeaseRevokeRequest(ID=1)) == [1]
 
 
-def test_a_big_result_is_given_again_though_its_lease_has_gone(driver: MemoryDriver) -> None:
+def test_large_result_is_replayed_after_its_lease_is_revoked(driver: MemoryDriver) -> None:
     grant(driver, 1)
     driver.propose(PutRequest(key=b"a", value=b"x" * 100_000, lease=1))
     driver.open_session(77)

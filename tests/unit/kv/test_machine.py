@@ -82,7 +82,7 @@ def test_applied_names_the_revisions_that_are_new(driver: MemoryDriver) -> None:
     assert applied.results == [3, 4]
 
 
-def test_a_rollback_takes_everything_back(driver: MemoryDriver) -> None:
+def test_rollback_undoes_everything(driver: MemoryDriver) -> None:
     driver.propose(put(b"a"))
     before = (driver.machine.revision, driver.machine.hash, driver.machine.applied_index)
 
@@ -160,10 +160,10 @@ def test_an_alarm_that_does_not_exist_is_not_raised(driver: MemoryDriver) -> Non
 def test_a_response_that_is_too_large_is_refused_and_its_writes_stay(
     driver: MemoryDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where it ends does not depend on memory or on protobuf: every member refuses the same."""
+    """The limit does not depend on memory or protobuf, so all members refuse the same."""
     for module, name, limit in (
         (trouped.kv.machine, "RESPONSE_BYTES_MAX", 4 * (ROW_BYTES + 1001)),
-        (trouped.kv.machine, "BODY_BYTES_MAX", 100),  # what is small is always answered
+        (trouped.kv.machine, "BODY_BYTES_MAX", 100),  # small responses are always allowed
     ):
         monkeypatch.setattr(module, name, limit)
     driver.propose(*(put(name, b"v" * 1000) for name in (b"a", b"b", b"c")))
@@ -217,7 +217,7 @@ def test_more_changes_than_a_revision_holds_are_refused_and_change_nothing(
     assert done[0] == 6
 
 
-def test_whoever_waits_is_told_that_slow_requests_go_on() -> None:
+def test_slow_requests_report_progress() -> None:
     told = list[None]()
     store = MemoryStore()
     store.begin()
@@ -291,7 +291,7 @@ def publish(driver: MemoryDriver, member_id: int, name: str) -> Any:
     return applied.results[0]
 
 
-def test_members_come_change_and_go(driver: MemoryDriver) -> None:
+def test_members_are_added_updated_and_removed(driver: MemoryDriver) -> None:
     big = (1 << 64) - 3
     change(driver, "add", Member(big, peer_urls=("http://p",), is_learner=True))
     assert publish(driver, big, "m1") == 1

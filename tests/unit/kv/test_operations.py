@@ -1,4 +1,4 @@
-"""What a batch holds, in 16 bits and in words."""
+"""The 16-bit summary of a batch's operations, and their names."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from trouped.kv.batch import Op
 from trouped.kv.operations import NAMES_MAX, Operation, operation_names, operations_of
 
 
-def test_a_batch_is_named_by_what_is_in_it_each_once() -> None:
+def test_each_operation_in_a_batch_is_named_once() -> None:
     found = operations_of(bytes([Op.PUT, Op.TXN, Op.PUT, Op.DELETE_RANGE] * 100))
 
     assert found == Operation.PUT | Operation.TXN | Operation.DELETE_RANGE
     assert operation_names(found) == ["Put", "DeleteRange", "Txn"]
 
 
-def test_nothing_has_no_name() -> None:
+def test_empty_batch_has_no_names() -> None:
     assert operations_of(b"") == 0
     assert operation_names(0) == []
 
@@ -31,7 +31,7 @@ def test_an_op_of_a_later_version_is_other() -> None:
     assert operation_names(operations_of(b"\xf0")) == ["Other"]
 
 
-def test_many_kinds_are_cut_short() -> None:
+def test_long_list_of_names_is_truncated() -> None:
     names = operation_names(operations_of(bytes(Op)))
 
     assert names[NAMES_MAX:] == ["others"]

@@ -1,4 +1,4 @@
-"""What requests cost of the space quota."""
+"""The cost of requests against the space quota."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ def test_a_put_costs_its_key_its_value_and_an_overhead() -> None:
     assert cost(Op.PUT, PUT.SerializeToString()) == PUT_COST
 
 
-def test_a_txn_costs_its_dearer_branch_with_all_that_is_nested() -> None:
+def test_txn_costs_its_larger_branch_including_nested_txns() -> None:
     nested = RequestOp(request_txn=TxnRequest(success=[put_op()], failure=[put_op(), put_op()]))
     request = TxnRequest(success=[put_op()], failure=[put_op(), nested])
 
     assert cost(Op.TXN, request.SerializeToString()) == 3 * PUT_COST
 
 
-def test_who_only_takes_away_costs_nothing() -> None:
+def test_deletions_cost_nothing() -> None:
     delete = RequestOp(request_delete_range=DeleteRangeRequest(key=b"key"))
 
     assert cost(Op.TXN, TxnRequest(success=[delete]).SerializeToString()) == 0

@@ -1,4 +1,4 @@
-"""Big results that are carried out again instead of kept."""
+"""Large results are recomputed for a retry instead of being stored."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def big_txn() -> TxnRequest:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_big_result_is_not_kept_but_given_again(kind: str, tmp_path: Path) -> None:
+def test_large_result_is_replayed_instead_of_stored(kind: str, tmp_path: Path) -> None:
     driver = driver_over(kind, tmp_path)
     driver.open_session(7)
     driver.propose(PutRequest(key=b"a", value=BIG), PutRequest(key=b"c", value=BIG))
@@ -100,7 +100,7 @@ def test_a_big_result_is_lost_with_what_it_read_at_an_older_revision(
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("count", [120, pytest.param(300, marks=pytest.mark.long)])
-def test_any_result_is_given_again_as_it_was(
+def test_every_replayed_result_equals_the_original(
     seed: int, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(trouped.kv.machine, "BODY_BYTES_MAX", 0)

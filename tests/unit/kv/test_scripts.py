@@ -161,7 +161,7 @@ def describe_result(kind: str, result: Result | None) -> str:
 
 
 class Script:
-    """Carries out commands over one driver."""
+    """Runs script commands against one driver."""
 
     def __init__(self, driver: MemoryDriver) -> None:
         self.driver = driver

@@ -1,4 +1,4 @@
-"""Exactly once, against a network that loses, doubles, delays and reorders; and three mutants."""
+"""Exactly-once execution over a network that loses, duplicates and reorders; with mutants."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.thorough
 
 
 class World:
-    """A gateway with a session, a log that may get its batches late and twice, a state machine."""
+    """A gateway's session, a Raft log that gets batches late or twice, and a state machine."""
 
     def __init__(self, seed: int, driver: MemoryDriver) -> None:
         self.random = Random(seed)
@@ -33,7 +33,7 @@ class World:
         self.reopen()
 
     def reopen(self) -> None:
-        """The gateway is a new one: it knows nothing, its predecessor's batches are under way."""
+        """Restart the gateway with no state, while its earlier batches are still in flight."""
         self.session += 1
         self.next_id = 1
         self.waiting.clear()
@@ -55,7 +55,7 @@ class World:
             self.network.append(self.random.choice(list(self.waiting.values())))
 
     def commit(self) -> None:
-        """Some batch of the network gets into the log; a copy may stay behind for later."""
+        """Commit a random in-flight batch, possibly leaving a duplicate for later."""
         if not self.network:
             return
         place = self.random.randrange(len(self.network))

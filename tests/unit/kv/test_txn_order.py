@@ -1,4 +1,4 @@
-"""Why a txn is refused: the state machine names any fault, clients are told of the first."""
+"""Txn errors: the state machine reports any failure, but clients get the first, as in etcd."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ GOOD = RequestOp(request_put=PutRequest(key=b"b"))
 
 
 def first_fault(driver: MemoryDriver, request: TxnRequest) -> Status | None:
-    """Return the error that etcd names, None if it would carry the txn out."""
+    """Return the error that etcd would report; None if it would apply the txn."""
     machine, store = driver.machine, driver.store
     try:
         check_in_order(
@@ -62,14 +62,14 @@ def test_the_first_operation_at_fault_is_named(
     assert first_fault(MemoryDriver(), TxnRequest(success=operations)) == status
 
 
-def test_compares_over_ranges_are_not_made_again() -> None:
+def test_compares_over_ranges_are_not_rechecked() -> None:
     request = TxnRequest(compare=[Compare(key=b"a", range_end=b"z")], failure=[KEYLESS])
 
     assert first_fault(MemoryDriver(), request) is None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", some(range(9), 1))  # short ones: a long one's time grows squared
+@pytest.mark.parametrize("seed", some(range(9), 1))  # short runs: the time grows quadratically
 def test_there_is_a_fault_where_the_state_machine_refuses_and_nowhere_else(seed: int) -> None:
     driver, requests = MemoryDriver(), RandomRequests(seed)
     refused = 0

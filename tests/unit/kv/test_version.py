@@ -22,7 +22,7 @@ from trouped.kv.version import (
         ("3.0.0", "", None),
         ("3.0.0", "3.7.1", "3.7.0"),
         ("3.6.0", "3.7.0", "3.7.0"),
-        ("3.7.0", "3.7.5", None),  # the patch is none of the cluster's business
+        ("3.7.0", "3.7.5", None),  # the patch version is ignored
         ("3.7.0", "3.6.9", None),  # never lowered
         ("3.7.0", "4.0.0", None),  # never over a major version
     ],
@@ -54,6 +54,6 @@ def test_our_own_versions_belong_together() -> None:
 
 
 @pytest.mark.parametrize("text", ["3.7", "3.7.x", "3.7.300", ""])
-def test_what_is_no_version_is_not_packed(text: str) -> None:
+def test_invalid_version_is_not_packed(text: str) -> None:
     with pytest.raises(ValueError, match=r".*"):
         packed(text)

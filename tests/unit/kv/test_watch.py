@@ -73,7 +73,7 @@ KEYS = [
 
 @pytest.mark.thorough
 @given(st.integers(0, 1 << 30))
-def test_an_index_finds_who_watches_a_key_through_any_changes(seed: int) -> None:
+def test_index_finds_the_watchers_of_a_key_after_random_changes(seed: int) -> None:
     chance = random.Random(seed)
     index = WatcherIndex()
     inside: list[Watcher] = []
@@ -107,7 +107,7 @@ def test_a_thousand_watchers_of_one_prefix_are_one_group() -> None:
     assert sum(map(len, group.members.values())) == 1000
 
 
-def test_deep_nesting_is_no_burden_to_the_stack() -> None:
+def test_deeply_nested_ranges_do_not_overflow_the_stack() -> None:
     index = WatcherIndex()
     for number in range(5000):
         index.add(watcher(b"%06d" % number, b"%06d" % (10_000 - number)))
@@ -129,7 +129,7 @@ def test_a_put_carries_the_pair_and_a_delete_only_key_and_revision() -> None:
     )
 
 
-def test_the_pair_before_is_only_for_those_who_ask() -> None:
+def test_prev_kv_is_sent_only_on_request() -> None:
     event = Event((row_id(8), b"k", row_id(7), 0, 0, 0, b""))
     event.follows(b"k", (row_id(7), b"k", 0, 7, 1, 0, b"x" * 300))
 
@@ -138,7 +138,7 @@ def test_the_pair_before_is_only_for_those_who_ask() -> None:
     assert not message(event.encoded(0)).HasField("prev_kv")
 
 
-def test_a_tombstone_before_is_no_pair() -> None:
+def test_previous_tombstone_gives_no_prev_kv() -> None:
     event = Event((row_id(8), b"k", row_id(7), 8, 1, 0, b"v"))
     event.follows(b"k", (row_id(7), b"k", 0, 0, 0, 0, b""))
 

@@ -1,4 +1,4 @@
-"""Configuration changes: golden scripts, properties of the changer, and the bytes of changes."""
+"""Configuration changes: golden scripts, properties of the changer, and their encoding."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_leaving_a_joint_configuration_ends_where_the_changes_lead(
 
 
 @given(st.lists(st.integers(1, 5), min_size=1, unique=True), st.lists(singles, max_size=6))
-def test_any_configuration_that_comes_about_can_be_restored(
+def test_every_reachable_configuration_can_be_restored(
     voters: list[int], changes: list[ConfChangeSingle]
 ) -> None:
     try:
@@ -141,7 +141,7 @@ def test_the_last_voter_can_not_be_removed() -> None:
         next_conf_state(ConfState(voters=(1,)), ConfChange(REMOVE, 1))
 
 
-def test_a_stored_configuration_that_can_not_be_is_refused() -> None:
+def test_impossible_stored_configuration_is_refused() -> None:
     with pytest.raises(ConfChangeError):
         restore(ConfState(voters=(1, 2), learners=(2,)))
 
@@ -160,7 +160,7 @@ changes: st.SearchStrategy[Change] = st.one_of(
 
 
 @given(changes)
-def test_a_change_survives_its_bytes(change: Change) -> None:
+def test_change_round_trips(change: Change) -> None:
     assert decode(*encode(change)) == change
 
 
@@ -176,7 +176,7 @@ def test_the_bytes_are_those_of_raftpb() -> None:
 
 
 @given(st.binary(max_size=40))
-def test_other_bytes_are_refused_in_one_way_only(data: bytes) -> None:
+def test_malformed_bytes_raise_only_the_decode_error(data: bytes) -> None:
     try:
         change = decode(EntryType.CONF_CHANGE_V2, data)
     except ConfChangeDecodeError:

@@ -1,4 +1,4 @@
-"""etcd-io/raft's way of writing things down, where the scripts don't show it."""
+"""Formatting of states and messages in cases that the golden scripts do not cover."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_data_is_quoted(data: bytes, text: str) -> None:
     assert quote(data) == text
 
 
-def test_entries_are_told_by_term_index_and_kind() -> None:
+def test_entries_show_term_index_and_type() -> None:
     kind, data = encode(ConfChangeV2(parse_changes("v1 r2")))
 
     assert describe_entry(Entry(1, 2, b"x")) == '1/2 EntryNormal "x"'
@@ -53,7 +53,7 @@ def test_entries_are_told_by_term_index_and_kind() -> None:
     assert damaged.startswith("3/4 EntryConfChange not a configuration change")
 
 
-def test_a_change_is_told_in_full() -> None:
+def test_change_is_described_in_full() -> None:
     change = ConfChange(ConfChangeType.ADD_LEARNER_NODE, 7, b"why")
 
     assert describe_conf_change(change) == (
@@ -62,7 +62,7 @@ def test_a_change_is_told_in_full() -> None:
     )
 
 
-def test_messages_are_told_in_one_line_if_they_carry_little() -> None:
+def test_small_messages_take_one_line() -> None:
     two = (Entry(1, 6, b"a"), Entry(1, 7, b"b"))
 
     assert describe_message(MsgReadIndexResp(10, 255, 3, 9, b"c")) == (
@@ -78,7 +78,7 @@ def test_messages_are_told_in_one_line_if_they_carry_little() -> None:
 
 
 @pytest.mark.parametrize("kind", PEER_MESSAGES, ids=lambda kind: kind.__name__)
-def test_every_message_can_be_told(kind: type) -> None:
+def test_every_message_can_be_described(kind: type) -> None:
     assert describe_message(kind(0, 1, 2)).startswith(f"1->None {kind.__name__} Term:2 Log:0/0")
 
 

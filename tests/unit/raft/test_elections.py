@@ -21,7 +21,7 @@ JOINT_IMPLICIT = ConfChangeTransition.JOINT_IMPLICIT
 
 @pytest.mark.parametrize("pre_vote", [False, True])
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
-def test_somebody_is_elected_when_time_passes(count: int, pre_vote: bool) -> None:
+def test_leader_is_elected_after_the_timeout(count: int, pre_vote: bool) -> None:
     network = Network(count, pre_vote=pre_vote, check_quorum=True)
 
     network.tick(3 * ELECTION_TICK)
@@ -41,7 +41,7 @@ def test_a_majority_is_needed(count: int, cut_off: int, wins: bool) -> None:
     assert network[1].node.is_leader is wins
 
 
-def test_a_split_vote_elects_nobody_and_the_next_round_does() -> None:
+def test_split_vote_is_resolved_in_the_next_round() -> None:
     network = Network(2)
     network[1].node.campaign()
     network[2].node.campaign()
@@ -93,7 +93,7 @@ def test_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
     assert [s.datas() for s in network.servers.values()] == [[b"figure8"]] * 5
 
 
-def test_a_member_that_was_cut_off_disturbs_nobody_with_pre_vote() -> None:
+def test_pre_vote_keeps_a_partitioned_member_from_disrupting() -> None:
     network = Network(3, pre_vote=True, check_quorum=True)
     network.elect(1)
     network.isolate(3)
@@ -131,7 +131,7 @@ def test_what_was_not_sent_is_not_acknowledged() -> None:
     assert node.is_leader
 
 
-def test_who_is_stuck_in_a_higher_term_is_freed() -> None:
+def test_member_stuck_in_a_higher_term_rejoins() -> None:
     network = Network(3, check_quorum=True)
     network.elect(1)
     network.isolate(3)
@@ -163,7 +163,7 @@ def test_leadership_is_handed_over_after_catching_up() -> None:
     assert network[3].datas() == [b"x"]
 
 
-def test_leadership_is_not_handed_to_a_learner_or_a_stranger() -> None:
+def test_leadership_is_not_transferred_to_a_learner_or_unknown_member() -> None:
     network = Network(3)
     leader = network.elect(1)
     leader.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER_NODE, 3))
@@ -177,7 +177,7 @@ def test_leadership_is_not_handed_to_a_learner_or_a_stranger() -> None:
     assert leader.status().lead_transferee == 0
 
 
-def test_a_successor_that_does_not_answer_is_given_up() -> None:
+def test_transfer_to_an_unresponsive_member_times_out() -> None:
     network = Network(3)
     leader = network.elect(1)
     network.lose = lambda m: isinstance(m, MsgTimeoutNow)
@@ -266,7 +266,7 @@ def test_a_joint_configuration_is_left_even_if_a_transfer_was_in_the_way() -> No
     assert leader.status().config.conf_state() == ConfState(voters=(1, 3), learners=(2,))
 
 
-def test_a_removed_leader_may_still_hear_of_its_own_disk() -> None:
+def test_removed_leader_accepts_its_own_storage_responses() -> None:
     network = Network(3)
     leader = network.elect(1)
     leader.propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 1))

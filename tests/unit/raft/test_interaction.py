@@ -1,8 +1,8 @@
-"""Clusters driven step by step: golden scripts of ours and, if at hand, etcd-io/raft's own.
+"""Clusters driven step by step by golden scripts: ours and, if available, etcd-io/raft's.
 
-The latter are compared to the letter, traces and all, so our node takes the same steps in the
-same order for the same reasons. For each of them there is one of ours, in `interaction`, that
-drives the same scenario with fewer words and must end in the same state.
+The output for etcd-io/raft's scripts must match exactly, traces included, so our node takes the
+same steps in the same order. Each has a shorter counterpart of ours in `interaction`, which runs
+the same scenario and must end in the same state.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def test_scenarios_agree_with_etcd_raft(path: Path) -> None:
 
 
 def state_at_the_end(path: Path) -> dict[int, dict[str, Any]]:
-    """Run a script and return what became of each member."""
+    """Run a script and return each member's final state."""
     environment = Environment()
     for block in datadriven.blocks(path.read_text()):
         if block.command is not None:

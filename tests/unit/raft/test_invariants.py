@@ -1,4 +1,4 @@
-"""What the docstrings call invariants is asserted: each, once broken, stops the next Ready."""
+"""The documented invariants are asserted: breaking any of them fails the next Ready."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CHECK_CALLS_MAX = 80  # 35 on a machine with nothing else to do
 
 
 def a_leader(**settings: Any) -> RawNode:
-    """A leader of three in term 1 that has told everything; a proposal is to be told."""
+    """Return a leader of three in term 1 whose only pending work is one proposal."""
     storage = MemoryStorage(conf_state=ConfState(voters=(1, 2, 3)))
     node = RawNode(
         Config(
@@ -43,7 +43,7 @@ def a_leader(**settings: Any) -> RawNode:
 
 
 def a_follower() -> RawNode:
-    """A follower of nobody."""
+    """Return a follower with no leader."""
     storage = MemoryStorage(conf_state=ConfState(voters=(1, 2, 3)))
     return RawNode(
         Config(id=1, election_tick=10, heartbeat_tick=1, storage=storage, rng=lambda n: 0)
@@ -129,7 +129,7 @@ def test_progress_is_kept_of_exactly_the_members() -> None:
         tracker.switch(TrackerConfig(voters=frozenset({1, 2})), progress)
 
 
-def test_a_change_that_was_dropped_bars_no_later_one() -> None:
+def test_dropped_change_does_not_block_a_later_one() -> None:
     node = a_leader(max_uncommitted_entries_size=1)
     before = node.raft.pending_conf_index
 

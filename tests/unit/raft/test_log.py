@@ -1,4 +1,4 @@
-"""The log: its two halves, its marks, and what it refuses."""
+"""RaftLog: its stable and unstable parts, its indexes, and the operations it refuses."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_a_conflict_is_the_first_entry_that_differs_or_is_new(
     ("index", "term", "expected"),
     [(7, 4, (7, 4)), (7, 3, (4, 2)), (7, 1, (2, 1)), (3, 9, (3, 2)), (2, 0, (0, 0))],
 )
-def test_looking_for_a_match_skips_terms_that_are_too_high(
+def test_conflict_search_skips_terms_that_are_too_high(
     index: int, term: int, expected: tuple[int, int]
 ) -> None:
     log = a_log(1, 1, 2, 2, 4, 4, 4)
@@ -98,7 +98,7 @@ def test_looking_for_a_match_skips_terms_that_are_too_high(
     assert found == (expected if expected != (0, 0) else (0, 0))
 
 
-def test_looking_for_a_match_ends_where_the_log_is_compacted() -> None:
+def test_conflict_search_stops_at_compacted_entries() -> None:
     log = a_log(1, 3, 3, 3, stable=4)
     assert isinstance(log.storage, MemoryStorage)
     log.storage.compact(2)
@@ -165,7 +165,7 @@ def test_a_log_is_compared_by_its_end() -> None:
     assert not log.is_up_to_date(9, 2)
 
 
-def test_marks_stay_in_order() -> None:
+def test_applied_applying_and_committed_stay_in_order() -> None:
     log = a_log(1, 1, 1)
     log.commit_to(2)
     log.accept_applying(2, 0, True)
@@ -218,7 +218,7 @@ def test_nothing_is_applied_before_a_snapshot_is_installed() -> None:
 # The unstable tail
 
 
-def test_an_answer_about_replaced_entries_says_nothing() -> None:
+def test_acknowledgement_of_replaced_entries_is_ignored() -> None:
     said: list[str] = []
     tail = Unstable(5, lambda level, text: said.append(text))
     tail.truncate_and_append(entries(5, 1, 1, 1))

@@ -1,4 +1,4 @@
-"""What a leader knows of a follower: progress and the window of messages under way."""
+"""A leader's replication progress for a follower, and the window of messages in flight."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def progress(state: ProgressState, match: int, next_: int, pending: int = 0) -> 
     return made
 
 
-def test_it_is_written_as_etcd_does() -> None:
+def test_progress_is_formatted_as_in_etcd() -> None:
     made = Progress(1, 2, Inflights(1), is_learner=True)
     made.become_snapshot(123)
 
@@ -42,7 +42,7 @@ def test_it_is_written_as_etcd_does() -> None:
         (SNAPSHOT, True, True),
     ],
 )
-def test_a_snapshot_under_way_pauses_everything(
+def test_pending_snapshot_pauses_replication(
     state: ProgressState, paused: bool, expected: bool
 ) -> None:
     made = progress(state, 0, 1)
@@ -107,7 +107,7 @@ def test_a_rejection_moves_back_as_far_as_the_hint_says(
     assert (made.match, made.next) == (match, next_after)
 
 
-def test_a_probe_waits_for_its_answer_and_a_stream_for_room() -> None:
+def test_probe_waits_for_its_answer_and_pipeline_for_window_space() -> None:
     probing = progress(PROBE, 1, 2)
     probing.sent_entries(0, 0)
     assert not probing.is_paused()
@@ -126,7 +126,7 @@ def test_a_probe_waits_for_its_answer_and_a_stream_for_room() -> None:
         progress(SNAPSHOT, 1, 2).sent_entries(1, 1)
 
 
-def test_a_commit_is_told_only_if_it_tells_anything() -> None:
+def test_commit_index_is_sent_only_if_it_can_advance() -> None:
     made = progress(REPLICATE, 3, 6)
     made.sent_commit = 4
 

@@ -1,4 +1,4 @@
-"""A node as its driver sees it: what it tells, what it refuses, how it begins again."""
+"""RawNode as its driver uses it: what it reports, what it refuses, and how it restarts."""
 
 from __future__ import annotations
 
@@ -76,13 +76,13 @@ def a_config(storage: MemoryStorage, **settings: Any) -> Config:
         ({"read_only_option": ReadOnlyOption.LEASE_BASED}, "CheckQuorum must be enabled"),
     ],
 )
-def test_senseless_settings_are_refused(settings: dict[str, Any], text: str) -> None:
+def test_invalid_settings_are_refused(settings: dict[str, Any], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         RawNode(a_config(a_storage(1), **settings))
 
 
 @pytest.mark.parametrize("id_", [0, LOCAL_APPEND_THREAD])
-def test_some_ids_are_nobodys(id_: int) -> None:
+def test_reserved_ids_are_refused(id_: int) -> None:
     config = a_config(a_storage(1))
     config.id = id_
 
@@ -90,10 +90,10 @@ def test_some_ids_are_nobodys(id_: int) -> None:
         RawNode(config)
 
 
-# Beginning again
+# Restarting
 
 
-def test_a_node_begins_as_it_was() -> None:
+def test_node_restarts_with_its_stored_state() -> None:
     node = RawNode(a_config(a_storage(1, 2, terms=(1, 1, 2), commit=2), applied=1))
 
     status = node.status()
@@ -128,7 +128,7 @@ def test_a_commit_outside_of_the_log_is_refused() -> None:
         RawNode(a_config(a_storage(1, terms=(1,), commit=2)))
 
 
-def test_a_node_begins_behind_a_snapshot() -> None:
+def test_node_restarts_from_a_snapshot() -> None:
     storage = MemoryStorage()
     conf_state = ConfState(voters=(1, 2), learners=(3,))
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(5, 2, conf_state)))
@@ -172,7 +172,7 @@ def test_a_restarted_node_may_lead_by_force() -> None:
     assert network[1].node.status().term == 2
 
 
-def test_nobody_campaigns_with_changes_of_the_configuration_to_apply() -> None:
+def test_node_does_not_campaign_with_unapplied_conf_changes() -> None:
     storage = a_storage(1)
     kind, data = encode(ConfChange(ConfChangeType.ADD_NODE, 2))
     storage.append([Entry(1, 1, data, kind)])
@@ -216,7 +216,7 @@ def test_two_readys_are_not_out_at_a_time() -> None:
         server.node.ready()
 
 
-def test_what_waits_for_the_disk_is_told_apart() -> None:
+def test_messages_that_wait_for_the_disk_are_separated() -> None:
     network = Network(3)
     network.elect(1)
     network[1].node.propose((b"x",))
@@ -263,8 +263,8 @@ def test_a_log_that_lags_does_not_stop_the_next_write() -> None:
         node.advance(ready)
 
 
-def test_nobody_leads_before_its_own_vote_is_durable() -> None:
-    """Else who forgets it in a power loss could be elected to the same term again."""
+def test_node_does_not_lead_before_its_own_vote_is_durable() -> None:
+    """Otherwise a node that loses its vote in a power loss could win the same term twice."""
     node = RawNode(a_config(a_storage(1, 2, 3), async_storage_writes=True))
     node.campaign()
     append = next(m for m in node.ready().messages if isinstance(m, MsgStorageAppend))
@@ -284,7 +284,7 @@ def test_nobody_leads_before_its_own_vote_is_durable() -> None:
 # What is refused
 
 
-def test_a_peer_can_not_send_what_is_local() -> None:
+def test_local_message_from_a_peer_is_refused() -> None:
     node = RawNode(a_config(a_storage(1, 2)))
 
     for kind in LOCAL_MESSAGES:
@@ -294,7 +294,7 @@ def test_a_peer_can_not_send_what_is_local() -> None:
 
 
 @pytest.mark.parametrize("kind", [MsgAppResp, MsgVoteResp, MsgHeartbeatResp, MsgReadIndexResp])
-def test_a_stranger_is_not_asked_so_it_can_not_answer(kind: Any) -> None:
+def test_response_from_an_unknown_member_is_refused(kind: Any) -> None:
     node = RawNode(a_config(a_storage(1, 2)))
 
     with pytest.raises(StepPeerNotFoundError):
@@ -312,7 +312,7 @@ def test_without_a_leader_proposals_are_dropped() -> None:
         node.propose((b"x",))
 
 
-def test_a_follower_passes_proposals_on_unless_told_not_to() -> None:
+def test_follower_forwards_proposals_unless_disabled() -> None:
     network = Network(3)
     network.elect(1)
 
@@ -428,7 +428,7 @@ def test_a_joint_configuration_is_left_by_itself() -> None:
     assert network[2].node.raft.is_learner
 
 
-def test_a_leader_that_removes_itself_steps_down_if_told() -> None:
+def test_removed_leader_steps_down_if_configured() -> None:
     network = Network(3, step_down_on_removal=True)
     leader = network.elect(1)
 
@@ -484,7 +484,7 @@ def test_a_snapshot_of_no_use_is_ignored(snapshot: Snapshot, acknowledged: int) 
 
 
 @pytest.mark.parametrize("ok", [True, False])
-def test_the_end_of_sending_a_snapshot_is_told(ok: bool) -> None:
+def test_reported_snapshot_status_resumes_replication(ok: bool) -> None:
     network = Network(3)
     leader = network.elect(1)
     network.isolate(3)

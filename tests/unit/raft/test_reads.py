@@ -1,4 +1,4 @@
-"""Linearizable reads: who may answer, and when."""
+"""Linearizable reads: when a leader may answer a ReadIndex request."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def asked(network: Network, follower: int, context: bytes) -> Message:
     return request
 
 
-def test_a_followers_request_is_its_own_word_where_two_are_a_quorum() -> None:
+def test_follower_request_needs_no_round_if_two_are_a_quorum() -> None:
     network = Network(3)
     leader = network.elect(1)
 
@@ -121,7 +121,7 @@ def test_a_followers_request_is_its_own_word_where_two_are_a_quorum() -> None:
     assert [(r.index, r.context) for r in network[2].reads] == [(1, b"r")]
 
 
-def test_of_five_others_are_asked_too() -> None:
+def test_follower_request_needs_a_round_with_five_voters() -> None:
     network = Network(5)
     leader = network.elect(1)
 
@@ -131,7 +131,7 @@ def test_of_five_others_are_asked_too() -> None:
     assert {type(message) for message in network[1].pump()} == {MsgHeartbeat}
 
 
-def test_a_learners_request_is_no_word_of_a_voter() -> None:
+def test_learner_request_does_not_confirm_leadership() -> None:
     network = Network(3)
     leader = network.elect(1)
     leader.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER_NODE, 3))
@@ -163,7 +163,7 @@ def test_what_a_follower_has_heard_of_is_confirmed_by_its_next_request() -> None
     leader.read_index(b"ours")
     network[1].pump()  # heartbeats that get lost
 
-    leader.step(early)  # sent before our read began, so it says nothing of that
+    leader.step(early)  # sent before our read began, so it cannot confirm that read
     (answer,) = network[1].pump()
     assert network[1].reads == []
     network[2].node.step(answer)
@@ -185,7 +185,7 @@ def test_what_was_heard_in_an_earlier_term_is_forgotten() -> None:
     assert not network[2].node.raft.read_only.heard
 
 
-def test_an_answer_begins_the_followers_lease_anew() -> None:
+def test_read_response_renews_the_lease_on_the_follower() -> None:
     network = Network(3, check_quorum=True, pre_vote=True)
     leader = network.elect(1)
     for _ in range(ELECTION_TICK - 1):

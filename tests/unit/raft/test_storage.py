@@ -66,7 +66,7 @@ def test_entries_are_cut_to_a_size(storage: MemoryStorage) -> None:
         ([], [4, 5]),
     ],
 )
-def test_appended_entries_replace_what_is_in_the_way(
+def test_appended_entries_replace_overlapping_ones(
     storage: MemoryStorage, appended: list[Entry], expected: list[int]
 ) -> None:
     storage.append(appended)

@@ -1,4 +1,4 @@
-"""A fixture of all tests of storage."""
+"""A fixture shared by all storage tests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trouped.storage.fs.files import OsFiles
 
 @pytest.fixture(autouse=True)
 def left_open(monkeypatch: pytest.MonkeyPatch) -> Iterator[set[int]]:
-    """Close what a test leaves open, as the end of the process would that it plays."""
+    """Close the files that a test leaves open when it simulates a process's death."""
     descriptors: set[int] = set()
     open_, create, close = OsFiles.open, OsFiles.create, OsFiles.close
 

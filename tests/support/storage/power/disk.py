@@ -1,9 +1,10 @@
-"""What a disk may hold after a power loss.
+"""Models what a disk may hold after a power loss.
 
-A change of a file is on the disk if a sync of that file began after the change was made and
-ended before the power went. Any other change may be there or not, and a write may be there in
-part, by sectors. A change of a name is on the disk if its folder was synced likewise; of the
-others either some first ones are there (a file system with an ordered journal) or any of them.
+A change to a file survives if a sync of that file started after the change and finished before the
+power loss. Any other change may or may not survive, and a write may survive partly, by sectors.
+
+A change to a name survives if its directory was synced in the same way. Of the other name changes,
+either a prefix survives (a file system with an ordered journal) or an arbitrary subset.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ Event = Sequence[Any]
 
 @dataclass(slots=True, eq=False)
 class File:
-    """A file, apart from its names. `changes` are (event number, event); `synced` counts events.
+    """A file's inode. `changes` are (event number, event); those before `synced` are durable.
 
-    Changes that are durable are folded into `content`, sooner or later.
+    Durable changes are eventually folded into `content`.
     """
 
     content: bytearray = field(default_factory=bytearray)
@@ -35,7 +36,7 @@ class File:
     synced: int = -1
 
     def fold(self) -> None:
-        """Carry out the changes that can't be lost any more."""
+        """Apply the durable changes to `content`."""
         count = 0
         for number, event in self.changes:
             if number >= self.synced:
@@ -47,16 +48,16 @@ class File:
 
 @dataclass(slots=True, eq=False)
 class Folder:
-    """A folder, apart from its name. Changes of names in it before `synced` are durable."""
+    """A directory's inode. Name changes in it before event `synced` are durable."""
 
     synced: int = -1
 
 
 @dataclass(slots=True, eq=False)
 class NameChange:
-    """`thing` gets the name `new`, or loses the name `old`, or both (a rename).
+    """A link (`thing` gets the name `new`), an unlink (it loses `old`), or a rename (both).
 
-    What had that name before has none then: that is one change, as rename(2) promises.
+    Any previous owner of the new name loses it in the same atomic change, as with rename(2).
     """
 
     number: int
@@ -67,9 +68,9 @@ class NameChange:
 
 
 class Names:
-    """A tree of names, flat. A thing has one name at most, and a folder takes along what is in it.
+    """A flat map from paths to inodes. Each has at most one name; a directory moves its content.
 
-    As any changes may be missing, one that makes no sense (the name is not there) does nothing.
+    Any earlier change may have been lost, so a change to a missing name is ignored.
     """
 
     def __init__(self, things: dict[str, File | Folder]) -> None:
@@ -88,7 +89,7 @@ class Names:
         self.things |= moved
 
     def within(self, root: str) -> list[tuple[str, File | Folder]]:
-        """Return what can be reached from a folder, itself first, folders before what they hold."""
+        """Return everything reachable from a directory, with parents before their children."""
         found: list[tuple[str, File | Folder]] = [(root, self.things[root])]
         folders = {root}
         for name in sorted(self.things):
@@ -100,7 +101,7 @@ class Names:
 
 
 class Disk:
-    """The disk as a journal saw it. Nothing below `root` but `base` was there at the beginning."""
+    """The disk as recorded in a journal. Initially `root` held only the files in `base`."""
 
     def __init__(
         self, events: Sequence[Event], root: Path | str, base: dict[str, bytes] | None = None
@@ -111,15 +112,15 @@ class Disk:
         self._play = _Play(self.root, self._base)
 
     def cuts(self, count: int, seed: int) -> list[int]:
-        """Return `count` moments (numbers of events that happened), ascending, with repetition."""
+        """Return `count` random cuts, sorted. A cut is the number of events before a power loss."""
         chance = random.Random(seed)
         return sorted(chance.randint(0, len(self.events)) for _ in range(count))
 
     def rare_cuts(self, count: int, seed: int) -> list[int]:
-        """Return `count` moments right after events, ascending; each sort of event alike often.
+        """Return `count` cuts, sorted, each right after an event, with event types equally likely.
 
-        A sort is a kind of event on a kind of file: a rename of a segment comes as often as one of
-        the thousands of writes of records.
+        A type is a kind of event on a kind of file. A segment's rename is thus chosen as often as
+        the thousands of record writes together.
         """
         names: dict[int, str] = {}
         sorts: dict[tuple[int, str], list[int]] = {}
@@ -134,13 +135,13 @@ class Disk:
         return sorted(chance.choice(sorts[chance.choice(kinds)]) for _ in range(count))
 
     def acknowledged(self, cut: int) -> list[tuple[str, Any]]:
-        """Return the marks made before the power went, as (label, value)."""
+        """Return the acknowledgements recorded before a cut, as (label, value)."""
         return [(e[1], e[2]) for e in self.events[:cut] if e[0] == Kind.ACK]
 
     def write_image(self, cut: int, seed: int, target: Path) -> None:
-        """Write what the disk may hold after a power loss, one of many ways by `seed`.
+        """Write one possible disk image after a power loss at `cut`, chosen by `seed`.
 
-        Quick for cuts that ascend: the events before are played once.
+        Ascending cuts are fast, because earlier events are replayed only once.
         """
         if cut < self._play.taken:
             self._play = _Play(self.root, self._base)
@@ -215,7 +216,7 @@ class _Play:
 
     def _folder(self, path: str) -> Folder:
         folder = self.live.things.get(path)
-        if folder is None:  # outside of the root, or a part of it that nobody made: always there
+        if folder is None:  # outside the root, or not created in the journal: it always exists
             folder = Folder()
             self.live.things[path] = self.first[path] = folder
             if path != os.path.dirname(path):
@@ -251,7 +252,7 @@ def _surviving_content(
 
 
 def _change(content: bytearray, event: Event) -> None:
-    """Carry out a write or a truncation, all of it."""
+    """Apply a complete write or truncation."""
     if event[0] == Kind.TRUNCATE:
         size = event[2]
         del content[size:]

@@ -1,4 +1,4 @@
-"""Puts that name a lease, by users who may write some keys: checked one by one, written at once."""
+"""Leased puts by restricted users are authorized one by one but still written in bulk."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def with_users(kind: str, folder: Path) -> Managed:
     assert managed.grant("ben", b"ab", b"c") is None
     assert managed.ask(pb.AuthEnableRequest()) is None
     grants = [pb.LeaseGrantRequest(ID=lease, TTL=60) for lease in (1, 2)]
-    assert all(result not in REFUSED for result in carried_out(managed, grants, ["root"] * 2))
+    assert all(result not in REFUSED for result in apply_entry(managed, grants, ["root"] * 2))
     return managed
 
 
-def carried_out(managed: Managed, requests: list[Any], names: list[str]) -> list[Any]:
-    """Carry out requests of users as one entry; return the results."""
+def apply_entry(managed: Managed, requests: list[Any], names: list[str]) -> list[Any]:
+    """Apply users' requests as one entry; return the results."""
     ops = bytes(OPS[type(request).__name__] for request in requests)
     datas = [request.SerializeToString() for request in requests]
     callers = [(name.removeprefix("old "), managed.revision - (" " in name)) for name in names]
@@ -58,7 +58,7 @@ def any_request(chance: random.Random) -> Any:
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
-def test_it_makes_no_difference_how_requests_come_in_batches(kind: str, tmp_path: Path) -> None:
+def test_results_do_not_depend_on_batching(kind: str, tmp_path: Path) -> None:
     alone, together = (with_users(kind, tmp_path / name) for name in ("alone", "together"))
     refused = 0
     for seed in range(100):
@@ -67,17 +67,17 @@ def test_it_makes_no_difference_how_requests_come_in_batches(kind: str, tmp_path
         names = [chance.choice(("root", "anna", "anna", "ben", "ben", "old ben")) for _ in requests]
 
         one_by_one = [
-            carried_out(alone, [request], [name])[0]
+            apply_entry(alone, [request], [name])[0]
             for request, name in zip(requests, names, strict=True)
         ]
 
-        assert carried_out(together, requests, names) == one_by_one, seed
+        assert apply_entry(together, requests, names) == one_by_one, seed
         assert together.driver.machine.hash == alone.driver.machine.hash
         refused += sum(result in REFUSED for result in one_by_one)
     assert refused > 100
 
 
-def test_those_of_one_user_are_written_at_once(
+def test_leased_puts_of_one_user_are_written_in_bulk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     managed = with_users("memory", tmp_path)
@@ -92,7 +92,7 @@ def test_those_of_one_user_are_written_at_once(
     puts = [pb.PutRequest(key=b"a/%d" % n, lease=1 + n % 2) for n in range(100)]
 
     for name in ("anna", "root"):
-        results = carried_out(managed, puts, [name] * len(puts))
+        results = apply_entry(managed, puts, [name] * len(puts))
         assert not any(result in REFUSED for result in results)
 
     assert written == [100, 100]

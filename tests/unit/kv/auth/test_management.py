@@ -1,4 +1,4 @@
-"""Users, roles and what they may do, as the state machine carries it out."""
+"""Users, roles and permissions in the state machine."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_authentication_needs_root(auth: Managed) -> None:
     assert auth.revision == before + 1
 
 
-def test_who_may_manage(enabled: Managed) -> None:
+def test_only_root_may_manage_users_and_roles(enabled: Managed) -> None:
     request = pb.AuthRoleAddRequest(name="r")
 
     assert enabled.ask(request, NOBODY) == USER_EMPTY
@@ -109,14 +109,16 @@ def test_who_may_manage(enabled: Managed) -> None:
         ),
     ],
 )
-def test_what_anna_may_do(enabled: Managed, request_: Any, refused: Status | None) -> None:
+def test_user_is_limited_to_granted_ranges(
+    enabled: Managed, request_: Any, refused: Status | None
+) -> None:
     assert enabled.ask(request_, enabled.as_("anna")) == refused
     assert enabled.ask(request_, enabled.as_("root")) is None
     assert enabled.ask(request_, NOBODY) == USER_EMPTY
     assert enabled.ask(request_, None) == AUTH_OLD_REVISION
 
 
-def test_a_caller_found_before_a_change_is_refused(enabled: Managed) -> None:
+def test_caller_with_old_auth_revision_is_refused(enabled: Managed) -> None:
     before = enabled.as_("anna")
     assert enabled.ask(pb.AuthRoleAddRequest(name="other"), enabled.as_("root")) is None
 
@@ -159,7 +161,7 @@ def test_a_lease_with_foreign_keys(enabled: Managed) -> None:
     assert enabled.ask(pb.LeaseRevokeRequest(ID=7), enabled.as_("root")) is None
 
 
-def test_a_lease_with_many_keys_is_looked_at_once_for_each_range(enabled: Managed) -> None:
+def test_lease_check_does_one_lookup_per_range(enabled: Managed) -> None:
     root = enabled.as_("root")
     assert enabled.grant("anna", b"d", b"e") is None
     anna = enabled.as_("anna")
@@ -183,7 +185,7 @@ def test_a_lease_with_many_keys_is_looked_at_once_for_each_range(enabled: Manage
     check_lease(auth, root, 7, lease_key)
 
 
-def test_root_stays_while_it_matters(enabled: Managed) -> None:
+def test_root_cannot_be_removed_while_auth_is_enabled(enabled: Managed) -> None:
     root = enabled.as_("root")
 
     assert enabled.ask(pb.AuthUserDeleteRequest(name="root"), root) == INVALID_AUTH_MGMT
@@ -192,7 +194,7 @@ def test_root_stays_while_it_matters(enabled: Managed) -> None:
     assert enabled.ask(revoke, root) == INVALID_AUTH_MGMT
 
 
-def test_what_is_not_there_is_named(auth: Managed) -> None:
+def test_missing_users_roles_and_permissions_have_their_errors(auth: Managed) -> None:
     auth.ask(pb.AuthUserAddRequest(name="u", hashedPassword=HASH))
     auth.ask(pb.AuthRoleAddRequest(name="r"))
 
@@ -208,7 +210,7 @@ def test_what_is_not_there_is_named(auth: Managed) -> None:
     assert auth.ask(revoke) == PERMISSION_NOT_GRANTED
 
 
-def test_tokens_go_with_what_they_were_given_for(enabled: Managed) -> None:
+def test_tokens_are_deleted_when_invalidated_or_expired(enabled: Managed) -> None:
     store = enabled.driver.store
 
     def tokens() -> int:
@@ -230,7 +232,7 @@ def test_tokens_go_with_what_they_were_given_for(enabled: Managed) -> None:
     assert give("anna", b"\0", now=2599) is None
     assert tokens() == 2
     assert enabled.ask(encode_tokens_used([b"\0"], 11 * 256 + 3, 300)) is None
-    assert tokens() == 2  # those that are over go a few at a time
+    assert tokens() == 2  # expired tokens are deleted a few at a time
     assert enabled.ask(encode_tokens_used([b"\0"], 11 * 256 + 2, 300)) is None
     assert tokens() == 1
     ((_, used),) = map(decode_used, store.auth_rows(TOKEN_ROW).values())
@@ -240,7 +242,7 @@ def test_tokens_go_with_what_they_were_given_for(enabled: Managed) -> None:
     assert enabled.ask(encode_token("anna", b"\1", enabled.revision, 0, 9)) == AUTH_NOT_ENABLED
 
 
-def test_a_rollback_forgets_changes_and_a_restart_knows_them(enabled: Managed) -> None:
+def test_auth_changes_roll_back_and_survive_restart(enabled: Managed) -> None:
     driver = enabled.driver
     rows = driver.store.auth_rows(USERS_AND_ROLES)
     delete = bytes([AuthOp.USER_DELETE]) + pb.AuthUserDeleteRequest(name="anna").SerializeToString()

@@ -17,7 +17,7 @@ def test_what_a_range_end_means() -> None:
     assert interval(b"a", b"c") == (b"a", b"c")
 
 
-def test_a_union_is_what_its_parts_are_together() -> None:
+def test_union_contains_exactly_the_keys_of_its_parts() -> None:
     parts = [(b"a", b"b"), (b"b", b"c"), (b"d", None), (b"e", b"f"), (b"b", b"b\0")]
     union = Ranges(parts)
 

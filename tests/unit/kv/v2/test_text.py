@@ -28,5 +28,5 @@ def test_every_day_until_the_end_of_gos_clock_has_its_date() -> None:
         ((1 << 63) - 1, "2262-04-11T23:47:16.854775807Z"),
     ],
 )
-def test_a_fraction_of_a_second_has_no_zeros_at_its_end(nanoseconds: int, text: str) -> None:
+def test_fractional_seconds_have_no_trailing_zeros(nanoseconds: int, text: str) -> None:
     assert time_text(nanoseconds) == text

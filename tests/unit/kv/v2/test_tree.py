@@ -113,7 +113,7 @@ def test_an_update_keeps_when_a_file_was_created(tree: TreeDriver) -> None:
     assert '"value":"1","expiration":"2020-09-13T12:26:49Z","ttl":9,"modifiedIndex":4' in answer
 
 
-def test_of_a_directory_an_update_changes_the_ttl_alone(tree: TreeDriver) -> None:
+def test_updating_a_directory_changes_only_its_ttl(tree: TreeDriver) -> None:
     tree.set("/d", is_dir=True, value="dropped")
 
     answer = tree.update("/d", ttl=5)
@@ -189,7 +189,7 @@ def test_a_change_without_a_ttl_makes_a_node_permanent(tree: TreeDriver) -> None
     assert tree.driver.machine.v2 == (5, 0)
 
 
-def test_a_refresh_keeps_the_value_and_is_for_no_watch(tree: TreeDriver) -> None:
+def test_refresh_keeps_the_value_and_notifies_no_watcher(tree: TreeDriver) -> None:
     tree.set("/a", value="1", ttl=2)
 
     answer = tree.update("/a", ttl=7, refresh=True)
@@ -242,7 +242,7 @@ def test_the_hash_of_the_state_reads_small_events_and_no_large_ones(tmp_path: Pa
     assert max(taken) < len(large) / 2
 
 
-def test_a_large_event_is_told_as_a_small_one_and_kept_as_it_is(tree: TreeDriver) -> None:
+def test_large_event_is_stored_as_msgpack_but_rendered_the_same(tree: TreeDriver) -> None:
     value = b"<" * (TEXT_BYTES_MAX + 1)
     node = Node(b"/a", is_dir=False, value=value, created=4, modified=4)
     kept = kept_event(Event(Action.SET, node, None, 0))
@@ -289,7 +289,7 @@ def test_requests_of_one_entry_see_what_those_before_have_done(tree: TreeDriver)
         (b"", {}, b"2"),
     ],
 )
-def test_many_values_of_an_entry_are_set_as_one_is(
+def test_batched_sets_match_single_sets(
     tree: TreeDriver, tmp_path: Path, path: bytes, before: dict[str, Any], value: bytes
 ) -> None:
     other = TreeDriver("memory", tmp_path / "other")
@@ -306,7 +306,7 @@ def test_many_values_of_an_entry_are_set_as_one_is(
     assert tree.driver.machine.v2_counts == other.driver.machine.v2_counts
 
 
-def test_what_is_rolled_back_has_never_been(tree: TreeDriver) -> None:
+def test_rollback_leaves_no_trace(tree: TreeDriver) -> None:
     request = V2Request(Verb.SET, b"/a", expires=7)
 
     tree.entry(request, commit=False)
@@ -318,7 +318,7 @@ def test_what_is_rolled_back_has_never_been(tree: TreeDriver) -> None:
     assert (tree.list(), tree.driver.machine.v2) == (before, (4, 7))
 
 
-def test_a_restarted_store_goes_on(tree: TreeDriver) -> None:
+def test_store_continues_after_a_restart(tree: TreeDriver) -> None:
     tree.set("/a", ttl=5)
     before = tree.list(), tree.driver.machine.v2
 
@@ -345,10 +345,10 @@ def kept(tree: TreeDriver) -> list[tuple[int, bytes, int, bytes]]:
     return [(*event, rows.event(event[0])) for event in rows.events(0, tree.index)]
 
 
-def test_small_requests_are_not_told_more_of_a_large_value_than_can_be_kept(
+def test_large_results_of_small_requests_are_bounded(
     tree: TreeDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What became of them all is one row for a session: a thousand of a megabyte were too much."""
+    """A session's results share one row, which a thousand values of a megabyte would overflow."""
     monkeypatch.setattr(trouped.kv.machine, "V2_LARGE_BYTES", 1500)
     monkeypatch.setattr(trouped.kv.machine, "BODY_BYTES_MAX", 100)
     monkeypatch.setattr(trouped.kv.v2.tree, "TEXT_BYTES_MAX", 10)
@@ -364,4 +364,4 @@ def test_small_requests_are_not_told_more_of_a_large_value_than_can_be_kept(
     assert isinstance(first, tuple)
     assert first == second
     assert others == [-RESPONSE_TOO_LARGE.number] * 2
-    assert '"value":"1"' in tree.list()  # it was carried out all the same
+    assert '"value":"1"' in tree.list()  # it was still applied

@@ -1,4 +1,4 @@
-"""bbolt files: bytes as etcd has them, trees of every shape, and damage."""
+"""bbolt files: byte compatibility with etcd, trees of every shape, and corruption."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_large_keys_share_a_branch_that_outgrows_its_page(tmp_path: Path) -> Non
     assert all(count > 1 for _, kind, count in pages(path) if kind == BRANCH_PAGE)
 
 
-def test_damage_is_an_error_of_one_line_or_told_by_the_sha(tmp_path: Path) -> None:
+def test_damage_gives_a_one_line_error_or_a_sha_mismatch(tmp_path: Path) -> None:
     path = written(tmp_path / "db", [(b"key", rows(300)), (b"meta", [(b"a", b"b")])])
     whole = path.read_bytes()
     chance = random.Random(7)
@@ -126,7 +126,7 @@ def test_damage_is_an_error_of_one_line_or_told_by_the_sha(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("size", [0, 1, 31, 4095, 4096, 8192, 12_288, 20_000])
-def test_a_cut_file_is_an_error_of_one_line(size: int, tmp_path: Path) -> None:
+def test_truncated_file_gives_a_one_line_error(size: int, tmp_path: Path) -> None:
     path = written(tmp_path / "db", [(b"key", rows(300))])
     path.write_bytes(path.read_bytes()[:size])
 
@@ -145,7 +145,7 @@ def test_a_tree_that_leads_back_to_itself_is_an_error(tmp_path: Path) -> None:
         list(file.entries(b"key"))
 
 
-def test_the_second_meta_page_will_do(tmp_path: Path) -> None:
+def test_second_meta_page_is_used_if_the_first_is_bad(tmp_path: Path) -> None:
     path = written(tmp_path / "db", [(b"key", rows(3))])
     path.write_bytes(bytes(PAGE_BYTES) + path.read_bytes()[PAGE_BYTES:])
 

@@ -1,4 +1,4 @@
-"""Backups of real servers become databases, and backups again."""
+"""Restoring backups of real etcd servers, and backing up the result again."""
 
 from __future__ import annotations
 
@@ -188,8 +188,8 @@ def test_a_compaction_that_had_not_ended_counts(tmp_path: Path) -> None:
     reader.close()
 
 
-def test_the_log_begins_behind_the_data(tmp_path: Path) -> None:
-    """Or a member without it would be brought up to date without it."""
+def test_restored_raft_log_starts_with_a_snapshot(tmp_path: Path) -> None:
+    """Otherwise an empty member would catch up from the Raft log and never get the data."""
     path = written(tmp_path / "db", [(KEY, []), (META, [])])
     restored(path, tmp_path / "data")
 
@@ -224,7 +224,7 @@ def test_a_damaged_user_is_found_before_a_member_starts_with_it(
 
 
 @pytest.mark.parametrize("missing", [KEY, META])
-def test_a_database_of_somebody_else_is_refused(missing: bytes, tmp_path: Path) -> None:
+def test_bbolt_file_of_another_application_is_refused(missing: bytes, tmp_path: Path) -> None:
     buckets = [(name, []) for name in (KEY, META) if name != missing]
 
     with pytest.raises(BoltError, match=r"^not a snapshot of etcd"):

@@ -1,4 +1,4 @@
-"""The process that writes backups: it stops before the disk is full, and when nobody waits."""
+"""The backup process stops before it fills the disk, and when its gateway is gone."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ def opened(path: Path, parent: int) -> WatchedFile:
     return WatchedFile(os.open(path, os.O_RDWR | os.O_CREAT), parent)
 
 
-def test_what_stops_puts_is_not_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_stops_before_filling_the_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with opened(tmp_path / "file", os.getppid()) as file:
         assert file.write(b"first") == 5
         left = SimpleNamespace(f_bavail=SPARE_BYTES // 4096, f_frsize=4096)
@@ -61,7 +63,7 @@ def test_nothing_is_written_for_a_gateway_that_has_gone(tmp_path: Path) -> None:
 
 
 @pytest.mark.e2e
-def test_it_leaves_the_cpus_to_others_by_process_and_by_session() -> None:
+def test_backup_lowers_its_process_and_session_priority() -> None:
     code = """if True:
         import os, pathlib
         from trouped.storage.bolt.save import lower_priority

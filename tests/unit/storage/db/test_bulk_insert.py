@@ -1,4 +1,4 @@
-"""Many rows by few statements."""
+"""BulkInsert: inserting many rows with few statements."""
 
 import apsw
 

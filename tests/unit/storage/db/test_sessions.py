@@ -153,7 +153,7 @@ def wanted(store: Any, sessions: dict[int, Session]) -> dict[tuple[int, int], Ke
 
 
 class Both:
-    """The table of sessions over the database and over memory, with the same done to both."""
+    """Applies the same session operations to the SQLite store and the memory store."""
 
     def __init__(self, folder: Path, random: Random) -> None:
         self.random = random

@@ -1,4 +1,4 @@
-"""An SQLite database in WAL mode after a power loss: the recording VFS tells the truth."""
+"""SQLite in WAL mode after a simulated power loss, which validates the recording VFS."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ROWS = 120
 
 
 def run_load(folder: Path, journal: Journal) -> None:
-    """Insert rows one transaction each; with FULL every commit is a promise."""
+    """Insert rows, one per transaction. With synchronous=FULL every commit is acknowledged."""
     connection = apsw.Connection(str(folder / "db"), vfs=recording_vfs(journal))
     connection.execute("PRAGMA journal_mode=WAL")
     connection.execute("PRAGMA synchronous=FULL")

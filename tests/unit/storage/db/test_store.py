@@ -30,7 +30,7 @@ def test_ids_of_64_bits_come_back(value: int) -> None:
     assert unsigned(signed(value)) == value
 
 
-def test_nobody_sees_a_transaction_before_it_is_committed(tmp_path: Path) -> None:
+def test_uncommitted_transaction_is_invisible_to_readers(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     request = PutRequest(key=b"a", value=b"v").SerializeToString()
     driver.store.begin()
@@ -48,7 +48,7 @@ def test_nobody_sees_a_transaction_before_it_is_committed(tmp_path: Path) -> Non
     driver.close()
 
 
-def test_a_folder_may_have_a_name_that_is_no_utf_8(tmp_path: Path) -> None:
+def test_directory_name_need_not_be_utf_8(tmp_path: Path) -> None:
     folder = Path(os.fsdecode(bytes(tmp_path) + b"/caf\xe9 %41?"))
     folder.mkdir()
 
@@ -61,7 +61,7 @@ def test_a_folder_may_have_a_name_that_is_no_utf_8(tmp_path: Path) -> None:
     assert os.listdir(bytes(tmp_path)) == [b"caf\xe9 %41?"]
 
 
-def test_room_kept_at_the_end_of_the_log_is_written_to_and_is_no_part_of_it(tmp_path: Path) -> None:
+def test_preallocated_sqlite_wal_space_is_used_and_otherwise_ignored(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put("a")
     log = Path(driver.store._connection.filename + "-wal")
@@ -87,7 +87,7 @@ def test_room_kept_at_the_end_of_the_log_is_written_to_and_is_no_part_of_it(tmp_
     driver.close()
 
 
-def test_a_full_disk_rolls_back_and_the_machine_goes_on_when_there_is_room(tmp_path: Path) -> None:
+def test_full_disk_rolls_back_and_applying_resumes_when_space_returns(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put("a")
     connection = driver.store._connection
@@ -109,7 +109,7 @@ def test_a_full_disk_rolls_back_and_the_machine_goes_on_when_there_is_room(tmp_p
     driver.close()
 
 
-def test_a_full_disk_leaves_the_log_of_the_database_as_it_is(tmp_path: Path) -> None:
+def test_full_disk_leaves_the_sqlite_wal_unchanged(tmp_path: Path) -> None:
     class FullDisk:
         def __init__(self, connection: Any) -> None:
             self.set_busy_timeout = connection.set_busy_timeout
@@ -132,7 +132,7 @@ def test_a_full_disk_leaves_the_log_of_the_database_as_it_is(tmp_path: Path) -> 
     driver.close()
 
 
-def test_the_log_of_the_database_starts_again_unless_a_reader_needs_it(tmp_path: Path) -> None:
+def test_sqlite_wal_is_reset_unless_a_reader_needs_it(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put(*"abcdefgh", value=b"x" * 5000)
     frames = driver.store.wal_frames()
@@ -192,7 +192,7 @@ def test_a_checkpoint_held_up_by_a_reader_proves_nothing(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("page_bytes", [PAGE_BYTES, 4096], ids=["new", "released"])
-def test_a_growing_log_is_written_out_before_the_checkpoint(
+def test_growing_sqlite_wal_is_written_back_before_the_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, page_bytes: int
 ) -> None:
     monkeypatch.setattr(database, "PAGE_BYTES", page_bytes)
@@ -220,10 +220,10 @@ def test_a_growing_log_is_written_out_before_the_checkpoint(
     driver.close()
 
 
-def test_what_a_checkpoint_copied_is_written_before_the_log_begins_anew(
+def test_checkpointed_pages_are_written_back_before_the_wal_reset(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By SQLite's own descriptor: one opened and closed for it would drop the locks on the file."""
+    """Writeback must use SQLite's own descriptor; closing another would drop the file's locks."""
     driver = filled(tmp_path)
     checkpointer = Checkpointer(driver.directory)
     path = driver.directory / "db.0-0"
@@ -259,7 +259,7 @@ def test_a_file_is_written_piece_by_piece_for_a_second_at_most(
     assert pieces == [(0, 10), (10, 20), (20, 30), (0, 30)]
 
 
-def test_two_checkpointers_are_an_ordinary_thing(tmp_path: Path) -> None:
+def test_concurrent_checkpointers_are_not_an_error(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put("a")
     first, second = Checkpointer(driver.directory), Checkpointer(driver.directory)

@@ -1,4 +1,4 @@
-"""Large files give back their space in pieces, and are gone at once by name."""
+"""A large file is unlinked at once, and its space is freed in steps."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from trouped.storage.fs.gradual_removal import FREED_AT_ONCE, free_gradually, un
 
 
 def other_descriptor_of(descriptor: int) -> int:
-    """Return one more by which this process has the same file open. Raises LookupError."""
+    """Return another descriptor that this process has for the same file. Raises LookupError."""
     own = os.fstat(descriptor)
     for name in map(int, os.listdir("/proc/self/fd")):
-        with suppress(OSError):  # other threads' come and go
+        with suppress(OSError):  # other threads open and close descriptors
             if name != descriptor and os.path.samestat(os.fstat(name), own):
                 return name
     raise LookupError(descriptor)

@@ -1,4 +1,4 @@
-"""Logs that are written over after they have left the page cache."""
+"""Prefetching of Raft log and SQLite WAL pages that have left the page cache."""
 
 import os
 from pathlib import Path
@@ -28,7 +28,7 @@ def hints(offsets):
 
 
 def bytes_read():
-    """Return what this thread has asked of disks."""
+    """Return the bytes that this thread has read from disk."""
     words = Path("/proc/thread-self/io").read_text().split()
     return int(words[words.index("read_bytes:") + 1])
 
@@ -42,7 +42,7 @@ def evict(path):
 
 @pytest.fixture
 def disk(tmp_path):
-    """A folder whose files can leave the page cache."""
+    """A directory whose files can be evicted from the page cache."""
     if not Path("/proc/thread-self/io").exists():
         pytest.skip("this kernel does not count reads")
     probe = tmp_path / "probe"
@@ -63,7 +63,7 @@ def test_small_writes_cost_few_hints_that_leave_no_gap():
     assert len(starts) <= 1 + (4 << 20) // PIECE_BYTES
 
 
-def test_hints_begin_where_the_log_stands_and_anew_with_it():
+def test_hints_start_at_the_write_position_and_follow_a_reset():
     assert hints([200 << 20, 0, 0]) == [(200 << 20, (200 << 20) + AHEAD_BYTES), (0, AHEAD_BYTES)]
 
 
@@ -101,7 +101,7 @@ def test_appends_to_a_cold_segment_do_not_read_its_pages_one_by_one(disk):
     assert sum(map(bool, reads)) < 50  # of 730 pages
 
 
-def test_commits_to_a_cold_log_of_the_database_do_not_either(disk, monkeypatch):
+def test_commits_to_a_cold_sqlite_wal_do_not_read_pages_one_by_one(disk, monkeypatch):
     bench = Bench(disk)
     store = bench.actor._store
     bench.apply(opening())

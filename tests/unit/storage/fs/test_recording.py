@@ -1,4 +1,4 @@
-"""Recording the disk of living processes, as the environment asks for it."""
+"""Recording the disk operations of real processes, enabled through the environment."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_the_environment_chooses_the_layers(
 
 
 class WatchfulJournal(Journal):
-    """Notes which files were there when it was told that they are opened."""
+    """Records whether each file existed when its opening was journaled."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)

@@ -72,7 +72,7 @@ def test_a_compaction_in_the_middle_of_a_pass_forgets_no_tombstone(tmp_path: Pat
     driver.close()
 
 
-def test_nothing_is_pruned_that_was_compacted_since_the_slice_was_ordered(tmp_path: Path) -> None:
+def test_slice_does_not_prune_beyond_its_requested_revision(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put("a", "a", "a", "a", "a")
     driver.compact(3)
@@ -107,7 +107,7 @@ def test_a_key_deleted_and_put_again_in_one_revision_is_kept(tmp_path: Path) -> 
     driver.close()
 
 
-def test_pruning_is_taken_up_after_a_restart(tmp_path: Path) -> None:
+def test_pruning_resumes_after_a_restart(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put(*["a"] * 50)
     driver.compact(40)

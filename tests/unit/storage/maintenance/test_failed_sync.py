@@ -1,4 +1,4 @@
-"""The database's log after a sync that failed: the next start believes no page cache."""
+"""After a failed sync, the next start rewrites the SQLite WAL and distrusts the page cache."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_without_a_failure_nothing_is_written(tmp_path: Path) -> None:
 
 
 def test_what_only_the_page_cache_has_is_on_the_disk_afterwards(tmp_path: Path) -> None:
-    """The disk never got what was written since the last good sync, and no later sync tells so."""
+    """Writes since the last good sync never reached the disk, and no later sync reports it."""
     folder = tmp_path / "db"
     folder.mkdir()
     durable, cached = b"durable", random.Random(1).randbytes(PIECE_BYTES + 500)

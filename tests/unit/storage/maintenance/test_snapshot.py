@@ -1,4 +1,4 @@
-"""Snapshot files: made under writes, verified, published, found again."""
+"""Snapshot files: creation under load, verification, publication and recovery of leftovers."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def check(what: Announced, directory: Path, conf_state: ConfState = CONF) -> Non
     finish(verify(directory / what.partial_name, what, conf_state, FILES))
 
 
-def test_whoever_waits_is_told_that_a_long_check_goes_on(
+def test_long_verification_reports_progress(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(trouped.storage.maintenance.snapshot, "PROGRESS_STEPS", 100)
@@ -158,7 +158,7 @@ def test_a_copy_that_is_given_up_leaves_nothing(tmp_path: Path) -> None:
     database.close()
 
 
-def test_a_file_needs_nothing_beside_it(tmp_path: Path) -> None:
+def test_snapshot_needs_no_sidecar_files(tmp_path: Path) -> None:
     database = Database(tmp_path / "db")
     database.put(10)
 
@@ -166,7 +166,7 @@ def test_a_file_needs_nothing_beside_it(tmp_path: Path) -> None:
 
     names = [n for n in FILES.list(tmp_path / "db") if n.startswith("snapshot")]
     assert names == [facts.path.name]
-    assert facts.path.read_bytes()[18:20] == b"\x01\x01"  # no mode that needs a log
+    assert facts.path.read_bytes()[18:20] == b"\x01\x01"  # not in WAL mode
     assert facts.size == facts.path.stat().st_size
     database.close()
 
@@ -204,7 +204,7 @@ def test_a_file_that_is_too_short_is_found(tmp_path: Path) -> None:
     ("index", "term", "conf_state"),
     [(1, 0, CONF), (0, 1, CONF), (0, 0, ConfState(voters=(1, 2)))],
 )
-def test_a_file_of_another_moment_than_announced_is_refused(
+def test_snapshot_that_differs_from_its_announcement_is_refused(
     tmp_path: Path, index: int, term: int, conf_state: ConfState
 ) -> None:
     database = Database(tmp_path / "db")
@@ -226,7 +226,7 @@ def lying(content: bytes, directory: Path) -> Announced:
     return what
 
 
-def test_what_is_no_database_of_ours_is_refused_though_its_checksum_is_right(
+def test_foreign_file_is_refused_though_its_checksum_is_right(
     tmp_path: Path,
 ) -> None:
     foreign = apsw.Connection(str(tmp_path / "foreign"))
@@ -260,7 +260,7 @@ def test_a_broken_tree_is_refused_though_its_checksum_is_right(tmp_path: Path) -
         "PRAGMA user_version = 99",
     ],
 )
-def test_tables_that_say_nonsense_are_refused_and_crash_nobody(tmp_path: Path, spoil: str) -> None:
+def test_invalid_table_content_is_refused_without_a_crash(tmp_path: Path, spoil: str) -> None:
     database = Database(tmp_path / "db")
     path = made(database).path
     connection = apsw.Connection(str(path))
@@ -282,8 +282,8 @@ def test_nothing_is_published_over_a_file_that_may_be_in_use(tmp_path: Path) -> 
     database.close()
 
 
-class NoFolderSync(OsFiles):
-    """A folder that fails to sync."""
+class FailingDirectorySync(OsFiles):
+    """File operations whose directory syncs fail."""
 
     def sync_directory(self, path: Path) -> None:
         raise OSError(5, "Input/output error")
@@ -294,13 +294,13 @@ def test_a_name_that_does_not_become_durable_is_not_kept(tmp_path: Path) -> None
     what = arrive(made(database), tmp_path / "other")
 
     with pytest.raises(OSError, match="Input/output"):
-        publish(tmp_path / "other", what, NoFolderSync())
+        publish(tmp_path / "other", what, FailingDirectorySync())
 
     assert FILES.list(tmp_path / "other") == []
     database.close()
 
 
-def test_a_log_left_over_is_not_taken_for_the_snapshots_own(tmp_path: Path) -> None:
+def test_stale_sqlite_wal_is_not_applied_to_the_snapshot(tmp_path: Path) -> None:
     database = Database(tmp_path / "db")
     database.put(10)
     what = arrive(made(database), tmp_path / "other")
@@ -324,14 +324,14 @@ def test_a_snapshot_that_the_log_names_must_exist_and_be_the_right_one(tmp_path:
     database.close()
 
 
-def test_a_successor_goes_on_with_the_newest_of_what_it_finds(tmp_path: Path) -> None:
+def test_restart_keeps_only_the_newest_leftovers(tmp_path: Path) -> None:
     database = Database(tmp_path / "db")
     old = made(database)
     database.put(10)
     new = made(database)
     database.put(10)
     job = make(database.directory, FILES)
-    next(job)  # a process that dies here leaves this half
+    next(job)  # a process that dies here leaves a partial file
     half = Announced(9, TERM, 100, b"c" * 32)
     older = Announced(8, TERM, 100, b"c" * 32)
     for what in (half, older):

@@ -1,4 +1,4 @@
-"""Installing a snapshot under open readers, and dying between any two steps."""
+"""Installing a snapshot while readers are open, and crashing between any two steps."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def install(directory: Path, what: Announced) -> SqliteStore:
     return SqliteStore(connection)
 
 
-def test_an_install_under_open_readers_swallows_nothing_and_shows_nothing_stale_as_fresh(
+def test_install_with_open_readers_loses_nothing_and_serves_no_stale_read(
     tmp_path: Path,
 ) -> None:
     what, content = snapshot_of_a_leader(tmp_path)
@@ -71,7 +71,7 @@ def test_an_install_under_open_readers_swallows_nothing_and_shows_nothing_stale_
     install(tmp_path / "db", what).close()
 
     with reader.view() as view:
-        assert view.applied_index == 6 < what.index  # whoever waits for more, waits
+        assert view.applied_index == 6 < what.index  # a read that needs a later index must wait
     assert value(reader, b"k") == b"6." * 25
     assert reader.reopen()
     assert reader.generation == what.final_name != reader_path
@@ -81,7 +81,7 @@ def test_an_install_under_open_readers_swallows_nothing_and_shows_nothing_stale_
     reader.close()
 
 
-def test_the_old_log_is_never_read_into_the_new_file(tmp_path: Path) -> None:
+def test_old_sqlite_wal_is_never_applied_to_the_new_file(tmp_path: Path) -> None:
     what, content = snapshot_of_a_leader(tmp_path)
     old = Database(tmp_path / "db")
     old.put(5, key="k")
@@ -97,7 +97,7 @@ def test_the_old_log_is_never_read_into_the_new_file(tmp_path: Path) -> None:
     other_process.close()
 
 
-def test_a_scan_under_way_goes_on_in_the_new_file_at_its_own_revision(tmp_path: Path) -> None:
+def test_running_scan_continues_in_the_new_file_at_its_revision(tmp_path: Path) -> None:
     what, content = snapshot_of_a_leader(tmp_path)
     old = Database(tmp_path / "db")
     old.put(4000)  # not what the leader has done: only the pace matters here
@@ -169,7 +169,7 @@ class Dying(OsFiles):
 
 
 @pytest.mark.parametrize("steps", range(9))
-def test_whoever_dies_between_any_two_steps_finds_the_old_state_or_the_new_one(
+def test_crash_between_any_two_steps_leaves_the_old_or_the_new_state(
     tmp_path: Path, steps: int
 ) -> None:
     what, content = snapshot_of_a_leader(tmp_path)
@@ -178,7 +178,7 @@ def test_whoever_dies_between_any_two_steps_finds_the_old_state_or_the_new_one(
     old.put(5, key="k")
     (directory / what.partial_name).write_bytes(content)
     files = Dying(steps)
-    recorded = False  # the raft node's record: only what is complete and synced is told
+    recorded = False  # the raft node's record, written only for a complete and synced file
 
     try:
         publish(directory, what, files)
@@ -196,14 +196,14 @@ def test_whoever_dies_between_any_two_steps_finds_the_old_state_or_the_new_one(
         switched = view.applied_index == what.index
     reader.close()
     assert not switched or recorded
-    if recorded and not switched:  # what the log's record asks for at the next start
+    if recorded and not switched:  # the next start installs what the Raft log records
         install(directory, what).close()
         assert generation(directory) == what.final_name
-    assert steps < 8 or switched  # the last of them is no death at all
+    assert steps < 8 or switched  # the last case does not crash
 
 
 @pytest.mark.thorough
-def test_after_a_power_loss_what_was_told_to_raft_can_be_installed(
+def test_snapshot_reported_to_raft_can_be_installed_after_a_power_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     what, content = snapshot_of_a_leader(tmp_path, puts=20)

@@ -1,4 +1,4 @@
-"""Old databases go when nobody has them open, and never before."""
+"""Replaced databases are removed only when no process has them open."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_a_file_stays_as_long_as_another_process_has_it_open(tmp_path: Path) -> 
     assert replaced(directory, 11, FILES) == ["db.0-0"]
     assert purge(directory, 11, FILES, own=name) == []
     reader.go_on()
-    reader.says("1")  # it still reads the old file, as one whole
+    reader.says("1")  # it still reads a consistent old file
     reader.says("moved")
     assert purge(directory, 11, FILES, own=name) == ["db.0-0"]
 
@@ -121,7 +121,7 @@ def test_a_process_does_not_touch_the_file_it_has_open_itself(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("suffix", ["-wal", "-shm", "-journal"])
-def test_a_log_never_outlives_its_database(tmp_path: Path, suffix: str) -> None:
+def test_sqlite_wal_never_outlives_its_database(tmp_path: Path, suffix: str) -> None:
     Database(tmp_path / "db").close()
     orphan = snapshot_name(TERM, 7) + suffix
     (tmp_path / "db" / orphan).write_bytes(b"left by a removal that was cut short")
@@ -130,7 +130,7 @@ def test_a_log_never_outlives_its_database(tmp_path: Path, suffix: str) -> None:
     assert orphan not in FILES.list(tmp_path / "db")
 
 
-def test_partial_files_and_current_are_nobody_s_to_purge(tmp_path: Path) -> None:
+def test_partial_files_and_current_are_never_purged(tmp_path: Path) -> None:
     Database(tmp_path / "db").close()
     (tmp_path / "db" / "snapshot.in.3-7.10.00").write_bytes(b"x")
 

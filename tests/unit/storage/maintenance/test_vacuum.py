@@ -1,4 +1,4 @@
-"""Giving free pages back in slices."""
+"""Defragmentation: releasing free pages in slices."""
 
 from __future__ import annotations
 

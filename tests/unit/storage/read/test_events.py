@@ -1,4 +1,4 @@
-"""What a watch hub reads of the database: slices of the history, each of one moment."""
+"""The watch hub's reads of the history, in slices of one transaction each."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trouped.storage.maintenance.compaction import prune_slice
 from trouped.storage.read.events import EventReader
 
 
-class Desk:
+class HistoryFixture:
     def __init__(self, folder: Path) -> None:
         create(folder)
         self.store = SqliteStore(open_writer(folder))
@@ -41,18 +41,18 @@ class Desk:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Desk:
-    return Desk(tmp_path)
+def history(tmp_path: Path) -> HistoryFixture:
+    return HistoryFixture(tmp_path)
 
 
 @pytest.fixture
-def reader(desk: Desk, tmp_path: Path) -> EventReader:
+def reader(history: HistoryFixture, tmp_path: Path) -> EventReader:
     return EventReader(tmp_path)
 
 
-def test_rows_come_in_order_up_to_a_revision(desk: Desk, reader: EventReader) -> None:
+def test_rows_come_in_order_up_to_a_revision(history: HistoryFixture, reader: EventReader) -> None:
     for key in (b"a", b"b", b"c"):
-        desk.write(key, key + b"2")
+        history.write(key, key + b"2")
 
     with reader.slice() as part:
         part.read(row_id(3), 3, 100, 1 << 20)
@@ -61,10 +61,10 @@ def test_rows_come_in_order_up_to_a_revision(desk: Desk, reader: EventReader) ->
     assert (part.rest, part.revision) == (0, 4)
 
 
-def test_a_slice_ends_at_its_bounds_and_says_where_it_goes_on(
-    desk: Desk, reader: EventReader
+def test_slice_stops_at_its_limits_and_reports_where_to_resume(
+    history: HistoryFixture, reader: EventReader
 ) -> None:
-    desk.write(b"a", b"b", b"c", value=b"x" * 1000)
+    history.write(b"a", b"b", b"c", value=b"x" * 1000)
 
     with reader.slice() as by_rows:
         by_rows.read(0, 9, 2, 1 << 20)
@@ -78,9 +78,9 @@ def test_a_slice_ends_at_its_bounds_and_says_where_it_goes_on(
     assert (len(one.rows), one.rest) == (1, row_id(2, 1))
 
 
-def test_previous_rows_are_found_by_id(desk: Desk, reader: EventReader) -> None:
-    desk.write(b"a")
-    desk.write(b"a", value=b"w")
+def test_previous_rows_are_found_by_id(history: HistoryFixture, reader: EventReader) -> None:
+    history.write(b"a")
+    history.write(b"a", value=b"w")
 
     with reader.slice() as part:
         found = part.previous([row_id(2), row_id(3), row_id(9)])
@@ -91,28 +91,28 @@ def test_previous_rows_are_found_by_id(desk: Desk, reader: EventReader) -> None:
     }
 
 
-def test_nothing_is_pinned_between_slices(desk: Desk, reader: EventReader) -> None:
-    desk.write(b"a")
+def test_nothing_is_pinned_between_slices(history: HistoryFixture, reader: EventReader) -> None:
+    history.write(b"a")
     with reader.slice() as part:
         part.read(0, 9, 1, 1)
     before = reader.revision()
 
-    desk.write(b"b")
+    history.write(b"b")
 
     assert (before, reader.revision()) == (2, 3)
 
 
-def test_a_slice_knows_from_where_nothing_is_pruned(desk: Desk, reader: EventReader) -> None:
+def test_slice_reports_the_first_unpruned_row(history: HistoryFixture, reader: EventReader) -> None:
     for _ in range(6):
-        desk.write(b"a")
-    desk.compact(5)
+        history.write(b"a")
+    history.compact(5)
     with reader.slice() as before:
         pass
 
-    prune_slice(desk.store, 2)
+    prune_slice(history.store, 2)
     with reader.slice() as half:
         half.read(0, 9, 100, 1 << 20)
-    while not prune_slice(desk.store, 100).finished:
+    while not prune_slice(history.store, 100).finished:
         pass
     with reader.slice() as after:
         after.read(0, 9, 100, 1 << 20)
@@ -124,10 +124,10 @@ def test_a_slice_knows_from_where_nothing_is_pruned(desk: Desk, reader: EventRea
     assert [row[0] for row in after.rows] == [row_id(n) for n in (5, 6, 7)]
 
 
-def test_another_database_file_is_gone_over_to(
-    desk: Desk, reader: EventReader, tmp_path: Path
+def test_reader_switches_to_a_new_database_file(
+    history: HistoryFixture, reader: EventReader, tmp_path: Path
 ) -> None:
-    other = Desk(tmp_path / "other")
+    other = HistoryFixture(tmp_path / "other")
     for _ in range(5):
         other.write(b"z")
     other.store.close()

@@ -1,4 +1,4 @@
-"""Keys are counted by what has changed since the last look, and anew where that can't be told."""
+"""The key count is updated from the history, or recounted when that history is incomplete."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def driver(tmp_path: Path) -> Filled:
     return filled(tmp_path)
 
 
-def test_keys_created_and_deleted_since_the_last_look_are_counted(
+def test_keys_created_and_deleted_since_the_last_refresh_are_counted(
     driver: Filled, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     count = KeyCount(driver.directory)
@@ -38,7 +38,7 @@ def test_keys_created_and_deleted_since_the_last_look_are_counted(
     assert seen == [4, 5, 3, 4, 4]
 
 
-def test_what_compaction_may_have_pruned_is_counted_anew(driver: Filled) -> None:
+def test_keys_are_recounted_after_a_compaction(driver: Filled) -> None:
     count = KeyCount(driver.directory)
     driver.put("a", "b", "c", "d")
     count.look()
@@ -54,7 +54,7 @@ def test_what_compaction_may_have_pruned_is_counted_anew(driver: Filled) -> None
     assert count.keys == 5
 
 
-def test_where_nothing_can_be_read_the_last_count_stands(driver: Filled, tmp_path: Path) -> None:
+def test_count_is_kept_if_the_database_is_unreadable(driver: Filled, tmp_path: Path) -> None:
     count = KeyCount(driver.directory)
     driver.put("a")
     count.look()

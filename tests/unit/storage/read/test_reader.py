@@ -49,7 +49,7 @@ def tiny_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch, tiny_steps: None) -> None:
+def short_transactions(monkeypatch: pytest.MonkeyPatch, tiny_steps: None) -> None:
     """Every step has a transaction of its own."""
     monkeypatch.setattr(scan_module, "SECONDS_MAX", 0.0)
     monkeypatch.setattr(scan_module, "COUNT_KEYS", 7)
@@ -77,7 +77,7 @@ def test_views_do_not_nest_and_leave_no_transaction(tmp_path: Path) -> None:
     driver.close()
 
 
-def test_a_view_is_of_one_moment(tmp_path: Path) -> None:
+def test_view_is_a_consistent_snapshot(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put("a")
     with driver.reader.view() as view:
@@ -126,7 +126,7 @@ def test_a_gateway_finds_its_session_and_results(tmp_path: Path) -> None:
     driver.close()
 
 
-def test_a_reader_goes_over_to_the_file_that_current_names(tmp_path: Path) -> None:
+def test_reader_switches_to_the_file_that_current_names(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put("a", "b")
     reader = driver.reader
@@ -189,7 +189,7 @@ def test_a_scan_in_the_smallest_steps_gives_the_same(tmp_path: Path) -> None:
     driver.close()
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_transactions")
 @pytest.mark.parametrize("options", [{}, {"limit": 40}, {"count_only": True}, {"sort_target": 4}])
 def test_a_scan_outlives_its_transactions_and_writes_in_between(
     options: dict[str, int], tmp_path: Path
@@ -215,16 +215,16 @@ def test_a_scan_outlives_its_transactions_and_writes_in_between(
 
 
 def compacted_past(driver: Filled) -> None:
-    """Write, and forget everything before."""
+    """Write, then compact all earlier revisions."""
     driver.put("a")
     driver.compact(driver.machine.revision)
     driver.prune()
     driver.reader.sizes()
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_transactions")
 @pytest.mark.parametrize(("revision", "stream"), [(30, False), (51, False), (0, True)])
-def test_a_scan_believes_nothing_after_its_revision_is_compacted(
+def test_scan_fails_once_its_revision_is_compacted(
     tmp_path: Path, revision: int, stream: bool
 ) -> None:
     driver = filled(tmp_path)
@@ -240,7 +240,7 @@ def test_a_scan_believes_nothing_after_its_revision_is_compacted(
     driver.close()
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_transactions")
 @pytest.mark.parametrize("options", [{}, {"count_only": True}, {"sort_order": 2, "sort_target": 4}])
 def test_a_range_of_the_newest_revision_begins_again_when_that_is_compacted(
     options: dict[str, int], tmp_path: Path
@@ -260,7 +260,7 @@ def test_a_range_of_the_newest_revision_begins_again_when_that_is_compacted(
     driver.close()
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_transactions")
 def test_a_hash_of_the_newest_revision_begins_again_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -283,7 +283,7 @@ def test_a_hash_of_the_newest_revision_begins_again_too(
 
 
 @pytest.mark.usefixtures("tiny_steps")
-def test_a_hash_looks_at_a_row_at_a_time_and_walks_back_once_for_a_key(
+def test_hash_yields_per_row_and_walks_back_once_per_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = filled(tmp_path)
@@ -320,7 +320,7 @@ def test_a_hash_looks_at_a_row_at_a_time_and_walks_back_once_for_a_key(
     driver.close()
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_transactions")
 def test_a_scan_that_is_always_overtaken_gives_up(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put(*numbered(9))
@@ -363,8 +363,8 @@ def test_a_range_that_is_sorted_and_filtered_in_runs_comes_out_as_one(
     driver.close()
 
 
-@pytest.mark.usefixtures("impatient")
-def test_an_unstepped_scan_holds_up_no_restart_of_the_log(tmp_path: Path) -> None:
+@pytest.mark.usefixtures("short_transactions")
+def test_stalled_scan_does_not_block_the_sqlite_wal_reset(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put(*numbered(50))
     scan = driver.reader.scan(ALL)
@@ -379,7 +379,7 @@ def test_an_unstepped_scan_holds_up_no_restart_of_the_log(tmp_path: Path) -> Non
 
 
 @pytest.mark.usefixtures("tiny_steps")
-def test_scans_rest_when_they_are_told_to_and_go_on_after_that(tmp_path: Path) -> None:
+def test_scans_pause_on_request_and_then_resume(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put(*numbered(50))
     rests = False
@@ -434,7 +434,7 @@ def test_scans_wait_for_a_free_connection(tmp_path: Path, monkeypatch: pytest.Mo
     driver.close()
 
 
-def test_scans_make_do_with_the_connection_there_is_when_descriptors_run_out(
+def test_scans_share_one_connection_when_descriptors_run_out(
     tmp_path: Path, tiny_steps: None
 ) -> None:
     driver = filled(tmp_path)
@@ -456,7 +456,7 @@ def test_scans_make_do_with_the_connection_there_is_when_descriptors_run_out(
 
 
 @pytest.mark.parametrize("revision", [0, 150])
-def test_a_scan_that_let_go_of_its_connection_goes_on_with_another(
+def test_scan_that_released_its_connection_resumes_with_another(
     tmp_path: Path, tiny_steps: None, revision: int
 ) -> None:
     driver = filled(tmp_path)
@@ -498,7 +498,7 @@ def test_a_short_scan_does_not_wait_for_long_ones(
     driver.close()
 
 
-def test_what_cannot_let_go_of_its_connection_leaves_some_to_others(tmp_path: Path) -> None:
+def test_unpreemptible_scans_leave_connections_for_others(tmp_path: Path) -> None:
     driver = filled(tmp_path)
     driver.put("a")
     pool = driver.reader._pool
@@ -607,7 +607,7 @@ def test_the_hash_of_the_state_is_equal_where_the_state_is(tmp_path: Path) -> No
     for driver in one, other:
         driver.put(*numbered(9))
         driver.compact(4)
-    prune_slice(one.store, 100)  # as far as each has got
+    prune_slice(one.store, 100)  # members may have pruned different amounts
     same = hashed(one), hashed(other)
     one.propose(LeaseGrantRequest(ID=7, TTL=60))
 

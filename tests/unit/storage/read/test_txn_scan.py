@@ -1,4 +1,4 @@
-"""A read-only txn in slices answers as one in a single step does."""
+"""A read-only txn gives the same response in slices as in a single step."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def of_view(driver: Filled, request: TxnRequest) -> TxnResponse:
         return TxnResponse.FromString(view.txn(request))
 
 
-def test_all_of_it_is_of_one_moment_whatever_is_written_meanwhile(driver: Filled) -> None:
+def test_txn_reads_one_revision_despite_concurrent_writes(driver: Filled) -> None:
     old = RequestOp(request_range=RangeRequest(key=b"\0", range_end=b"\0", revision=30))
     request = TxnRequest(compare=[VALUES], success=[EVERYTHING, old, EVERYTHING])
     expected = of_view(driver, request)
@@ -69,7 +69,7 @@ def test_a_compare_ends_with_the_first_key_that_fails_it(driver: Filled) -> None
     driver.close()
 
 
-def test_it_begins_again_when_its_revision_is_compacted(driver: Filled) -> None:
+def test_txn_restarts_when_its_revision_is_compacted(driver: Filled) -> None:
     request = TxnRequest(compare=[VALUES], success=[EVERYTHING], failure=[EVERYTHING, EVERYTHING])
     scan = driver.reader.scan_txn(request)
     for _ in range(100):

@@ -1,4 +1,4 @@
-"""Segments of more than one chunk: what a reader of 1 MiB at a time must not miss or do twice."""
+"""Segments larger than one 1 MiB read chunk: no record is missed or read twice."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ class ReadingFiles(OsFiles):
         self.read = 0
 
     def pread(self, descriptor: int, length: int, offset: int) -> bytes:
-        """See Files."""
+        """Read, and count the bytes."""
         data = super().pread(descriptor, length, offset)
         self.read += len(data)
         return data
 
 
-def test_records_are_read_across_the_chunks_they_stand_in(tmp_path: Path) -> None:
+def test_records_are_read_across_chunk_boundaries(tmp_path: Path) -> None:
     sizes = [*range(50_000, 50_040), CHUNK_BYTES + 3, *range(100, 140)]
     wal = Wal.create(tmp_path / "wal", b"", FILES, segment_bytes=SEGMENT)
     for index, size in enumerate(sizes, 1):
@@ -45,7 +45,7 @@ def test_records_are_read_across_the_chunks_they_stand_in(tmp_path: Path) -> Non
 
 @pytest.mark.parametrize("before", range(12))
 @pytest.mark.parametrize("seed", [None, 7])
-def test_a_record_behind_zeros_is_found_wherever_it_stands(
+def test_record_after_zeros_is_found_at_any_offset(
     tmp_path: Path, before: int, seed: int | None
 ) -> None:
     path = tmp_path / "segment"
@@ -65,7 +65,7 @@ def test_a_record_behind_zeros_is_found_wherever_it_stands(
     FILES.close(descriptor)
 
 
-def test_an_open_reads_every_segment_once_beside_one_that_stands_ready(tmp_path: Path) -> None:
+def test_open_reads_each_segment_once_with_a_preallocated_spare(tmp_path: Path) -> None:
     wal = Wal.create(tmp_path / "wal", b"", FILES, segment_bytes=SEGMENT)
     wal.prepare()
     for index in range(1, 38):
@@ -77,6 +77,6 @@ def test_an_open_reads_every_segment_once_beside_one_that_stands_ready(tmp_path:
     again, replay = Wal.open(tmp_path / "wal", files, segment_bytes=SEGMENT)
 
     assert len(replay.entries) == 37
-    assert again.prepare_slice(1)  # one sync of the folder, and nothing to write
+    assert again.prepare_slice(1)  # one directory sync, and nothing to write
     assert files.read < 2.5 * SEGMENT
     again.close()

@@ -1,4 +1,4 @@
-"""A log that was torn, flipped or lost in part: what is a torn tail and what is corruption."""
+"""Damaged Raft logs: telling a torn tail from corruption."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from trouped.storage.wal.errors import (
 
 
 @pytest.mark.parametrize("content", [b"", b"\0" * SEGMENT_BYTES, b"\xff" * 600])
-def test_a_segment_that_was_only_begun_is_no_harm(tmp_path: Path, content: bytes) -> None:
+def test_partly_created_segment_is_harmless(tmp_path: Path, content: bytes) -> None:
     wal = create(tmp_path)
     fill(wal, 1, 5)
     wal.close()

@@ -1,4 +1,4 @@
-"""The log in files of the operating system, without a crash but for those made by hand."""
+"""The Raft log on real files. Crashes here are set up by hand; see test_power.py for more."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ def test_a_new_log_is_empty_and_keeps_its_metadata(tmp_path: Path) -> None:
     assert wal.segments == ["0000000000000000-0000000000000001.wal"]
 
 
-def test_create_refuses_a_folder_that_holds_a_log(tmp_path: Path) -> None:
+def test_create_refuses_a_directory_that_holds_a_log(tmp_path: Path) -> None:
     create(tmp_path).close()
 
     with pytest.raises(FileExistsError):
         create(tmp_path)
 
 
-def test_create_starts_over_what_an_earlier_try_left(tmp_path: Path) -> None:
+def test_create_discards_the_leftovers_of_an_earlier_attempt(tmp_path: Path) -> None:
     (tmp_path / "wal.tmp").mkdir()
     (tmp_path / "wal.tmp" / "0000000000000000.next").write_bytes(b"half")
 
@@ -368,13 +368,13 @@ def test_a_rename_that_was_lost_before_one_that_was_not_loses_nothing(tmp_path: 
 
 
 class StuckFiles(OsFiles):
-    """Files of a disk that removes none."""
+    """File operations whose unlink always fails."""
 
     def unlink(self, path: Path) -> None:
         raise OSError(errno.EROFS, "no removal")
 
 
-def test_what_keeps_leftovers_of_a_purge_from_going_is_what_open_says(tmp_path: Path) -> None:
+def test_open_reports_a_failure_to_remove_leftovers(tmp_path: Path) -> None:
     wal = create(tmp_path)
     fill(wal, 1, 20)
     wal.save_snapshot(SnapshotMetadata(19, 1))
@@ -423,7 +423,7 @@ def test_release_keeps_what_the_snapshot_and_the_count_ask_for(tmp_path: Path) -
     assert wal.segments == names[4:]
 
 
-def test_a_snapshot_left_to_the_next_sync_lets_go_of_nothing_before(tmp_path: Path) -> None:
+def test_unsynced_snapshot_record_releases_no_segment(tmp_path: Path) -> None:
     files = CountingFiles()
     wal = create(tmp_path, files)
     fill(wal, 1, 50)
@@ -443,7 +443,7 @@ def test_a_snapshot_left_to_the_next_sync_lets_go_of_nothing_before(tmp_path: Pa
     assert reopen(tmp_path)[1].snapshot == SnapshotMetadata(40, 1)
 
 
-def test_a_released_segment_is_recycled_and_its_old_records_are_not_believed(
+def test_released_segment_is_recycled_and_its_old_records_are_ignored(
     tmp_path: Path,
 ) -> None:
     files = CountingFiles()
@@ -506,8 +506,8 @@ def test_a_full_disk_refuses_the_append_and_changes_nothing(tmp_path: Path, orde
     assert len(reopen(tmp_path)[1].entries) == 9
 
 
-def test_a_record_that_found_no_room_where_room_was_made_is_written_again(tmp_path: Path) -> None:
-    """Some file systems copy on write: zeros that were written promise nothing."""
+def test_write_that_hits_enospc_in_preallocated_space_can_be_retried(tmp_path: Path) -> None:
+    """On a copy-on-write file system, preallocated zeros do not guarantee space."""
     control = tmp_path / "control"
     wal = create(tmp_path, FaultyFiles(control))
     fill(wal, 1, 3)
@@ -523,7 +523,7 @@ def test_a_record_that_found_no_room_where_room_was_made_is_written_again(tmp_pa
     assert [e.index for e in reopen(tmp_path)[1].entries] == [1, 2, 3, 4]
 
 
-def test_a_segment_that_could_not_be_begun_for_want_of_space_is_begun_later(
+def test_rollover_that_hits_a_full_disk_is_completed_later(
     tmp_path: Path,
 ) -> None:
     control = tmp_path / "control"

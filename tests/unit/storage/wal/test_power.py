@@ -1,4 +1,4 @@
-"""The log after a power loss at any moment: nothing promised is lost, nothing torn is believed."""
+"""The Raft log after a power loss at any point: synced records survive, torn ones do not."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class UnsyncedFiles(RecordingFiles):
 
 
 class HastyFiles(OsFiles):
-    """For opening images: their durability is not what is tested."""
+    """Skips syncs when opening images, whose own durability is not being tested."""
 
     def fdatasync(self, descriptor: int) -> None:
         pass
@@ -48,7 +48,7 @@ def seen(hard_state: HardState, snapshot: SnapshotMetadata, entries: list[Entry]
 
 @dataclass
 class Load:
-    """A random life of a log, with what it should hold after each step."""
+    """A random workload on a Raft log, with the expected content after each step."""
 
     wal: Wal
     files: RecordingFiles
@@ -194,7 +194,7 @@ def test_a_log_that_does_not_sync_is_caught(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
-def test_many_lives_and_many_images(tmp_path: Path, seed: int) -> None:
+def test_many_workloads_and_many_images(tmp_path: Path, seed: int) -> None:
     files = RecordingFiles(open_journal(tmp_path))
 
     states = run_load(tmp_path, files, steps=500, seed=1000 + seed)
@@ -202,7 +202,7 @@ def test_many_lives_and_many_images(tmp_path: Path, seed: int) -> None:
     assert failures(tmp_path, states, images=500) == []
 
 
-def test_power_may_go_again_while_the_log_is_being_opened(tmp_path: Path) -> None:
+def test_second_power_loss_while_opening(tmp_path: Path) -> None:
     files = RecordingFiles(open_journal(tmp_path))
     states = run_load(tmp_path, files, steps=120, seed=5)
     disk = Disk(read_journal(tmp_path / JOURNAL_NAME), tmp_path)
@@ -221,7 +221,7 @@ def test_power_may_go_again_while_the_log_is_being_opened(tmp_path: Path) -> Non
         again = Disk(read_journal(tmp_path / f"journal{number}" / JOURNAL_NAME), life, base)
         opened = seen(replay.hard_state, replay.snapshot, replay.entries)
         for moment in range(len(again.events) + 1):
-            # Before the open is through, any state that the first loss allowed is right.
+            # Until open() completes, any state that the first power loss allowed is correct.
             marks = disk.acknowledged(cut)
             low = max((value for label, value in marks if label == "synced"), default=0)
             allowed = [opened] if again.acknowledged(moment) else states[low:]

@@ -1,4 +1,4 @@
-"""Opening a log at the place it named last: the same comes out, whatever that place is worth."""
+"""Opening the Raft log from a resume position gives the same result, even for a bad hint."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ def resume(folder: Path, at: int) -> tuple[Wal, Replay]:
     return Wal.open(folder / "wal", FILES, segment_bytes=SEGMENT_BYTES, resume_at=at)
 
 
-def story(replay: Replay) -> tuple[object, ...]:
-    """What a raft node starts from."""
+def recovered_state(replay: Replay) -> tuple[object, ...]:
+    """Return the recovered state that a raft node starts from."""
     return (
         replay.metadata,
         replay.hard_state,
@@ -45,8 +45,8 @@ def story(replay: Replay) -> tuple[object, ...]:
     )
 
 
-def lived(folder: Path) -> Wal:
-    """A log of three segments with snapshots, a term that voided entries, and an unsynced tail."""
+def used_log(folder: Path) -> Wal:
+    """Create a three-segment log with snapshots, overwritten entries and an unsynced tail."""
     wal = create(folder)
     fill(wal, 1, 11, size=700)
     wal.save_snapshot(SnapshotMetadata(8, 1, VOTERS))
@@ -56,13 +56,13 @@ def lived(folder: Path) -> Wal:
     wal.save_snapshot(SnapshotMetadata(21, 1, VOTERS))
     fill(wal, 24, 27, size=700)
     wal.append([entry(27, 2)], None)
-    wal.append([entry(28, 2)], None)  # not synced, as of a process that was killed
+    wal.append([entry(28, 2)], None)  # not synced, as if the process was killed
     assert len(wal.segments) == 3
     return wal
 
 
-def test_a_log_that_resumes_says_the_same_and_goes_on(tmp_path: Path) -> None:
-    at = lived(tmp_path).resume_at
+def test_resumed_log_has_the_same_state_and_accepts_appends(tmp_path: Path) -> None:
+    at = used_log(tmp_path).resume_at
     shutil.copytree(tmp_path, tmp_path / "copy")
     _, full = reopen(tmp_path / "copy")
 
@@ -70,7 +70,7 @@ def test_a_log_that_resumes_says_the_same_and_goes_on(tmp_path: Path) -> None:
 
     assert replay.resumed
     assert not full.resumed
-    assert story(replay) == story(full)
+    assert recovered_state(replay) == recovered_state(full)
     assert wal.first_index <= 22
     assert wal.entries(22, 29) == replay.entries
     fill(wal, 29, 40, size=700)
@@ -79,12 +79,12 @@ def test_a_log_that_resumes_says_the_same_and_goes_on(tmp_path: Path) -> None:
     wal.close()
     _, again = resume(tmp_path, at)
     assert again.resumed
-    assert story(again) == story(reopen(tmp_path)[1])
+    assert recovered_state(again) == recovered_state(reopen(tmp_path)[1])
 
 
 @pytest.mark.parametrize("step", [72, pytest.param(8, marks=pytest.mark.long)])
-def test_whatever_place_is_named_the_same_is_read(tmp_path: Path, step: int) -> None:
-    wal = lived(tmp_path)
+def test_any_resume_position_gives_the_same_state(tmp_path: Path, step: int) -> None:
+    wal = used_log(tmp_path)
     _, full = reopen(tmp_path)
 
     resumed = []
@@ -94,7 +94,7 @@ def test_whatever_place_is_named_the_same_is_read(tmp_path: Path, step: int) -> 
             at = pack_position(number, offset)
             other, replay = resume(tmp_path, at)
             other.close()
-            assert story(replay) == story(full), (number, offset)
+            assert recovered_state(replay) == recovered_state(full), (number, offset)
             if replay.resumed:
                 resumed.append(at)
 
@@ -102,7 +102,7 @@ def test_whatever_place_is_named_the_same_is_read(tmp_path: Path, step: int) -> 
     assert len(resumed) < 30  # only at records, of which there are that many
 
 
-def test_a_log_resumes_at_no_record_that_is_doubted_with_others_before_it(tmp_path: Path) -> None:
+def test_resume_does_not_skip_doubted_records(tmp_path: Path) -> None:
     wal = create(tmp_path)
     fill(wal, 1, 4)
     wal.append([entry(4)], HardState(1, 1, 3))
@@ -118,7 +118,7 @@ def test_a_log_resumes_at_no_record_that_is_doubted_with_others_before_it(tmp_pa
 
 
 def test_after_a_failed_sync_a_log_is_read_in_full(tmp_path: Path) -> None:
-    at = lived(tmp_path).resume_at
+    at = used_log(tmp_path).resume_at
     (tmp_path / "wal" / MARKER_NAME).touch()
 
     _, replay = resume(tmp_path, at)
@@ -127,7 +127,7 @@ def test_after_a_failed_sync_a_log_is_read_in_full(tmp_path: Path) -> None:
     assert [found.index for found in replay.entries] == list(range(22, 29))
 
 
-def test_a_place_in_what_was_written_again_elsewhere_is_worth_nothing(tmp_path: Path) -> None:
+def test_resume_position_in_rewritten_records_is_ignored(tmp_path: Path) -> None:
     wal = create(tmp_path)
     fill(wal, 1, 8)
     wal.append([entry(8)], None)
@@ -142,7 +142,7 @@ def test_a_place_in_what_was_written_again_elsewhere_is_worth_nothing(tmp_path: 
     for offset in range(0, SEGMENT_BYTES + 8, 8):
         other, replay = resume(tmp_path, offset)
         other.close()
-        assert story(replay) == story(expected), offset
+        assert recovered_state(replay) == recovered_state(expected), offset
     _, replay = resume(tmp_path, at)
 
     assert not replay.resumed
@@ -150,7 +150,7 @@ def test_a_place_in_what_was_written_again_elsewhere_is_worth_nothing(tmp_path: 
 
 
 @pytest.mark.parametrize("place", range(-6, -1))
-def test_damage_behind_the_place_is_reported_all_the_same(tmp_path: Path, place: int) -> None:
+def test_damage_after_the_resume_position_is_reported(tmp_path: Path, place: int) -> None:
     wal = create(tmp_path)
     fill(wal, 1, 4)
     wal.save_snapshot(SnapshotMetadata(2, 1, VOTERS))
@@ -174,10 +174,10 @@ def test_a_log_whose_snapshot_covers_all_resumes_at_its_record(tmp_path: Path) -
 
     _, replay = resume(tmp_path, wal.resume_at)
 
-    assert not nothing_since.resumed  # the hard state stands before the place
+    assert not nothing_since.resumed  # the hard state precedes the resume position
     assert nothing_since.hard_state == HardState(1, 1, 2)
     assert replay.resumed
-    assert story(replay) == story(reopen(tmp_path)[1])
+    assert recovered_state(replay) == recovered_state(reopen(tmp_path)[1])
     assert replay.entries == [entry(4, size=1000), entry(5, size=1000)]
 
 
@@ -190,11 +190,11 @@ def test_a_log_resumes_at_a_snapshot_that_replaced_it(tmp_path: Path) -> None:
     _, replay = resume(tmp_path, wal.resume_at)
 
     assert replay.resumed
-    assert story(replay) == story(reopen(tmp_path)[1])
+    assert recovered_state(replay) == recovered_state(reopen(tmp_path)[1])
     assert replay.entries == [entry(31, 2)]
 
 
-def test_a_place_is_one_word_however_long_the_log_has_lived() -> None:
+def test_position_fits_64_bits_for_any_segment_number() -> None:
     latest, furthest = (1 << 32) - 1, 2 * (4 << 20)
     index = LogIndex(1)
 

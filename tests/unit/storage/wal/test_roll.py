@@ -1,4 +1,4 @@
-"""A roll leaves to the next sync what is not durable yet of the segment before; nothing is lost."""
+"""A rollover leaves the previous segment's unsynced records to the next sync, and loses none."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ from trouped.storage.wal.replay import leave_marker
 pytestmark = pytest.mark.thorough
 
 DURABLE, UNSYNCED, ROLLED = 4, 7, 10
-"""Of the entries 1 to 10 those up to 4 are synced, up to 7 in the first segment."""
+"""Of entries 1 to 10, those up to 4 are synced and those up to 7 are in the first segment."""
 IMAGES = 40
 
 
 class SlowFiles(OsFiles):
-    """Once `held`, a sync waits at a gate; the names of files are noted as their syncs begin."""
+    """Blocks syncs while `held`, and records each file's name when its sync starts."""
 
     def __init__(self) -> None:
         self.held = False
@@ -74,9 +74,10 @@ def expected(high: int) -> list[Entry]:
 def wrong_images(
     folder: Path, entries: list[Entry], base: dict[str, bytes] | None = None, kept: int = 0
 ) -> list[str]:
-    """Open the images of power losses at the end; each must hold these entries, or a first part.
+    """Open images of a power loss at the end; each must hold these entries or a prefix of them.
 
-    At least `kept` of them, 0 is all. The log must be in `folder`, as it was recorded there.
+    The prefix has at least `kept` entries; 0 means all. The Raft log must be in `folder`, where it
+    was recorded.
     """
     disk = Disk(read_journal(folder / "io" / JOURNAL_NAME), folder, base)
     wrong = []
@@ -154,7 +155,7 @@ def test_a_segment_outgrows_its_size_until_its_beginning_is_durable(tmp_path: Pa
     assert reopen(tmp_path)[1].entries == expected(18)
 
 
-def test_never_are_more_than_the_last_two_segments_in_doubt(tmp_path: Path) -> None:
+def test_only_the_last_two_segments_can_be_unsynced(tmp_path: Path) -> None:
     files = RecordingFiles(open_journal(tmp_path / "io"))
     wal = rolled(tmp_path, files)
 
@@ -183,7 +184,7 @@ def test_a_segment_that_is_to_be_synced_is_not_released(tmp_path: Path) -> None:
     assert [e.index for e in reopen(tmp_path)[1].entries] == [UNSYNCED + 1]
 
 
-def test_no_segment_goes_before_the_name_of_the_newest_is_durable(tmp_path: Path) -> None:
+def test_no_segment_is_removed_before_the_newest_name_is_durable(tmp_path: Path) -> None:
     files = RecordingFiles(open_journal(tmp_path / "io"))
     wal = create(tmp_path, files)
     fill(wal, 1, 50)
@@ -196,11 +197,11 @@ def test_no_segment_goes_before_the_name_of_the_newest_is_durable(tmp_path: Path
 
 
 class KilledError(Exception):
-    """Stands for the end of the process."""
+    """Simulates the death of the process."""
 
 
 class KilledFiles(RecordingFiles):
-    """Once `armed`, the process dies before it syncs a folder."""
+    """Once `armed`, simulates the process dying before a directory sync."""
 
     armed = False
 
@@ -245,9 +246,7 @@ def test_what_a_killed_process_left_unsynced_in_two_segments_is_made_durable(
 
 
 @pytest.mark.parametrize("lost", range(DURABLE + 1, UNSYNCED + 1))
-def test_a_segment_begun_behind_a_record_that_is_lost_is_dropped_for_good(
-    tmp_path: Path, lost: int
-) -> None:
+def test_segment_started_after_a_lost_record_is_durably_dropped(tmp_path: Path, lost: int) -> None:
     wal = rolled(tmp_path)
     wal.prepare()
     first = tmp_path / "wal" / wal.segments[0]
@@ -273,7 +272,7 @@ def test_a_segment_begun_behind_a_record_that_is_lost_is_dropped_for_good(
 
 
 class BetweenFiles(OsFiles):
-    """Calls somebody before the sync of a segment that is not the first."""
+    """Runs a callback before the sync of any segment but the first."""
 
     def __init__(self) -> None:
         self.between: list[Callable[[], None]] = []
@@ -309,7 +308,7 @@ def test_a_record_proved_durable_by_one_written_between_the_two_syncs_is_not_a_t
     first, second = (tmp_path / "wal" / name for name in wal.segments)
     offset = record_offsets(first)[UNSYNCED]
     overwrite(first, offset + 100, b"\xee")
-    if torn:  # then the proof stands behind a record that was never durable itself
+    if torn:  # the proof then follows a record that was never durable
         overwrite(second, record_offsets(second)[1] + 100, b"\xee")
 
     with pytest.raises(WalCorruptError) as caught:
@@ -325,7 +324,7 @@ def test_after_a_failed_sync_both_segments_tails_are_written_again_elsewhere(
     files = FailingFiles(open_journal(tmp_path / "io"))
     wal = rolled(tmp_path, files)
     wal.prepare()
-    if snapshot:  # nothing before the second segment is needed, but for its doubtful end
+    if snapshot:  # only the doubted tail of the first segment is still needed
         wal.save_snapshot(SnapshotMetadata(UNSYNCED, 1), now=False)
     files.failing = True
     with pytest.raises(WalSyncError):
@@ -353,8 +352,8 @@ def test_after_a_failed_sync_both_segments_tails_are_written_again_elsewhere(
     )
 
 
-def test_a_segment_of_entries_written_again_says_with_which_it_begins(tmp_path: Path) -> None:
-    """Of the segment before the last no entry is durable, and a snapshot covers them all."""
+def test_rewritten_segment_records_its_first_index(tmp_path: Path) -> None:
+    """No entry of the second-to-last segment is durable, and a snapshot covers them all."""
     wal = create(tmp_path)
     fill(wal, 1, UNSYNCED + 1)
     while len(wal.segments) < 2:
@@ -381,7 +380,7 @@ def test_a_segment_of_entries_written_again_says_with_which_it_begins(tmp_path: 
 
 
 class NamelessFiles(OsFiles):
-    """Has no room for the name of a segment while `full`."""
+    """Fails to rename a segment, as on a full disk, while `full` is set."""
 
     full = False
 
@@ -391,8 +390,8 @@ class NamelessFiles(OsFiles):
         super().rename(source, target)
 
 
-def test_nothing_is_written_behind_a_roll_that_found_no_room_for_a_name(tmp_path: Path) -> None:
-    """The next segment has its header by then: an open() would end the one before there."""
+def test_nothing_is_appended_after_a_rollover_whose_rename_hit_a_full_disk(tmp_path: Path) -> None:
+    """The next segment already has its header, so open() would end the previous one there."""
     files = NamelessFiles()
     wal = create(tmp_path, files)
     index = 0
