@@ -1,21 +1,24 @@
-"""Consensus and the write-ahead log.
+"""The raft node: the actor that runs consensus and writes the Raft log.
 
-Owns      the raft core, the log on disk and the recent log in memory (log.py); connections with
-          the raft nodes of other members (direct.py).
-Receives  Propose, ReadIndex and TransferLeader from gateways; AppliedTo from the applier; Durable,
-          SnapshotStatus and SnapshotReceived from the snapshotter; PeerReceived, PeerLinks and
-          PeerPlaces from the transport; Propose from lessor and compactor; Flush, Tick.
-Sends     Apply, CommittedTo, TakeBack and InstallSnapshot to the applier (apply_queue.py); ReadStates
-          and LeaderIs to gateways; Grant to lessor and compactor; SendSnapshot to the snapshotter;
-          PeerMessages and PeersChanged to the transport.
-Crashes   on a disk that fails to sync (the page cache can't be believed after that), on a log that
-          does not reach what the database has applied, on any other message.
+Owns      the Raft core, the Raft log on disk and its recent entries in memory (log.py), and direct
+          connections to the raft nodes of other members (peer_connections.py).
+Receives  Propose, ProposeChange, ReadIndex and TransferLeader from gateways; AppliedTo from the
+          applier; Durable, SnapshotStatus and SnapshotReceived from the snapshotter; PeerReceived,
+          PeerLinks and PeerPlaces from the transport; Propose from the lessor and the compactor;
+          Flush, Tick.
+Sends     Apply, CommittedTo, TakeBack and InstallSnapshot to the applier (apply_queue.py);
+          ReadStates and LeaderIs to gateways; Grant to the lessor and the compactor; SendSnapshot
+          to the snapshotter; PeerMessages and PeersChanged to the transport.
+Crashes   on a failed sync (the page cache cannot be trusted after one), on a Raft log that ends
+          before the database's applied index, and on any other message.
 
-Here is what comes in by the mailbox, and time; ready.py carries out what the core then asks for.
+This module builds the components and feeds messages and time into the core. ready.py processes the
+core's output. Most handlers only queue work: `flush` does it once per batch of messages.
 """
 
 from __future__ import annotations
 
+import random
 import time
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
@@ -29,30 +32,46 @@ from trouped.actors.messages import (
     PeerLinks,
     PeerPlaces,
     PeerReceived,
-    PeersChanged,
     Propose,
     ProposeChange,
     ReadIndex,
+    SendSnapshot,
     SnapshotReceived,
     SnapshotStatus,
     TransferLeader,
 )
+from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.codec import decode_peer, read_peer
-from trouped.actors.raft_node.batching.client_activity import CONTEXT
-from trouped.actors.raft_node.elections import Leave
-from trouped.actors.raft_node.ready import ReadyActor
+from trouped.actors.raft_node.applied import AppliedProgress
+from trouped.actors.raft_node.apply_queue import ApplyQueue
+from trouped.actors.raft_node.batching.client_activity import CONTEXT, Clients
+from trouped.actors.raft_node.batching.rounds import RequestBatcher
+from trouped.actors.raft_node.conf_changes import ChangesTaken
+from trouped.actors.raft_node.core import make_core
+from trouped.actors.raft_node.elections import Elections, Leave
+from trouped.actors.raft_node.leadership import Leadership
+from trouped.actors.raft_node.log import Fsyncs, RaftLog
+from trouped.actors.raft_node.log_writer import LogWriter
+from trouped.actors.raft_node.peer_sender import PeerSender
+from trouped.actors.raft_node.ready import ReadyProcessor
+from trouped.actors.raft_node.recovery import Recovered, recover
+from trouped.actors.raft_node.reject_log import Refusals
 from trouped.actors.raft_node.roles import describe
-from trouped.actors.runtime.base import handles, run
-from trouped.actors.shared.layout import RaftMetric
-from trouped.actors.wire import WATCHED_REQUESTS_MAX
+from trouped.actors.raft_node.snapshot_sends import Transfers
+from trouped.actors.raft_node.sole_voter import SoleVoter
+from trouped.actors.raft_node.speculation import Speculation
+from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.cpu_pressure import CpuWait
+from trouped.actors.runtime.disk_reserve import LogSpace
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.layout import Histogram, RaftMetric
+from trouped.actors.shared.peer_status import PeerStatus
+from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.actors.shared.transport_state import TransportState
 from trouped.base.actor_config import ActorConfig
-from trouped.raft.conf_change import decode, removes
-from trouped.raft.messages import (
-    MsgProp,
-    MsgReadIndex,
-)
-from trouped.raft.size import NO_LIMIT
-from trouped.raft.state import ConfState, Entry, EntryType
+from trouped.raft.errors import ProposalDroppedError, StepPeerNotFoundError
+from trouped.raft.messages import Message, MsgProp, MsgReadIndex
+from trouped.raft.state import Entry, EntryType
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
 from trouped.transport.local.mailbox import Flush, Tick
@@ -64,125 +83,224 @@ if TYPE_CHECKING:
     from trouped.transport.peers.zeromq.tls_tunnel import Security
 
 ADMISSION_SECONDS: Final = 0.02
-WATCHED_SYNC_NS: Final = 250_000  # the applier watches for longer than that
+"""How often a starting member checks whether its peers have admitted it."""
 
 
-class RaftNode(ReadyActor):
-    """See the module docstring."""
+class RaftNode(Actor):
+    """The actor that drives the Raft core with proposals, peer messages and ticks."""
+
+    def __init__(self, context: ActorContext) -> None:
+        super().__init__(context)
+        config = context.config
+        self._tick_length = config.heartbeat_interval_ms / 1000
+        self._election_timeout = config.election_timeout_ms / 1000
+        self._next_tick = time.monotonic() + self._tick_length
+        self._shared = RaftStateWriter(self.shm)
+        self._applier = ApplierState(self.shm)
+        self._transport = TransportState(self.shm)
+        self._peers = PeerStatus(self.shm)
+        self._clients = Clients(self.shm)
+        self._reject_log = Refusals(self.log, self.count)
+        self._random = random.SystemRandom()
+        self._transport_is_new = False
+        self._sole_voter = SoleVoter(self._shared)
+
+    # --- startup ---------------------------------------------------------------------------------
+
+    def on_start(self) -> None:
+        """Replay the Raft log, and build the core from it. Runs on the actor's thread."""
+        config = self.context.config
+        recovered = recover(self.context, self.log, self._shared.wal_resume_at)
+        self._id = recovered.member_id
+        self._cluster_id = recovered.cluster_id
+        self._log = self._open_log(recovered)
+        self._storage = self._log.storage
+        # A new Raft log has one entry per initial member, and none if the member is joining. With
+        # exactly one entry there is no peer to ask for admission.
+        asks = recovered.is_first and self._storage.last_index() != 1
+        self._admission = Admission(
+            self._id,
+            lambda: self._transport.standing,
+            asks=asks and not config.unsafe_rejoin,
+        )
+        self._node = make_core(
+            self._id,
+            self._storage,
+            recovered.applied_index,
+            election_ticks=round(self._election_timeout / self._tick_length),
+            pre_vote=config.pre_vote,
+            rng=self._random.randrange,
+        )
+        self._build_components(recovered)
+        self._shared.member_id = self._id
+        self._shared.cluster_id = self._cluster_id
+        self.metric(RaftMetric.SNAPSHOT_INDEX, self._log.snapshot_index)
+        self._elections = Elections(
+            self._node,
+            licence_seconds=self._leadership.role_status.take_licence(self._leadership.term),
+            fast_forward=config.initial_election_tick_advance,
+            heartbeat_interval=self._tick_length,
+            election_timeout=self._election_timeout,
+            round_trip=lambda: self._peers.longest_round_trip() + self._log.sync_ns / 1e9,
+        )
+        self._elections.alone(self._applied.conf_state.voters)
+        self._ready.process()
+
+    def _open_log(self, recovered: Recovered) -> RaftLog:
+        config = self.context.config
+
+        def watch(descriptor: int) -> None:
+            self.actor_inbox.watch(descriptor, self._writer.sync_finished)
+
+        def publish_sync_start(since_ns: int) -> None:
+            self._shared.sync_since_ns = since_ns
+
+        return RaftLog(
+            recovered,
+            snapshot_count=config.snapshot_count,
+            catchup=config.snapshot_catchup_entries,
+            max_wals=config.max_wals,
+            out_of_space=LogSpace(self._shared, self.note_progress, self.log),
+            watch=watch,
+            syncs=Fsyncs(self.shm, self.name, self.observer),
+            writes=Histogram(self.shm, self.name, RaftMetric.WAL_WRITE),
+            syncing=publish_sync_start,
+        )
+
+    def _build_components(self, recovered: Recovered) -> None:
+        node, log, sole_voter = self._node, self._log, self._sole_voter
+        self._apply_queue = apply_queue = ApplyQueue(
+            self._storage, partial(self.send, "applier"), lambda: self.links.is_open("applier")
+        )
+        apply_queue.may_apply = recovered.applied_index
+        self._sender = sender = PeerSender(self, node, self._tick_length)
+        self._snapshot_sends = Transfers(node, self._send_snapshot, self.log)
+        self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
+        self._speculation = Speculation(self, node, apply_queue, sole_voter)
+        conf_change_filter = ChangesTaken(node, self.context, self._peers)
+        self._batcher = RequestBatcher(
+            node, sender.outbox, self._step, apply_queue.remind, CpuWait(), conf_change_filter
+        )
+        self._applied = AppliedProgress(
+            self,
+            recovered,
+            node=node,
+            log=log,
+            sender=sender,
+            snapshot_sends=self._snapshot_sends,
+            sole_voter=sole_voter,
+            admission=self._admission,
+        )
+        self._writer = LogWriter(
+            self,
+            node=node,
+            log=log,
+            sender=sender,
+            applied=self._applied,
+            sole_voter=sole_voter,
+            speculation=self._speculation,
+        )
+        self._ready = ReadyProcessor(
+            self,
+            node=node,
+            log=log,
+            writer=self._writer,
+            apply_queue=apply_queue,
+            outbox=sender.outbox,
+            snapshot_sends=self._snapshot_sends,
+            reads=self._batcher.reads,
+            leadership=self._leadership,
+            sole_voter=sole_voter,
+        )
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """A stream opens; the applier gets entries from what it has."""
+        """Handle a new stream to another actor. For the applier, `have` is its applied index."""
         if receiver == "applier":
-            self._feed.start(have)
-            # What it told a raft node that has died since, or could not tell, it tells by this.
-            self._note_applied(min(have, self._storage.last_index()))
+            self._apply_queue.start(have)
+            # This replaces any AppliedTo that was lost, or was sent to an earlier raft node.
+            self._applied.advance_to(min(have, self._storage.last_index()))
         elif receiver == "transport":
             self._transport_is_new = True
         elif receiver == "lessor":
-            self._renew_grant(time.monotonic())  # a new lessor serves nobody without one
+            # A new lessor cannot serve requests until it has a leader lease.
+            self._leadership.renew_lease(time.monotonic())
         return [self._id, self._cluster_id]
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """A new snapshotter does not know of the transfers of the one before."""
+        """Fail the snapshot transfers in flight when the snapshotter restarts: it has lost them."""
         if message.sender == "snapshotter":
-            self._transfers.restart()
+            self._snapshot_sends.restart()
 
-    # --- what others ask -------------------------------------------------------------------------
+    # --- messages from local actors --------------------------------------------------------------
 
     @handles(Propose)
     def propose(self, message: Propose) -> None:
-        """Take one batch; all of a turn are appended at once, expiries (no session) first."""
-        self._intake.proposals.add(message.batch, urgent=not message.session)
+        """Queue a batch for the next Flush. Batches without a session (expiries) go first."""
+        self._batcher.proposals.add(message.batch, urgent=not message.session)
         self._clients.note(time.monotonic())
         self.count(RaftMetric.REQUESTS, message.count)
-        self._requests += message.count
+        self._speculation.requests += message.count
 
     @handles(ReadIndex)
     def read_index(self, message: ReadIndex) -> None:
-        """Note one gateway's reads; a round for all is asked at the end of the turn."""
-        self._intake.reads.note(message.gateway, message.id)
+        """Queue a gateway's reads. The next Flush starts one ReadIndex round for all gateways."""
+        self._batcher.reads.note(message.gateway, message.id)
         self._clients.note(time.monotonic())
 
     @handles(TransferLeader)
     def transfer_leader(self, message: TransferLeader) -> None:
-        """Hand leadership to a member; the board tells when it has it."""
+        """Start a leadership transfer. The gateway sees the outcome in shared memory."""
         self._node.transfer_leader(message.to)
 
     @handles(ProposeChange)
     def propose_change(self, message: ProposeChange) -> None:
-        """Take a change of the members; who leads decides whether it fits (conf_changes.py)."""
-        self._intake.change(Entry(0, 0, message.data, EntryType(message.kind)))
+        """Queue a membership change. The leader decides whether it is valid (conf_changes.py)."""
+        self._batcher.change(Entry(0, 0, message.data, EntryType(message.kind)))
 
     @handles(AppliedTo)
     def applied_to(self, message: AppliedTo) -> None:
-        """The database has caught up: more may be sent, configuration changes take effect."""
-        self._note_applied(message.index)
-
-    def _note_applied(self, index: int) -> None:
-        # With a snapshot the core has its configuration; what was changed before is part of that.
-        if index <= self._applied_index or self._node.raft.log.unstable.snapshot is not None:
-            return
-        conf_indexes = self._log.conf_indexes
-        while conf_indexes and conf_indexes[0] <= index:
-            changed = conf_indexes.popleft()
-            (entry,) = self._storage.entries(changed, changed + 1, NO_LIMIT)
-            change = decode(entry.type, entry.data)
-            self._conf_state = self._node.apply_conf_change(change)
-            self._log.conf_applied(changed, self._conf_state)
-            self._send_transport(PeersChanged(changed), 0)
-            self._sole_voter = False
-            if removes(change, self._id):
-                self._admission.removed(time.monotonic())
-        self._applied_index = index
-        early = self._early_durable
-        if early is not None and early.applied_index <= index:
-            self._early_durable = None
-            self.durable(early)
+        """Record the applier's progress, which frees credit and activates configuration changes."""
+        self._applied.advance_to(message.index)
 
     @handles(Durable)
     def durable(self, message: Durable) -> None:
-        """The database file covers an index: record it, and let go of log it makes needless."""
-        if message.applied_index > self._applied_index:  # the applier's own word is still to come
-            self._early_durable = message
-        elif message.applied_index > self._node.raft.log.applied:
-            # Applied by what a raft node before this one gave out: the core has to pass it first,
-            # for which it needs these entries. Another checkpoint follows.
-            return
-        elif self._log.cover(
-            message,
-            self._applier.requests,
-            self._transfers.kept_from,
-        ):
-            self.metric(RaftMetric.SNAPSHOT_INDEX, self._log.snapshot_index)
-            self._shared.wal_resume_at = self._log.wal.resume_at
-            self.log.info("saved snapshot to disk", snapshot_index=self._log.snapshot_index)
-            self.log.info("compacted Raft logs", compact_index=self._storage.first_index() - 1)
+        """Compact the Raft log, if due, up to an index that the database now holds durably."""
+        self._applied.database_durable(message)
 
-    # --- other members ---------------------------------------------------------------------------
+    # --- peers -----------------------------------------------------------------------------------
 
     @handles(PeerReceived)
     def peer_received(self, message: PeerReceived) -> None:
-        """Step what other members sent; what is none of raft's is dropped and counted."""
+        """Step the core with messages from peers. Invalid payloads are counted and dropped."""
         if not self._admission.granted():
             return
         for sender, payload in zip(message.senders, message.payloads, strict=True):
             received = read_peer(sender, self._id, payload)
             if received is None:
-                self._refusals.note(sender, "no message of raft, or not its own")
+                self._reject_log.note(sender, "no message of raft, or not its own")
                 continue
             if isinstance(received, MsgProp | MsgReadIndex):
-                self._intake.forwarded(received, time.monotonic())
+                self._batcher.forwarded(received, time.monotonic())
             else:
                 self._step(received)
 
+    def _step(self, received: Message) -> None:
+        try:
+            self._node.step(received)
+        except ProposalDroppedError:  # its gateway will propose it again
+            self.count(RaftMetric.PROPOSALS_FAILED)
+        except StepPeerNotFoundError:  # the sender was removed, or its addition is not applied yet
+            self._reject_log.note(received.from_, "not in the configuration")
+
     @handles(PeerPlaces)
     def peer_places(self, message: PeerPlaces) -> None:
-        """Others can be dialled from here, or no longer."""
-        from trouped.actors.raft_node.peer_connections import Direct  # not in a cluster of one
+        """Update the addresses at which peers can be dialled directly."""
+        # Imported late, because a single-member cluster never needs it.
+        from trouped.actors.raft_node.peer_connections import Direct
 
-        if self._direct is None:
-            self._direct = Direct(
+        if self._sender.connections is None:
+            self._sender.connections = Direct(
                 self,
                 self.actor_inbox,
                 self.shm,
@@ -192,62 +310,64 @@ class RaftNode(ReadyActor):
                 cache(partial(_security, self.context.config, self.log)),
             )
         columns = (message.members, message.hosts, message.addresses, message.ports)
-        places = map(Place, *columns, message.are_secure)
-        self._direct.set_places(places, time.monotonic())
+        addresses = map(Place, *columns, message.are_secure)
+        self._sender.connections.set_places(addresses, time.monotonic())
 
     def may_be_direct(self) -> bool:
-        """Whether no fault is set that only the transport can carry out."""
+        """Return False while a fault is injected that only the transport can simulate."""
         return self.links.faults is None and not self._transport.faults
 
     def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
-        """Handle what has come by a connection of this actor's own, as if the transport had it."""
+        """Handle payloads from a direct connection as if the transport had delivered them."""
         count = len(payloads)
         body = PeerReceived([sender] * count, [lane] * count, payloads)
         self.links.taken = ("transport", body, count, time.monotonic_ns(), 0, size)
         self.on_receive(body)
 
     def broken(self, member: int) -> None:
-        """Messages for a member were lost."""
+        """Report to the core that messages for a peer were lost."""
         self._node.report_unreachable(member)
 
     def knows(self, member: int) -> bool:
-        """Whether somebody is a member, as far as is applied here."""
+        """Return whether an id belongs to a member of the applied configuration."""
         return member in self._node.raft.tracker.progress
 
     @handles(PeerLinks)
     def peer_links(self, message: PeerLinks) -> None:
-        """Raft probes who is unreachable; a leader whose process is gone need not be waited for."""
+        """Have Raft probe unreachable peers, and fail over early if the leader's process died."""
         for member in message.unreachable:
-            if self._direct is None or not self._direct.reaches(member):
-                self._node.report_unreachable(member)
+            self._sender.transport_failed(member)
         campaign_at = self._elections.lost(message.lost)
         if campaign_at is not None:
             self.actor_inbox.wake_at(campaign_at)
 
+    def _send_snapshot(self, request: SendSnapshot) -> bool:
+        return self.links.is_open("snapshotter") and self.send("snapshotter", request)
+
     @handles(SnapshotStatus)
     def snapshot_status(self, message: SnapshotStatus) -> None:
-        """A transfer is over: the member goes on from there, or raft probes it again."""
-        self._transfers.over(message, time.monotonic())
+        """Handle the end of a snapshot transfer: replication resumes, or Raft probes the peer."""
+        self._snapshot_sends.over(message, time.monotonic())
 
     @handles(SnapshotReceived)
     def snapshot_received(self, message: SnapshotReceived) -> None:
-        """The leader's state is on disk here; raft decides whether it is news."""
+        """Step the MsgSnap of a snapshot that is now on disk. The core ignores an outdated one."""
         if self._admission.granted():
             self._step(decode_peer(message.payload))
 
-    # --- time ------------------------------------------------------------------------------------
+    # --- timers and shutdown ---------------------------------------------------------------------
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
-        """Raft's clock: one tick each heartbeat interval, none made up for after a long pause."""
+        """Run timers, and tick Raft once per heartbeat interval. Missed ticks are not made up."""
         now = message.now
-        self._feed.tell_late(now, self._applier.applied_index)
+        self._apply_queue.tell_late(now, self._applier.applied_index)
         campaign_at = self._elections.tick(now)
         if now >= self._next_tick and not self._admission.granted():
             self._next_tick = now + ADMISSION_SECONDS
         elif now >= self._next_tick:
             self._next_tick = max(self._next_tick + self._tick_length, now)
-            self._raft_ticks(now)
+            self._tick_raft(now)
         again = self._elections.may_stop(now)
         if again == 0.0:
             self.actor_inbox.put(Envelope(pykka.messages._ActorStop()))
@@ -255,21 +375,19 @@ class RaftNode(ReadyActor):
             min(when for when in (self._next_tick, again, campaign_at) if when)
         )
 
-    def _raft_ticks(self, now: float) -> None:
+    def _tick_raft(self, now: float) -> None:
         self._admission.look(now)
         self._node.tick()
         self._elections.raft_ticked(self._transport.active_peers)
-        if self._granting.due(now):
-            self._renew_grant(now)
-        self._words_of_role.stamp(self._node)
+        self._leadership.tick(now)
         self._clients.look(now)
         if not self._node.is_leader and self._clients.ask_due(now):
             self._node.read_index(CONTEXT)
         self._log.prepare()
-        self._transfers.look(now)
-        self._refusals.tell(now)
-        if self._direct is not None:
-            self._direct.tick(now)
+        self._snapshot_sends.look(now)
+        self._reject_log.tell(now)
+        if self._sender.connections is not None:
+            self._sender.connections.tick(now)
 
     def _ask_stop(self) -> dict[str, Any]:
         self.actor_inbox.put(Envelope(Leave()))
@@ -277,112 +395,86 @@ class RaftNode(ReadyActor):
 
     @handles(Leave)
     def leave(self, _: Leave) -> None:
-        """Hand leadership to the member connected longest, as etcd does, then stop."""
+        """Transfer leadership to the longest-connected voter, as etcd does, and then stop."""
         to = self._elections.leave(self._peers)
         if to:
             self.log.info("leadership transfer starting", **{"transferee-member-id": f"{to:x}"})
         self.actor_inbox.wake_at(time.monotonic())
 
-    # --- a turn ----------------------------------------------------------------------------------
+    # --- the end of a batch of messages ----------------------------------------------------------
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
-        """Append and sync once for all that came, then hand on what is committed."""
-        log, intake = self._log, self._intake
+        """Append and sync everything that has arrived, and hand over committed entries."""
+        log, batcher = self._log, self._batcher
         if log.has_synced:
-            self._synced()
-        applied = self._applier.applied_index
-        if applied > self._applied_index:
-            self._note_applied(min(applied, self._storage.last_index()))
-        for response in self._feed.applied(self._applied_index):
-            self._node.step(response)
-        if not self._sole_voter and len(self._conf_state.voters) == 1:
-            self._elections.alone(self._conf_state.voters)
-            self._note_sole_voter()
+            self._writer.sync_finished()
+        self._poll_applier()
+        if not self._sole_voter.active and len(self._applied.conf_state.voters) == 1:
+            self._lead_alone()
         if self._transport_is_new:
             self._transport_is_new = False
             if self._elections.connected():
-                self.log.info("campaigning at once: led this term a moment ago", term=self._term)
-        if intake.has_work:
-            self._take_up()
-        self._advance()
-        if intake.has_work:  # raft may have a leader now, or a round may be over
-            self._take_up()
-            self._advance()
-        self._tell_committed()
+                term = self._leadership.term
+                self.log.info("campaigning at once: led this term a moment ago", term=term)
+        if batcher.has_work:
+            self._submit_requests()
+        self._ready.process()
+        if batcher.has_work:  # there may be a leader now, or a round may have ended
+            self._submit_requests()
+            self._ready.process()
+        self._speculation.announce_commit(log.sync_ns)
         if not self._node.is_leader:
-            self._send_outbox()  # first: the leader waits for it
-        self._pull()
-        self._send_outbox()
-        if not log.settled and log.tell_when_synced(wanted=self._waits_for_sync()):
+            self._sender.flush()  # first, because the leader is waiting for these responses
+        self._send_committed_entries()
+        self._sender.flush()
+        if not log.settled and log.tell_when_synced(wanted=self._writer.is_sync_awaited()):
             self.actor_inbox.wake_at(time.monotonic())
-        if self._requests or not self._sole_voter:
-            # A lone client of the only voter asks again as soon as it is answered.
-            few = self._requests <= WATCHED_REQUESTS_MAX
-            self.actor_inbox.lingers = few and self._sole_voter
-            self._requests = 0
+        self._speculation.end_flush()
 
-    def _waits_for_sync(self) -> bool:
-        """Whether something depends on this log's sync.
+    def _poll_applier(self) -> None:
+        """Read the applied index from shared memory, and acknowledge its entries to the core."""
+        index = self._applier.applied_index
+        if index > self._applied.index:
+            self._applied.advance_to(min(index, self._storage.last_index()))
+        for response in self._apply_queue.applied(self._applied.index):
+            self._node.step(response)
 
-        A leader that nobody has answered yet can commit nothing by it.
-        """
-        raft = self._node.raft
-        progress = raft.tracker.progress
-        own = progress.get(self._id)
-        if own is None or not self._node.is_leader:
-            return True
-        return max([other.match for other in progress.values()]) > own.match
+    def _lead_alone(self) -> None:
+        """Campaign if this member is the only voter, and enable the single-member fast path."""
+        applied, first_index = self._applied, self._leadership.term_first_index
+        self._elections.alone(applied.conf_state.voters)
+        self._sole_voter.activate_if_safe(
+            self._node, self._log, applied.conf_state, applied.index, first_index
+        )
 
-    def _pull(self) -> None:
-        if self._feed.rests:
-            return
-        now = time.monotonic()
-        hurry = self._node.is_leader or bool(self._log.conf_indexes) or self._clients.present(now)
-        self.actor_inbox.wake_at(self._feed.pull(now, hurry=hurry))
-
-    def _take_up(self) -> None:
-        """Give raft what clients ask for; while nobody leads it waits here, if there is room."""
-        dropped, again = self._intake.submit_pending(time.monotonic())
+    def _submit_requests(self) -> None:
+        """Pass queued proposals and reads to the core. While there is no leader, they wait."""
+        dropped, again = self._batcher.submit_pending(time.monotonic())
         if dropped:
             self.count(RaftMetric.PROPOSALS_FAILED, dropped)
         self.actor_inbox.wake_at(again)
 
-    def _tell_committed(self) -> None:
-        few = self._sole_voter and self._requests <= WATCHED_REQUESTS_MAX
-        watched = few and self._log.sync_ns < WATCHED_SYNC_NS
-        wake = self._feed.tell_committed(watched=watched)
-        if wake is not None:
-            self.actor_inbox.wake_at(wake)
-
-    # --- what the board and others are told ------------------------------------------------------
-
-    def _note_sole_voter(self) -> None:
-        """Say whether a view of the database is fresh by itself (see SharedMemberStatus.is_sole_voter)."""
-        sole = (
-            self._node.is_leader
-            # A learner may acknowledge what is not applied here yet.
-            and self._conf_state == ConfState(voters=(self._id,))
-            and not self._log.conf_indexes
-            and self._applied_index >= self._term_first_index > 0
-        )
-        if sole:
-            self._sole_voter = True
-            self._shared.sole_voter = self._applied_index
+    def _send_committed_entries(self) -> None:
+        if self._apply_queue.rests:
+            return
+        now = time.monotonic()
+        urgent = self._node.is_leader or bool(self._log.conf_indexes) or self._clients.present(now)
+        self.actor_inbox.wake_at(self._apply_queue.pull(now, hurry=urgent))
 
     def stats(self) -> dict[str, Any]:
-        """Return term, role, indexes and, on a leader, the progress of the others."""
+        """Return the term, role and indexes and, on a leader, the progress of each follower."""
         return describe(self._node, self._id) | {
-            "applied_index": self._applied_index,
-            "sent_index": self._feed.sent_index,
+            "applied_index": self._applied.index,
+            "sent_index": self._apply_queue.sent_index,
             "last_index": self._storage.last_index(),
-            "outstanding_bytes": self._feed.outstanding_bytes,
-            "copies_dropped": self._intake.copies.dropped,
+            "outstanding_bytes": self._apply_queue.outstanding_bytes,
+            "copies_dropped": self._batcher.copies.dropped,
         }
 
 
 def _security(config: ActorConfig, log: Logger) -> Security:
-    """Return what members show each other by TLS; runs on threads that make connections."""
+    """Return the TLS settings for peer connections. Runs on the threads that dial."""
     from trouped.actors.peering.tls import PeerTls
 
     return PeerTls(config, log)

@@ -20,12 +20,12 @@ import trouped.raft.step
 import trouped.raft.tracker
 import trouped.storage.wal.log
 from tests.sim.member import Member
-from tests.sim.node import SimRaftNode
+from tests.sim.node import SimLogWriter
 from tests.sim.process import MACHINE
 from trouped.actors.gateway.kv.reads import Reads
-from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.conf_changes import ChangesTaken
+from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.kv.batch import Batch
 from trouped.kv.session import Sessions
 from trouped.kv.store import Session
@@ -46,24 +46,24 @@ def commit_without_quorum() -> list[Change]:
 
 def votes_before_fsync() -> list[Change]:
     """A vote leaves before it is durable."""
-    store = SimRaftNode._store
+    store = SimLogWriter.store
 
     def hasty(self: Any, order: MsgStorageAppend, *, must_sync: bool) -> None:
         votes = [r for r in order.responses if type(r) is MsgVoteResp and r.to != self._id]
         for vote in votes:
-            self._outbox.add(vote)
-        self._send_outbox()
+            self._sender.outbox.add(vote)
+        self._sender.flush()
         rest = tuple(r for r in order.responses if r not in votes)
         store(self, replace(order, responses=rest), must_sync=must_sync)
 
-    return [(SimRaftNode, "_store", hasty)]
+    return [(SimLogWriter, "store", hasty)]
 
 
 def acknowledgements_before_fsync() -> list[Change]:
     """A follower acknowledges what is written and not synced."""
 
     def hasty(self: Any, responses: Any) -> None:
-        MACHINE.process.actor._let_out(responses)
+        MACHINE.process.actor._writer.release(responses)
         original(self, ())
 
     original = trouped.actors.raft_node.log.RaftLog.sync_behind
@@ -230,16 +230,12 @@ def results_name_the_member() -> list[Change]:
 def reads_of_the_only_voter_beside_learners() -> list[Change]:
     """The only voter reads its own database, while learners acknowledge writes."""
 
-    original = RaftNode._note_sole_voter
+    original = SoleVoter.activate_if_safe
 
-    def note(self: Any) -> None:
-        conf_state, self._conf_state = self._conf_state, replace(self._conf_state, learners=())
-        try:
-            original(self)
-        finally:
-            self._conf_state = conf_state
+    def ignoring_learners(self: Any, node: Any, log: Any, conf_state: Any, *indexes: int) -> None:
+        original(self, node, log, replace(conf_state, learners=()), *indexes)
 
-    return [(RaftNode, "_note_sole_voter", note)]
+    return [(SoleVoter, "activate_if_safe", ignoring_learners)]
 
 
 def reads_are_not_as_new_as_their_index() -> list[Change]:

@@ -1,16 +1,18 @@
-"""The real raft node, watched."""
+"""The real raft node, instrumented so that the invariant checks see its writes and sends."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from trouped.actors.raft_node.actor import RaftNode
+from trouped.actors.raft_node.log_writer import LogWriter
 from trouped.raft.messages import MsgStorageAppend, PeerMessage
 from trouped.raft.raw_node import RawNode
+from trouped.raft.state import Snapshot
 
 
 class SimRaftNode(RaftNode):
-    """actors.raft_node.actor.RaftNode; what it writes and sends is shown to the checkers."""
+    """A RaftNode that checks the invariants on every message that it queues for a peer."""
 
     _node: RawNode
 
@@ -19,24 +21,33 @@ class SimRaftNode(RaftNode):
         self.member = context.process.member
 
     def on_start(self) -> None:
-        """Start; raft says nothing to others before it is ticked."""
+        """Start, and then intercept the outbox. Raft sends nothing before its first tick."""
         super().on_start()
-        self._add = self._outbox.add
-        self._outbox.add = self._adding  # type: ignore[method-assign]
+        self._add = self._sender.outbox.add
+        self._sender.outbox.add = self._check_and_add  # type: ignore[method-assign]
 
     @property
     def core(self) -> RawNode:
-        """The raft core; missing while it starts."""
+        """The Raft core. It does not exist before `on_start`."""
         return self._node
 
-    def _adding(self, message: PeerMessage) -> None:
+    def _check_and_add(self, message: PeerMessage) -> None:
         self.member.cluster.invariants.sending(self.member, self, message)
         self._add(message)
 
-    def _install(self, order: MsgStorageAppend) -> None:
-        super()._install(order)
-        self.member.world.point("snapshot recorded", self.member)
 
-    def _store(self, order: MsgStorageAppend, *, must_sync: bool) -> None:
-        self.member.cluster.invariants.writing(self.member, self, order)
-        super()._store(order, must_sync=must_sync)
+class SimLogWriter(LogWriter):
+    """A LogWriter that checks the invariants before every append."""
+
+    _actor: SimRaftNode
+
+    def store(self, append: MsgStorageAppend, *, must_sync: bool) -> None:
+        """Check the append, and then store it."""
+        member = self._actor.member
+        member.cluster.invariants.writing(member, self._actor, append)
+        super().store(append, must_sync=must_sync)
+
+    def _install(self, snapshot: Snapshot) -> None:
+        super()._install(snapshot)
+        member = self._actor.member
+        member.world.point("snapshot recorded", member)

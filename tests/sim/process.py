@@ -22,17 +22,21 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from tests.sim.connections import SimHandshakes
 from tests.sim.database import SimReader
+from tests.sim.node import SimLogWriter
 from tests.sim.world import InvariantBrokenError
 from trouped.actors.applier import actor as applier
+from trouped.actors.applier import disk_space, speculation
 from trouped.actors.peering import admission
 from trouped.actors.raft_node import actor as raft_node
 from trouped.actors.raft_node import (
+    applied,
     apply_queue,
     conf_changes,
     core,
     elections,
+    leadership,
     peer_connections,
-    ready,
+    peer_sender,
 )
 from trouped.actors.raft_node import log as raft_log
 from trouped.actors.raft_node.batching import reads
@@ -534,6 +538,17 @@ class _Ballast:
         return 0
 
 
+def _clocks() -> list[tuple[Any, str, Any]]:
+    """Return the replacements for the `time` module in every actor module that uses it."""
+    raft_modules = (raft_node, applied, apply_queue, elections, leadership, peer_sender)
+    applier_clock = _Watching()
+    return [
+        (raft_log, "time", _DiskTime()),
+        *((module, "time", MACHINE) for module in (*raft_modules, peer_connections, boottime)),
+        *((module, "time", applier_clock) for module in (applier, disk_space, speculation)),
+    ]
+
+
 @contextmanager
 def installed() -> Iterator[None]:
     """Put the simulated machine under the actors."""
@@ -542,15 +557,16 @@ def installed() -> Iterator[None]:
     replaced: list[tuple[Any, str, Any]] = [
         (Actor, "__init__", _construct),
         (Actor, "on_receive", _receive),
-        (ready, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
+        (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
         (admission, "LEAVE_SECONDS", inf),  # who was removed goes on being a nuisance
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
         (conf_changes, "Reader", lambda directory: SimReader(_database())),
         (machine, "remember", _remember),
-        (ready, "random", chance),
-        (ready, "CpuWait", SimCpuWait),
+        (raft_node, "random", chance),
+        (raft_node, "CpuWait", SimCpuWait),
         (elections, "random", chance),
         (reads, "random", chance),
+        (raft_node, "LogWriter", SimLogWriter),
         (raft_log, "SyncThread", SimSyncer),
         (
             peer_connections,
@@ -560,8 +576,7 @@ def installed() -> Iterator[None]:
         (wal_log, "os", elsewhere),
         (replay, "os", elsewhere),
         (replay.Opening, "_read_tail", _read_tail),
-        (applier, "time", _Watching()),
-        (applier, "Ballast", _Ballast),
+        (disk_space, "Ballast", _Ballast),
         (applier, "open_or_create", lambda directory: _database().open()),
         (applier, "SqliteStore", lambda store: _database().adopt(store)),
         (applier, "generation", lambda directory: _database().current),
@@ -579,9 +594,7 @@ def installed() -> Iterator[None]:
     sizes = ("MSG_BYTES_MAX", "INFLIGHT_MAX")
     replaced += [(core, name, getattr(core, name)) for name in sizes]
     replaced.append((applier, "APPLY_SECONDS_MAX", inf))  # of a real clock
-    replaced.append((raft_log, "time", _DiskTime()))
-    timed = (raft_node, ready, peer_connections, elections, apply_queue, boottime)
-    replaced += [(module, "time", MACHINE) for module in timed]
+    replaced += _clocks()
     before = [(where, name, getattr(where, name)) for where, name, _ in replaced]
     for where, name, value in replaced:
         setattr(where, name, value)

@@ -78,17 +78,17 @@ class Node:
     def turn(self) -> list[PeerMessages]:
         """Flush; wait for syncs under way; apply at once; return what goes to peers."""
         self.actor._clients.note(inf)  # as if all had clients: nobody is told later
-        for member in self.actor._conf_state.voters:
-            self.actor._outbox.has_clients(member, inf)
+        for member in self.actor._applied.conf_state.voters:
+            self.actor._sender.outbox.has_clients(member, inf)
         self.actor.flush(Flush())
         if not self.actor._log.settled:
             assert self.actor._log.syncer is not None
             self.actor._log.syncer.wakes = True
             if not self.actor._log.has_synced:
                 select.select([self.actor._log.syncer.descriptor], [], [], 5)
-            self.actor._synced()
+            self.actor._writer.sync_finished()
             self.actor.flush(Flush())
-        while self.actor._outbox.holding:  # for a moment
+        while self.actor._sender.outbox.holding:  # for a moment
             self.actor.flush(Flush())
         self.apply()
         return self.take(PeerMessages)

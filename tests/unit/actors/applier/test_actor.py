@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.actors.applier import SESSION, Bench, opening, put
 from trouped.actors.applier import actor as applier_module
+from trouped.actors.applier import maintenance, speculation
 from trouped.actors.messages import (
     Applied,
     AppliedTo,
@@ -43,7 +44,7 @@ from trouped.transport.shm.table import Cell
 
 @pytest.fixture
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
-    monkeypatch.setattr(applier_module, "WATCH_NS", 0)
+    monkeypatch.setattr(speculation, "POLL_NS", 0)
     bench = Bench(tmp_path)
     bench.apply(opening())
     bench.sent.clear()
@@ -141,7 +142,7 @@ def test_no_result_is_sent_before_the_commit(bench: Bench) -> None:
 def test_a_polled_commit_index_commits_without_a_message(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(applier_module, "WATCH_NS", 10_000_000_000)
+    monkeypatch.setattr(speculation, "POLL_NS", 10_000_000_000)
     bench.actor.shm.set("raft-node", RaftState.committed_index.cell, 2)
 
     bench.apply(put(1, b"k", b"v"), committed=1)
@@ -188,7 +189,7 @@ def test_what_another_leader_may_replace_is_committed_by_message_alone(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The word on the board may be of the entry that has replaced it."""
-    monkeypatch.setattr(applier_module, "WATCH_NS", 10_000_000_000)
+    monkeypatch.setattr(speculation, "POLL_NS", 10_000_000_000)
     bench.actor.shm.set("raft-node", RaftState.committed_index.cell, 2)
 
     bench.apply(put(1, b"k", b"v"), committed=1, contested=True)
@@ -338,7 +339,7 @@ def test_the_file_is_shortened_after_a_checkpoint_of_a_long_log(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     emptied(bench)
-    monkeypatch.setattr(applier_module, "BYTES_LEFT_MAX", 0)
+    monkeypatch.setattr(maintenance, "BYTES_LEFT_MAX", 0)
     monkeypatch.setattr(bench.actor.links, "is_open", lambda name: True)
     while defragment(bench, shorten=False) == Vacuuming.GOES_ON:
         pass
@@ -356,7 +357,7 @@ def test_pages_move_on_after_a_checkpoint_of_a_log_that_is_too_long(
 ) -> None:
     emptied(bench)
     monkeypatch.setattr(bench.actor.links, "is_open", lambda name: True)
-    for module in (applier_module, sqlite_wal_reset):
+    for module in (maintenance, sqlite_wal_reset):
         monkeypatch.setattr(module, "LOG_BYTES_MAX", 1)
     defragment(bench, shorten=False)
 
@@ -401,7 +402,7 @@ def test_a_defragmentation_the_disk_has_no_room_for_changes_nothing(
     def full(store: object) -> bool:
         raise DiskFullError("database or disk is full")
 
-    monkeypatch.setattr(applier_module, "vacuum_slice", full)
+    monkeypatch.setattr(maintenance, "vacuum_slice", full)
 
     assert defragment(bench, shorten=False) == Vacuuming.NO_SPACE
     bench.apply(put(31, b"k", b"after"))

@@ -223,8 +223,8 @@ def test_it_waits_awake_for_a_lone_client_and_not_for_many(tmp_path: Path) -> No
     assert lingers_after(102, 2)
     assert lingers()  # after a tick too
 
-    node._conf_state = replace(node._conf_state, learners=(2,))
-    node._sole_voter = False
+    node._applied.conf_state = replace(node._applied.conf_state, learners=(2,))
+    node._sole_voter.active = False
 
     assert not lingers()
     stop(node)

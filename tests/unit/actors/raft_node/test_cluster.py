@@ -107,7 +107,7 @@ def test_a_leader_cut_off_answers_no_read_and_gets_no_grant(bench: Bench) -> Non
         other.kill()
     leader.take(Grant)
     leader.actor.read_index(ReadIndex("gateway-0", 7))
-    leader.actor._granting._next = 0.0
+    leader.actor._leadership.lease._next = 0.0
     bench.tick(leader)
 
     assert leader.take(ReadStates) == []

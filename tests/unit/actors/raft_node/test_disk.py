@@ -91,7 +91,7 @@ def test_a_full_segment_waits_for_no_sync_of_the_next_one(bench: Bench, files: H
 
     assert leader.word(RaftState.is_leader)
     assert leader.word(RaftState.term) == term
-    assert leader.actor._applied_index >= batches
+    assert leader.actor._applied.index >= batches
     assert [len(node.actor._log.wal.segments) for node in bench.nodes.values()] == [1, 1, 1]
     files.gate.set()
     while len(leader.actor._log.wal.segments) == 1:
@@ -107,7 +107,7 @@ def pass_time(bench: Bench) -> float:
         watch, actor = Stopwatch(), node.actor
         syncer = actor._log.syncer
         if syncer is not None and select.select([syncer.descriptor], [], [], 0)[0]:
-            actor._synced()
+            actor._writer.sync_finished()
         actor.tick(Tick(watch.began))
         actor.flush(Flush())
         longest = max(longest, watch.seconds)
@@ -151,6 +151,6 @@ def test_a_roll_on_a_disk_that_syncs_in_500_ms_holds_up_no_heartbeat(
     control.unlink()
     last = leader.actor._log.wal.last_index
     bench.settle()
-    assert leader.actor._applied_index >= last
+    assert leader.actor._applied.index >= last
     for node in bench.nodes.values():
         node.kill()

@@ -44,8 +44,8 @@ def test_a_change_applied_when_a_snapshot_comes_is_not_made_on_top_of_it(
 
     assert actor._node.raft.tracker.config.conf_state() == conf_state
     assert set(actor._node.raft.tracker.progress) == set(bench.nodes)
-    assert actor._conf_state == conf_state
-    assert actor._applied_index == last + 10
+    assert actor._applied.conf_state == conf_state
+    assert actor._applied.index == last + 10
     assert not actor._log.conf_indexes
     for node in bench.nodes.values():
         node.kill()

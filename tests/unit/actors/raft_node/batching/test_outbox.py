@@ -6,16 +6,16 @@ from math import inf
 
 from trouped.actors.messages import PeerMessages
 from trouped.actors.peering.codec import decode_peer
-from trouped.actors.raft_node.batching.outbox import (
+from trouped.actors.raft_node.batching.delay_policy import (
+    COMMIT_REPEAT_SECONDS,
+    COMMIT_SECONDS,
     CONFIRM_SECONDS,
-    HOLD_SECONDS,
-    NEWS_SECONDS,
     REPEAT_SECONDS,
     SPARE_BYTES_MAX,
     SPARE_SECONDS,
     SPARE_SECONDS_MAX,
-    Outbox,
 )
+from trouped.actors.raft_node.batching.outbox import Outbox
 from trouped.raft.messages import (
     MsgApp,
     MsgAppResp,
@@ -104,8 +104,8 @@ def test_a_commit_alone_is_held_and_then_sent() -> None:
     outbox.add(commit(2, 5))
 
     dropped, again = outbox.flush(10.0)
-    assert (dropped, again, wire.sent) == (set(), 10.0 + HOLD_SECONDS, [])
-    assert outbox.flush(10.0 + HOLD_SECONDS) == (set(), inf)
+    assert (dropped, again, wire.sent) == (set(), 10.0 + COMMIT_SECONDS, [])
+    assert outbox.flush(10.0 + COMMIT_SECONDS) == (set(), inf)
     assert wire.sent == [commit(2, 5)]
 
 
@@ -129,7 +129,7 @@ def test_newer_news_replaces_older_without_waiting_longer() -> None:
     outbox.add(commit(2, 6))
 
     _, again = outbox.flush(10.001)
-    assert again == 10.0 + HOLD_SECONDS
+    assert again == 10.0 + COMMIT_SECONDS
     outbox.flush(again)
     assert wire.sent == [commit(2, 6)]
 
@@ -458,6 +458,6 @@ def test_an_answer_to_news_of_a_commit_waits_longer_than_one_to_a_probe() -> Non
 
     wire.committed = 5
     outbox.add(answer(5))
-    assert outbox.flush(100.001) == (set(), 100.001 + NEWS_SECONDS)
+    assert outbox.flush(100.001) == (set(), 100.001 + COMMIT_REPEAT_SECONDS)
     outbox.add(answer(5))
     assert outbox.flush(100.002) == (set(), 100.002 + REPEAT_SECONDS)

@@ -1,0 +1,84 @@
+"""Keeps the applier alive on a full disk: frees the ballast file, and retries with backoff.
+
+The ballast is a preallocated file (runtime/disk_reserve.py). While it is missing, the `no_space`
+slot in shared memory is set.
+"""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Final
+
+from trouped.actors.runtime.base import Actor
+from trouped.actors.runtime.disk_reserve import Ballast
+from trouped.actors.shared.applier_state import ApplierStateWriter
+from trouped.storage.db.store import SqliteStore
+
+RETRY_SECONDS_MIN: Final = 0.05
+RETRY_SECONDS_MAX: Final = 1.0
+
+
+class DiskSpace:
+    """Owns the ballast, and the time at which a write that found the disk full is retried."""
+
+    def __init__(self, actor: Actor, shared: ApplierStateWriter, directory: Path) -> None:
+        self._actor = actor
+        self._shared = shared
+        self.ballast = Ballast(directory)
+        self.retry_at = 0.0
+        """No transaction begins before this time (CLOCK_MONOTONIC, in seconds)."""
+        self._retry_pause = RETRY_SECONDS_MIN
+
+    def reserve(self, store: SqliteStore) -> None:
+        """Create the ballast at startup, if there is enough free space for it."""
+        self.ballast.keep()
+        self._reserve_wal_space(store)
+        self.publish()
+
+    def restore_ballast(self, store: SqliteStore, *, entries_waiting: bool) -> None:
+        """Try to recreate a missing ballast. Called on every tick."""
+        if not self.ballast.present:
+            kept = self.ballast.keep()
+            self._shared.no_space = not kept or entries_waiting
+            self._reserve_wal_space(store)
+
+    def publish(self) -> None:
+        """Set the `no_space` slot if the ballast is missing, and clear it otherwise."""
+        self._shared.no_space = not self.ballast.present
+
+    def free_or_sleep(self, error: Exception) -> None:
+        """Free the ballast for work that cannot be postponed; if it is gone already, sleep."""
+        self._shared.no_space = 1
+        freed = self.ballast.release()
+        self._log_full(freed, error)
+        self._actor.note_progress()
+        if not freed:
+            time.sleep(RETRY_SECONDS_MAX)
+
+    def schedule_retry(self, store: SqliteStore, error: Exception) -> None:
+        """Free the ballast after a transaction was rolled back, and schedule the next attempt."""
+        self._shared.no_space = 1
+        freed = self.ballast.release()
+        self._reserve_wal_space(store)
+        self._log_full(freed, error)
+        now = time.monotonic()
+        self.retry_at = now if freed else now + self._retry_pause
+        self._retry_pause = min(RETRY_SECONDS_MAX, 2 * self._retry_pause)
+        self._actor.actor_inbox.wake_at(self.retry_at)
+
+    def committed(self, store: SqliteStore) -> None:
+        """Reset the backoff after a successful COMMIT."""
+        self._retry_pause = RETRY_SECONDS_MIN
+        self._reserve_wal_space(store)
+
+    def _reserve_wal_space(self, store: SqliteStore) -> None:
+        """Preallocate the SQLite WAL while there is no ballast.
+
+        A member that restarts on a full disk needs that space to serve reads.
+        """
+        if not self.ballast.present:
+            store.keep_room(self.ballast.room_bytes)
+
+    def _log_full(self, freed: int, error: Exception) -> None:
+        self._actor.log.error("no space left for the database", freed_bytes=freed, error=str(error))

@@ -1,0 +1,169 @@
+"""Database upkeep that the applier performs between transactions.
+
+The applier is the only writer, so it does this work for other actors. Each step is a short slice,
+so that client writes never wait long.
+
+- Pruning deletes compacted history. The compactor requests each slice.
+- Vacuuming defragments the database file. The compactor requests each slice.
+- The SQLite WAL is reset once it is long and the snapshotter has checkpointed nearly all of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from trouped.actors.messages import (
+    Committed,
+    CompactionScheduled,
+    Prune,
+    Pruned,
+    Vacuum,
+    Vacuumed,
+    Vacuuming,
+)
+from trouped.actors.runtime import failpoints
+from trouped.actors.runtime.base import Actor
+from trouped.actors.shared.applier_state import ApplierStateWriter
+from trouped.actors.shared.layout import ApplierMetric
+from trouped.actors.shared.sqlite_wal_reset import BYTES_LEFT_MAX, LOG_BYTES_MAX, LogRestarts
+from trouped.kv.machine import Machine
+from trouped.kv.operations import Operation
+from trouped.storage.db.store import SqliteStore
+from trouped.storage.fs.failures import DISK_ERRORS
+from trouped.storage.maintenance.compaction import prune_slice
+from trouped.storage.maintenance.vacuum import FAILURES as VACUUM_FAILURES
+from trouped.storage.maintenance.vacuum import vacuum_slice
+
+REPORT_SECONDS: Final = 0.05
+
+
+class Maintenance:
+    """Holds the pending prune and vacuum requests, and runs them when no transaction is open."""
+
+    _store: SqliteStore
+    _machine: Machine
+
+    def __init__(
+        self, actor: Actor, shared: ApplierStateWriter, record_operations: Callable[[int], None]
+    ) -> None:
+        """`record_operations(bits)` adds Operation bits to the flight recorder's current batch."""
+        self._actor = actor
+        self._shared = shared
+        self._record_operations = record_operations
+        self.pending_prune: Prune | None = None
+        self.pending_vacuum: Vacuum | None = None
+        self.compactor_is_new = False
+        """Whether a compactor has connected and has not been sent the pruning state yet."""
+        self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
+        self._next_report = 0.0
+        self._wal_reset = LogRestarts(shared, self._request_checkpoint)
+
+    def attach(self, store: SqliteStore, machine: Machine) -> None:
+        """Work on this database from now on. Called at startup and after a snapshot install."""
+        self._store, self._machine = store, machine
+        self._checkpointed_bytes = 0
+
+    def between_transactions(self) -> None:
+        """Reset the SQLite WAL if due, read ahead, and vacuum. No transaction may be open."""
+        self._wal_reset.go_on(self._store)
+        self._store.read_ahead()
+        if self.pending_vacuum is not None:
+            request, self.pending_vacuum = self.pending_vacuum, None
+            outcome = self._truncate_file() if request.shorten else self._move_pages()
+            self._actor.send("compactor", Vacuumed(int(outcome)))
+
+    # --- pruning ----------------------------------------------------------------------------------
+
+    def schedule_pruning(self) -> None:
+        """Send the compactor the compact revision, and how far history has been pruned."""
+        self._actor.send(
+            "compactor",
+            CompactionScheduled(self._machine.compact_revision, self._store.pruned_to()),
+        )
+
+    def update_new_compactor(self) -> None:
+        """Let a new compactor resume unfinished pruning, once its stream is open."""
+        if self._actor.links.is_open("compactor"):
+            self.compactor_is_new = False
+            self.schedule_pruning()
+
+    def prune(self) -> None:
+        """Prune the requested slice, and answer the compactor. No transaction may be open."""
+        request, self.pending_prune = self.pending_prune, None
+        assert request is not None
+        actor, store = self._actor, self._store
+        self._record_operations(int(Operation.COMPACT))
+        failpoints.hit("compactAfterAcquiredBatchTxLock")
+        try:
+            progress = prune_slice(store, request.rows, request.revision)
+        except DISK_ERRORS as error:
+            if not store.lacks_space(error):
+                raise
+            store.rollback()
+            actor.send("compactor", Pruned(self._machine.compact_revision, 0, 0, False))
+            return
+        failpoints.hit("compactAfterCommitBatch")
+        if progress.finished:
+            failpoints.hit("compactAfterSetFinishedCompact")
+        actor.count(ApplierMetric.PRUNED_KEYS, progress.keys)
+        self.publish_pruned_revision()
+        actor.send(
+            "compactor",
+            Pruned(self._machine.compact_revision, progress.rows, progress.keys, progress.finished),
+        )
+
+    def publish_pruned_revision(self) -> None:
+        """Write to shared memory the revision up to which history has been pruned."""
+        self._shared.pruned_to = max(0, self._store.pruned_to())
+
+    # --- vacuuming --------------------------------------------------------------------------------
+
+    def _move_pages(self) -> Vacuuming:
+        """Move one slice of pages, unless the SQLite WAL is so long that it needs a checkpoint."""
+        if self._store.wal_bytes() >= 2 * LOG_BYTES_MAX:
+            self._request_checkpoint()
+            return Vacuuming.WAITS
+        try:
+            return Vacuuming.DONE if vacuum_slice(self._store) else Vacuuming.GOES_ON
+        except VACUUM_FAILURES as error:
+            # Nothing has changed and writes do not depend on vacuuming, so this is not fatal. If
+            # the disk is really broken, the next write will fail too.
+            full = self._store.lacks_space(error)
+            self._actor.log.error("failed to defragment", error=f"{type(error).__name__}: {error}")
+            return Vacuuming.NO_SPACE if full else Vacuuming.DISK_FAILED
+
+    def _truncate_file(self) -> Vacuuming:
+        """Truncate the file to the database's size, once a checkpoint has left little to copy."""
+        store = self._store
+        if not store.is_short():
+            size, copied = store.wal_bytes(), self._checkpointed_bytes
+            left = size - copied if size >= copied else size
+            if left <= BYTES_LEFT_MAX:
+                store.restart_wal()
+        if store.is_short():
+            return Vacuuming.DONE
+        self._request_checkpoint()
+        return Vacuuming.WAITS
+
+    # --- checkpoints ------------------------------------------------------------------------------
+
+    def checkpointed(self, bytes_left: int) -> None:
+        """Record that a checkpoint has copied all but `bytes_left` of the SQLite WAL."""
+        self._checkpointed_bytes = self._store.wal_bytes() - bytes_left
+        self._wal_reset.bytes_left = bytes_left
+
+    def report_wal_size(self, now: float) -> None:
+        """Send the snapshotter the applied index and the SQLite WAL's size, at a limited rate."""
+        actor = self._actor
+        if now >= self._next_report and actor.links.is_open("snapshotter"):
+            self._next_report = now + REPORT_SECONDS
+            actor.metric(ApplierMetric.WAL_FRAMES, self._store.wal_frames())
+            report = Committed(self._machine.applied_index, self._store.wal_bytes())
+            actor.send("snapshotter", report)
+
+    def _request_checkpoint(self) -> None:
+        if self._actor.links.is_open("snapshotter"):
+            size = self._store.wal_bytes()
+            request = Committed(self._machine.applied_index, size, at_once=True)
+            self._actor.send("snapshotter", request)

@@ -1,0 +1,84 @@
+"""Announces the term and the leader to the other actors, and renews the leader lease."""
+
+from __future__ import annotations
+
+import time
+
+from trouped.actors.messages import Grant, LeaderIs
+from trouped.actors.raft_node.leader_lease import LeaderLease
+from trouped.actors.raft_node.roles import RoleStatus
+from trouped.actors.runtime.base import Actor
+from trouped.actors.shared.layout import RaftMetric
+from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.raft.raw_node import RawNode, Ready
+
+
+class Leadership:
+    """Tracks the current term, and notifies gateways, lessor and compactor of leader changes."""
+
+    def __init__(
+        self, actor: Actor, node: RawNode, heartbeat_seconds: float, election_timeout_seconds: float
+    ) -> None:
+        self._actor = actor
+        self._node = node
+        self._shared = RaftStateWriter(actor.shm)
+        self.lease = LeaderLease(election_timeout_seconds, heartbeat_seconds)
+        self.role_status = RoleStatus(
+            self._shared, actor.count, actor.log, heartbeat_seconds, election_timeout_seconds
+        )
+        self.term = node.raft.term
+        self.term_first_index = 0
+        """The index of the entry that this member appended when it last became leader."""
+
+    def publish_term(self, ready: Ready) -> None:
+        """Write a Ready's term and commit index to shared memory."""
+        if ready.hard_state is not None:
+            self.term = ready.hard_state.term
+            self._shared.term = ready.hard_state.term
+            self._shared.committed_index = ready.hard_state.commit
+        if ready.soft_state is not None and self._node.is_leader:
+            term = self._node.raft.term
+            own = (entry.index for entry in ready.entries if entry.term == term)
+            self.term_first_index = next(own, self.term_first_index)
+
+    def publish_role(self, leader: int) -> None:
+        """Write the new leader and this member's role to shared memory."""
+        if leader:
+            self._actor.count(RaftMetric.LEADER_CHANGES)
+        self.role_status.tell(self._node)
+
+    def announce_leader(self, leader: int) -> None:
+        """Start or end the leader lease, and notify gateways, which then propose again."""
+        actor = self._actor
+        if self._node.is_leader:
+            self.renew_lease(time.monotonic())
+        else:
+            self._send_grant(self.lease.ended(self.term))
+        for name in actor.shm.names:
+            if name.startswith("gateway-") and actor.links.is_open(name):
+                actor.send(name, LeaderIs(leader, self.term), 0)
+
+    def tick(self, now: float) -> None:
+        """Renew the leader lease if it is due, and record that the leader is alive."""
+        if self.lease.due(now):
+            self.renew_lease(now)
+        self.role_status.stamp(self._node)
+
+    def renew_lease(self, now: float) -> None:
+        """On the leader, start a ReadIndex round whose confirmation extends the leader lease."""
+        if self._node.is_leader:
+            self._node.read_index(self.lease.ask(now))
+
+    def confirm_lease(self, context: bytes) -> bool:
+        """Send a Grant if a confirmed ReadIndex was a lease renewal. Return whether it was one."""
+        grant = self.lease.answered(context, self.term, self.term_first_index)
+        if grant is None:
+            return False
+        if self._node.is_leader:
+            self._send_grant(grant)
+        return True
+
+    def _send_grant(self, grant: Grant) -> None:
+        for receiver in ("lessor", "compactor"):
+            if self._actor.links.is_open(receiver):
+                self._actor.send(receiver, grant)

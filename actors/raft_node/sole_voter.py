@@ -1,0 +1,47 @@
+"""The single-member fast path: detects when this member leads a cluster with no other member.
+
+Such a member needs no ReadIndex, because its database already holds every acknowledged write.
+Gateways learn this from the `sole_voter` slot in shared memory, and serve linearizable reads
+without a message to the raft node. Its entries are also committed as soon as they are durable,
+which speculation.py relies on.
+"""
+
+from __future__ import annotations
+
+from trouped.actors.raft_node.log import RaftLog
+from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.raft.raw_node import RawNode
+from trouped.raft.state import ConfState
+
+
+class SoleVoter:
+    """Decides whether the single-member fast path is safe, and publishes that in shared memory."""
+
+    def __init__(self, shared: RaftStateWriter) -> None:
+        self._shared = shared
+        self.active = False
+        shared.sole_voter = 0
+
+    def activate_if_safe(
+        self,
+        node: RawNode,
+        log: RaftLog,
+        conf_state: ConfState,
+        applied_index: int,
+        term_first_index: int,
+    ) -> None:
+        """Turn the fast path on if this member leads alone and has applied an entry of its term."""
+        if (
+            node.is_leader
+            # Learners count too: one may acknowledge a write that is not applied here yet.
+            and conf_state == ConfState(voters=(node.raft.id,))
+            and not log.conf_indexes
+            and applied_index >= term_first_index > 0
+        ):
+            self.active = True
+            self._shared.sole_voter = applied_index
+
+    def deactivate(self) -> None:
+        """Turn the fast path off. Must be called before a membership change is written or sent."""
+        self.active = False
+        self._shared.sole_voter = 0

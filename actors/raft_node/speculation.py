@@ -1,0 +1,86 @@
+"""Speculative apply, the raft node's side: handing entries to the applier before they commit.
+
+Executing a small batch takes about as long as making it durable, so overlapping the two lowers the
+latency of a single client. The applier keeps its transaction open until the entries are committed
+(applier/speculation.py).
+
+Only a leader speculates, because its entries are not replaced while it leads. If it loses
+leadership, it takes the uncommitted entries back (ApplyQueue.take_back). A sole voter's entries are
+never replaced, so its applier may poll the commit index instead of waiting for a message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from trouped.actors.raft_node.apply_queue import ApplyQueue
+from trouped.actors.raft_node.sole_voter import SoleVoter
+from trouped.actors.runtime.base import Actor
+from trouped.actors.shared.raft_state import RaftStateWriter
+from trouped.actors.wire import WATCHED_REQUESTS_MAX
+from trouped.raft.raw_node import RawNode
+from trouped.raft.state import Entry
+
+POLLED_SYNC_NS: Final = 250_000
+"""A sync shorter than this ends while the applier is still polling (its POLL_NS is longer)."""
+
+
+class Speculation:
+    """Decides which entries the applier receives early, and how it learns of their commit."""
+
+    def __init__(
+        self, actor: Actor, node: RawNode, apply_queue: ApplyQueue, sole_voter: SoleVoter
+    ) -> None:
+        self._actor = actor
+        self._node = node
+        self._apply_queue = apply_queue
+        self._sole_voter = sole_voter
+        self._shared = RaftStateWriter(actor.shm)
+        self.requests = 0
+        """The number of requests that this member has proposed since the last Flush."""
+
+    def send_if_single_client(self, entries: Sequence[Entry]) -> None:
+        """Send entries early while they are being replicated, but only under very light load.
+
+        With many clients all CPUs are busy anyway, and nothing would be gained.
+        """
+        if len(entries) == 1 and 0 < self.requests <= WATCHED_REQUESTS_MAX:
+            self.send(entries)
+
+    def send(self, entries: Sequence[Entry]) -> None:
+        """Send entries that are not durable yet to the applier, if this member leads.
+
+        The applier must be idle: otherwise the open transaction would delay committed entries.
+        """
+        queue = self._apply_queue
+        if (
+            self._node.is_leader
+            and queue.idle
+            and entries
+            and entries[0].index == queue.sent_index + 1
+            and self._actor.links.is_open("applier")
+        ):
+            queue.send_entries(entries, contested=not self._sole_voter.active)
+
+    def sole_voter_synced(self, entries: Sequence[Entry]) -> None:
+        """Publish the commit index for a polling applier: at a sole voter, durable is committed."""
+        if entries:
+            self._shared.committed_index = entries[-1].index
+
+    def announce_commit(self, sync_ns: int) -> None:
+        """Notify the applier of committed entries that it holds, unless it is polling for them."""
+        few = self._sole_voter.active and self.requests <= WATCHED_REQUESTS_MAX
+        wake = self._apply_queue.tell_committed(watched=few and sync_ns < POLLED_SYNC_NS)
+        if wake is not None:
+            self._actor.actor_inbox.wake_at(wake)
+
+    def end_flush(self) -> None:
+        """Reset the request count, and decide whether the mailbox polls briefly before it sleeps.
+
+        A sole voter's single client sends its next request as soon as it has been answered.
+        """
+        sole = self._sole_voter.active
+        if self.requests or not sole:
+            self._actor.actor_inbox.lingers = self.requests <= WATCHED_REQUESTS_MAX and sole
+            self.requests = 0
