@@ -1,7 +1,8 @@
-"""What the services of the API ask of the gateway they run in (api.backend.Backend).
+"""The gateway's implementation of api.backend.Backend, which the API services call.
 
-A request that writes goes into the log with those of its turn, one that reads waits for a view that
-is fresh enough, and what is refused is refused before it costs anything.
+A write is proposed to the Raft log in one batch with the other writes of its event-loop iteration.
+A read waits for a view (a read transaction) that is fresh enough. Admission checks run before a
+request is queued, so a refused request costs almost nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from trouped.actors.gateway.kv.lease_calls import LeaseCalls
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.quota import SpaceQuota
 from trouped.actors.gateway.kv.reads import Reads
-from trouped.actors.gateway.kv.scans import Scans, turns
+from trouped.actors.gateway.kv.scans import Scans, slice_scheduler
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import (
     LeaseAsk,
@@ -53,12 +54,15 @@ from trouped.transport.peers.frame import MembershipStatus
 UNAPPLIED_MAX: Final = 5000
 """New writes are refused while more committed entries than this are waiting to be applied."""
 UNREAD_BYTES_MAX: Final = 256 << 20
-"""What a client may leave unread and still be sent results of more than ROOMLESS_BYTES."""
+"""A client with more unread bytes than this loses write responses larger than ROOMLESS_BYTES."""
 NEEDS_CALLER: Final = frozenset(
     (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.AUTH)
 )
-"""What the state machine asks for who asks."""
-UNREAD: Final = "trouped: request carried out, its response dropped: too much before it is unread"
+"""The operations for which the state machine needs to know the authenticated user."""
+UNREAD: Final = (
+    "trouped: request was applied, but its response was dropped "
+    "because the client has too many unread responses"
+)
 
 
 class GatewayBackend:
@@ -94,7 +98,7 @@ class GatewayBackend:
             incarnation=actor.context.incarnation,
             on_view=self.guard.look,
         )
-        self.scans = Scans(reader, self.header, turns(self, reader))
+        self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
         self.quota = SpaceQuota(
             status.quota_bytes, reader, self.propose, member_id=status.member_id
         )
@@ -171,7 +175,7 @@ class GatewayBackend:
     # --- called by the services -------------------------------------------------------------------
 
     def propose(self, op: int, request: bytes, answer: Any) -> None:
-        """Queue a request for the log, unless the member has too much before it or no space."""
+        """Queue a write for the Raft log, unless the member is overloaded or out of space."""
         if op in TAKES_SPACE:
             if self._no_space:
                 answer.fail(NO_SPACE)
@@ -189,7 +193,7 @@ class GatewayBackend:
         self._actor.schedule_flush()
 
     def soon(self, callback: Callable[[], None]) -> None:
-        """Call back after this turn."""
+        """Run a callback in the next event-loop iteration."""
         self._loop.call_soon(callback)
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
@@ -197,9 +201,9 @@ class GatewayBackend:
         self._actor.later(seconds, callback)
 
     def _propose_again(self, op: int, request: bytes, answer: Any) -> None:
-        """Have a request carried out that was refused since users have changed meanwhile.
+        """Retry a request that was refused because users or roles changed while it was in flight.
 
-        A signed token names the state it was given in, and is good for no other.
+        A signed token names the auth revision at which it was issued, and is valid for no other.
         """
 
         def check(caller: Caller) -> None:
@@ -211,7 +215,7 @@ class GatewayBackend:
     def _authenticate_and_propose(
         self, op: int, request: bytes, answer: Any, check: Callable[[Caller], None]
     ) -> None:
-        """Queue a request for the log once it is known who asks, as of what the log has come to."""
+        """Identify the caller with a linearizable read, then queue the write."""
 
         def serve(view: Any, answer: Any) -> None:
             if self.guard.on:
@@ -222,11 +226,11 @@ class GatewayBackend:
         self._actor.schedule_flush()
 
     def propose_if(self, check: Callable[[Any], None], op: int, request: bytes, call: Call) -> None:
-        """Look at a fresh view, then queue a request for the log."""
+        """Queue a write if `check` raises no error on a linearizable view."""
 
         def serve(view: Any, call: Call) -> None:
             check(view)
-            # Deferred, since it may need a view itself.
+            # Deferred, because `propose` may open a view of its own.
             self._loop.call_soon(guarded(call, self.propose, op, request, call))
 
         self.read(call, serve, serializable=False)
@@ -234,21 +238,23 @@ class GatewayBackend:
     def read(
         self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None
     ) -> None:
-        """Queue a read for the end of the turn; the only voter's own view is fresh enough.
+        """Queue a read for the end of this event-loop iteration.
 
-        Unless its log stands still: then it is no better off than who has lost the others.
+        The sole voter of a cluster skips ReadIndex, because its own database is always current. It
+        does not skip it while its Raft log is stalled: it then behaves like a member that has lost
+        its quorum.
         """
         fresh = serializable or (self._status.is_sole_voter and not self._log_stalled)
         self.reads.add(call, serve, serializable=fresh, found=found)
         self._actor.schedule_flush()
 
     def probe(self, call: Any, serve: Serve, *, serializable: bool) -> None:
-        """Queue a read that tells of this member's health: a linearizable one asks for an index."""
+        """Queue a health-check read. A linearizable one uses ReadIndex even on a sole voter."""
         self.reads.add(call, serve, serializable=serializable)
         self._actor.schedule_flush()
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
-        """Start a big range once a fresh enough view is there."""
+        """Start a large range scan as soon as a view is fresh enough."""
 
         def serve(view: Any, call: Call) -> None:
             guard = self.guard
@@ -259,7 +265,7 @@ class GatewayBackend:
         self.read(call, serve, serializable=serializable)
 
     def scan_txn(self, call: Call, request: TxnRequest, *, serializable: bool) -> None:
-        """Start a read-only txn over ranges once a fresh enough view is there."""
+        """Start a read-only txn over ranges as soon as a view is fresh enough."""
 
         def serve(view: Any, call: Call) -> None:
             guard = self.guard
@@ -272,7 +278,10 @@ class GatewayBackend:
     def hash_kv(
         self, call: Call, revision: int, finished: Callable[[int, int, int, int], None]
     ) -> None:
-        """Hash in slices, from a view of this member's own: hashes tell how members differ."""
+        """Hash the key history in slices.
+
+        It reads locally, because it serves to compare members.
+        """
         began = time.monotonic()
 
         def hashed(*found: int) -> None:
@@ -285,7 +294,7 @@ class GatewayBackend:
         self.read(call, serve, serializable=True)
 
     def snapshot(self, call: Call) -> None:
-        """Have a backup made by another process, from a view of this member's own."""
+        """Stream a backup of this member's database, which a child process writes."""
 
         def serve(view: Any, call: Call) -> None:
             self._backups.start(call, view.cluster_version() or "")
@@ -293,7 +302,7 @@ class GatewayBackend:
         self.read(call, serve, serializable=True)
 
     def hash_state(self, call: Call, finished: Callable[[int, int], None]) -> None:
-        """Hash in slices all that members must agree about."""
+        """Hash all replicated state, in slices."""
         began = time.monotonic()
 
         def hashed(revision: int, digest: int, *_: int) -> None:
@@ -306,38 +315,38 @@ class GatewayBackend:
         self.read(call, serve, serializable=True)
 
     def defragment(self, call: Call) -> None:
-        """Have free space given back to the file system; the call is answered when it is."""
+        """Return free pages to the file system, and answer the call when that is done."""
         self._defragments.begin(call)
 
     def when_pruned(self, revision: int, call: Call, done: Callable[[], None]) -> None:
-        """Call `done` when the pruning has passed a revision, unless the call is over."""
+        """Call `done` once the history up to `revision` is pruned, unless the call has closed."""
         self._physical.append((revision, call, done))
 
     def lease_expiries(self) -> Mapping[int, int]:
-        """Return when leases expire, as the lessor keeps it while this member leads."""
+        """Return each lease's expiry time, or nothing if this member is not the leader."""
         if not self._status.is_leader:
             return {}
         return read_expiries(self._actor.context.run_dir / "leases", self._status.term)
 
     def ask_lessor(self, kind: int, lease: int, answer: Any, token: Any = None) -> None:
-        """Queue a question to the lessor for the end of the turn."""
+        """Queue a keep-alive or TTL request for the lessor, to be sent after this iteration."""
         self.lease_calls.ask(kind, lease, answer, token)
         self._actor.schedule_flush()
 
     def move_leader(self, call: Call, target: int) -> None:
-        """Hand leadership to a voter; the call is answered when it leads."""
+        """Transfer leadership to the voter `target`, and answer the call once it is the leader."""
         self._transfers.begin(call, target, time.monotonic())
 
     def change_members(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
-        """Have a change of the members made."""
+        """Start a membership change. `done` is called when it has been applied."""
         self.member_changes.begin(call, kind, member, done)
 
     def status(self) -> SharedMemberStatus:
-        """Return this member's words."""
+        """Return this member's status, which is read from shared memory."""
         return self._status
 
     def fresh_status(self) -> SharedMemberStatus:
-        """Return them; who has just defragmented this member sees its new size."""
+        """Return the status, with the database size measured again if it was just defragmented."""
         if self._defragments.have_ended():
             self._status.refresh(self.reader)
         return self._status

@@ -1,13 +1,16 @@
-"""Which gateway takes new clients: one listening socket is shared, and the kernel is not fair.
+"""Balances new connections between gateways, which share one listening socket.
 
-A gateway with clearly more connections than the least loaded living one leaves new clients to the
-others. The least loaded one that lives always accepts, so nobody waits for long; a
-frozen or dead gateway is not counted, so nobody waits for it.
+The kernel does not distribute connections fairly. A gateway that has clearly more connections than
+the least loaded live one therefore stops accepting. The least loaded live gateway always accepts,
+so no client waits long. A frozen or dead gateway is not counted, so no client waits for it.
 
-A *standby* takes clients while none of the others lives. Where it has a core to run on it takes its
-share of many as well; a few stay together, for what comes at one gateway travels in one batch.
-Addresses that serve pages alone are the other way round: the standby has them, so that no scrape
-holds up clients, and the others only while no standby lives.
+A *standby* gateway accepts clients while no regular gateway is alive. On a machine with several
+cores it also takes a share when there are many clients. A small number of clients stays on one
+gateway, because the requests of one gateway travel in one batch.
+
+For addresses that serve only HTTP endpoints the roles are reversed. The standby accepts those
+connections, so that a metrics scrape does not delay clients. Regular gateways accept them only
+while no standby is alive.
 """
 
 from __future__ import annotations
@@ -22,88 +25,89 @@ from trouped.transport.shm.table import SharedTable, State
 
 SLACK_CONNECTIONS: Final = 4
 SLACK_SHARE: Final = 8
-TOGETHER_CONNECTIONS: Final = 16  # as many stay at one gateway: smaller batches cost puts more
-LIVING_SECONDS: Final = 0.25  # two turns of a gateway's loop and a half
-PATIENCE_SECONDS: Final = 2.0  # a standby that starts with the member lets the others come up
+TOGETHER_CONNECTIONS: Final = 16  # this many stay on one gateway, for larger write batches
+HEARTBEAT_TIMEOUT_SECONDS: Final = 0.25  # two and a half ticks without a heartbeat mean frozen
+STARTUP_GRACE_SECONDS: Final = 2.0  # how long a standby lets the other gateways start first
 
 
 @slotted
 class _Other:
-    """Another gateway, with the last `turns` that was seen and when it changed."""
+    """Another gateway, with the last value seen of its tick counter and the time it changed."""
 
     state: GatewayState
     process: ProcessState
     is_standby: bool
     turns: int = -1
-    moved: float = 0.0
+    changed_at: float = 0.0
 
 
 class Balance:
-    """One gateway's view of the others, by the board. Knows no clock."""
+    """Decides from shared memory whether one gateway should accept. It uses no clock."""
 
     def __init__(
         self, shm: SharedTable, name: str, standbys: Collection[str] = (), *, shares: bool = False
     ) -> None:
-        """`standbys` are the names of all gateways that stand by; `shares` says they may share."""
+        """`standbys` names all standby gateways. With `shares`, they take a share of heavy load."""
         self._shared = GatewayStateWriter(shm, name)
         self._others = [
             _Other(GatewayState(shm, other), ProcessState(shm, other), other in standbys)
             for other in shm.names
             if other.startswith("gateway-") and other != name
         ]
-        self._stands_by = name in standbys
+        self._is_standby = name in standbys
         self._shares = shares
-        self._patient = self._stands_by and ProcessState(shm, name).incarnation <= 1
-        self._patient_until: float | None = None
+        self._in_grace = self._is_standby and ProcessState(shm, name).incarnation <= 1
+        self._grace_until: float | None = None
         self._living: list[GatewayState] = []
         self._helping: list[GatewayState] = []
-        self._standby_lives = False
+        self._standby_is_alive = False
         self._shared.connections = 0
 
     def tick(self, now: float) -> None:
-        """See who else lives, and show that this one does; called ten times a second.
+        """Publish this gateway's heartbeat and check the others'. Called ten times a second.
 
-        Loops of an actor won't do: they move too while it waits for something in good order.
+        The actor's general loop counter cannot serve as the heartbeat, because it also advances
+        during a long, legitimate wait.
         """
         self._shared.turns += 1
-        if self._patient_until is None:
-            self._patient_until = now + PATIENCE_SECONDS
-        self._patient = self._patient and now < self._patient_until
+        if self._grace_until is None:
+            self._grace_until = now + STARTUP_GRACE_SECONDS
+        self._in_grace = self._in_grace and now < self._grace_until
         living = []
         for other in self._others:
             turns = other.state.turns
-            if turns != other.turns:  # at first sight too: it lives until it stands still
+            if turns != other.turns:  # also on first sight: alive until it stops counting
                 if other.turns >= 0 and not other.is_standby:
-                    self._patient = False  # it has come up
-                other.turns, other.moved = turns, now
+                    self._in_grace = False  # a regular gateway has started
+                other.turns, other.changed_at = turns, now
             up = other.process.pid and other.process.state == State.RUNNING
-            if up and now - other.moved < LIVING_SECONDS:
+            if up and now - other.changed_at < HEARTBEAT_TIMEOUT_SECONDS:
                 living.append(other)
-        self._standby_lives = any(other.is_standby for other in living)
+        self._standby_is_alive = any(other.is_standby for other in living)
         self._living = [
             other.state
             for other in living
-            if not other.is_standby and (self._stands_by or other.state.ready)
+            if not other.is_standby and (self._is_standby or other.state.ready)
         ]
         self._helping = [other.state for other in living if other.is_standby and other.state.ready]
 
-    def tell(self, connections: int) -> None:
-        """Tell the others how many clients there are here."""
+    def publish(self, connections: int) -> None:
+        """Publish this gateway's number of connections to the other gateways."""
         self._shared.connections = connections
 
     def may_accept(self, connections: int) -> bool:
-        """Tell the others how many clients there are here, and whether one more is welcome."""
-        self.tell(connections)
+        """Publish the number of connections, and return whether to accept another one."""
+        self.publish(connections)
         others = self._living
-        if self._shares and not self._stands_by and connections >= TOGETHER_CONNECTIONS:
+        if self._shares and not self._is_standby and connections >= TOGETHER_CONNECTIONS:
             others = others + self._helping
         if not others:
-            return not self._patient
+            return not self._in_grace
         least = min([other.connections for other in others])
-        if self._stands_by:
+        if self._is_standby:
             return self._shares and connections <= least >= TOGETHER_CONNECTIONS
         return connections <= least + max(SLACK_CONNECTIONS, least // SLACK_SHARE)
 
-    def may_take_pages(self) -> bool:
-        """Whether connections to addresses that serve only pages are welcome here."""
-        return self._stands_by or not self._standby_lives
+    def may_accept_http(self) -> bool:
+        """Whether this gateway should accept on the addresses that serve only HTTP endpoints."""
+        return self._is_standby or not self._standby_is_alive

@@ -1,4 +1,4 @@
-"""TLS of a gateway: its certificates, and a line for each client that is not let in."""
+"""Sets up TLS for a gateway's listeners, and logs the connections that are rejected."""
 
 from __future__ import annotations
 
@@ -16,29 +16,29 @@ from trouped.net.tls.protocol import Handshakes, TlsProtocol
 from trouped.transport.local.log import Logger
 
 REFUSALS_LOGGED: Final = (50, 5)
-"""At once, and a second: who floods the port does not fill the log."""
+"""The burst size and rate per second of these log lines, so that a flood cannot fill the log."""
 
 
-def ways_to_speak(
+def tls_protocols(
     loop: asyncio.AbstractEventLoop,
     config: ActorConfig,
     log: Logger,
     servers: Iterable[ClientServer],
 ) -> dict[str, Callable[[ClientServer], ClientProtocol]]:
-    """Return how to speak on a socket that has TLS, or both; `servers` tell whom they refuse."""
+    """Return the protocol factories for TLS-only and mixed sockets, and log rejected clients."""
 
-    def told(msg: str, error: str) -> None:
+    def log_reload(msg: str, error: str) -> None:
         if error:
             log.warning(msg, error=error)
         else:
             log.info(msg)
 
-    certificates = Certificates(TlsSettings.of(config), told)
-    certificates.look()  # no client is to wait for it
+    certificates = Certificates(TlsSettings.of(config), log_reload)
+    certificates.look()  # load now, so that the first client does not wait
     handshakes = Handshakes(certificates, loop.call_soon)
     refusals = Refusals(log)
     for server in servers:
-        server.on_rejected = refusals.tell
+        server.on_rejected = refusals.report
     return {
         "tls": partial(TlsProtocol, handshakes),
         "both": partial(TlsProtocol, handshakes, plaintext=True),
@@ -46,21 +46,21 @@ def ways_to_speak(
 
 
 class Refusals:
-    """Writes down who was not let in, and why."""
+    """Logs rejected connections, with a rate limit."""
 
     def __init__(self, log: Logger, clock: Callable[[], float] = monotonic) -> None:
         self._log = log
         self._clock = clock
-        self._room = Bucket(REFUSALS_LOGGED)
-        self._untold = 0
+        self._rate_limit = Bucket(REFUSALS_LOGGED)
+        self._suppressed = 0
 
-    def tell(self, peer: str, why: str) -> None:
-        """Log a line, or count it for the next one."""
-        if not self._room.take(self._clock()):
-            self._untold += 1
+    def report(self, peer: str, why: str) -> None:
+        """Log a rejection. Above the rate limit, count it and report the count in the next line."""
+        if not self._rate_limit.take(self._clock()):
+            self._suppressed += 1
             return
         fields: dict[str, Any] = {"remote-addr": peer, "error": why}
-        if self._untold:
-            fields["others-before"] = self._untold
-            self._untold = 0
+        if self._suppressed:
+            fields["others-before"] = self._suppressed
+            self._suppressed = 0
         self._log.warning("rejected connection on client endpoint", **fields)

@@ -1,7 +1,6 @@
-"""Where JSON clients come in: loads the gRPC gateway with the first of them.
+"""The HTTP routes of the JSON gateway, which is imported on the first request.
 
-Who comes before the member is ready waits, as gRPC clients do: both find a server that listens and
-has not answered yet.
+A request that arrives before the member is ready waits, as a gRPC request does.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ NAME_IGNORED: Final = Response(
     b"expected\n",
     headers=NO_SNIFFING,
 )
-"""etcd's answer to who shows a certificate with a name: its gateway would call in its own."""
+"""etcd's response to a client certificate with a Common Name, which its JSON gateway ignores."""
 
 
 class JsonRoutes:
-    """Takes the requests to /v3/ and, as of old, /v3beta/."""
+    """Routes requests under /v3/, and its older alias /v3beta/, to the JSON gateway."""
 
     def __init__(
         self,
@@ -39,7 +38,10 @@ class JsonRoutes:
         is_held: Callable[[], bool],
         has_users: Callable[[], bool] = bool,
     ) -> None:
-        """While it `is_held`, requests wait for `release`. Once it `has_users`, names matter."""
+        """Requests wait for `release` while `is_held()`.
+
+        `has_users()` is whether auth is enabled.
+        """
         self._loop = loop
         self._router = router
         self._intercept = intercept
@@ -52,14 +54,14 @@ class JsonRoutes:
         self._gateway: JsonGateway | None = None
 
     def add_to(self, routes: HttpRoutes) -> None:
-        """Route here what etcd's gateway answers, whatever the verb."""
+        """Register the paths that etcd's JSON gateway serves, for every HTTP method."""
         routes.add("/v3", lambda request: redirect(request, "/v3/"), *VERBS)
         routes.websockets = ("/v3/", "/v3beta/")
         for prefix in routes.websockets:
             routes.add(prefix, self.handle, *VERBS)
 
     def handle(self, request: Request) -> None:
-        """Answer a request, or keep it until the member is ready."""
+        """Handle a request, or hold it until the member is ready."""
         if self._is_held():
             self._waiting.append(request)
             request.on_close = lambda: self._waiting.remove(request)
@@ -82,7 +84,7 @@ class JsonRoutes:
         self._gateway.handle(request)
 
     def release(self) -> None:
-        """Answer those who wait."""
+        """Handle the requests that were held."""
         waiting, self._waiting = self._waiting, []
         for request in waiting:
             request.on_close = None

@@ -1,7 +1,7 @@
-"""What a gateway listens with: a server for clients, and two that serve pages alone.
+"""A gateway's servers: one for client URLs, one for HTTP-only URLs and one for metrics URLs.
 
-All gateways share the listening sockets, which root holds open; who takes new connections from
-them is for balance.py to say.
+All gateways share the listening sockets, which the supervisor keeps open. balance.py decides which
+gateway accepts a new connection.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from trouped.actors.gateway.balance import Balance
-from trouped.actors.gateway.http.endpoints import MemberPages
+from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.json_routes import JsonRoutes
 from trouped.actors.gateway.request_errors import is_fatal
 from trouped.actors.metrics.client_versions import ClientRequests
@@ -34,7 +34,7 @@ DRAIN_SECONDS: Final = 0.8
 
 
 class Listeners:
-    """The servers of one gateway; `begin` opens them."""
+    """The servers of one gateway. They are created by `begin`, once the database is open."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Listeners:
         metric: Callable[[int, int], None],
         log: Logger,
     ) -> None:
-        """`metric(word, value)` sets a word of this gateway on the board."""
+        """`metric(slot, value)` sets one of this gateway's metrics in shared memory."""
         self._context = context
         self._shm = shm
         self._shared = GatewayStateWriter(shm, context.name)
@@ -54,10 +54,10 @@ class Listeners:
         names = [f"gateway-{slot}" for slot in range(first, first + standbys)]
         shares = context.config.cores > 1
         self._balance = Balance(shm, context.name, names, shares=shares)
-        words = shm.block(context.name) + Cell.METRICS
-        self._received_before = shm.slots[words + GatewayMetric.RECEIVED_BYTES]
-        self._sent_before = shm.slots[words + GatewayMetric.SENT_BYTES]
-        self._contained = shm.slots[words + GatewayMetric.CONTAINED_EXCEPTIONS]
+        metrics = shm.block(context.name) + Cell.METRICS
+        self._received_before = shm.slots[metrics + GatewayMetric.RECEIVED_BYTES]
+        self._sent_before = shm.slots[metrics + GatewayMetric.SENT_BYTES]
+        self._contained = shm.slots[metrics + GatewayMetric.CONTAINED_EXCEPTIONS]
         containment.install(containment.Containment(log.error, self._count_contained, is_fatal))
 
     def _count_contained(self) -> None:
@@ -69,18 +69,18 @@ class Listeners:
         loop: asyncio.AbstractEventLoop,
         router: Mapping[bytes, Method],
         interceptor: Interceptor,
-        pages: MemberPages,
+        endpoints: MemberEndpoints,
         guard: Authenticator,
         is_congested: Callable[[], bool],
         *,
         holds: bool = False,
     ) -> None:
-        """Serve the pages from now on, and the methods of `router` too unless it `holds` them."""
+        """Start to accept connections. With `holds`, API requests wait until `release`."""
         sockets = self._context.sockets
         limits = Limits.of(self._context.config)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        few = limits.within(descriptors, sixteenths=1)
-        named, routes = pages.routes(), HttpRoutes()
+        http_limits = limits.within(descriptors, sixteenths=1)
+        named, routes = endpoints.routes(), HttpRoutes()
         config = self._context.config
         named.hosts = routes.hosts = frozenset(config.host_whitelist)
         named.origins = routes.origins = frozenset(config.cors)
@@ -106,52 +106,56 @@ class Listeners:
         )
         if config.enable_grpc_gateway:
             self._json.add_to(named)
-        self._pages = {
-            "http": ClientServer(loop, {}, named, few),
-            "metrics": ClientServer(loop, {}, pages.routes(for_metrics=True), few),
+        self._http_servers = {
+            "http": ClientServer(loop, {}, named, http_limits),
+            "metrics": ClientServer(loop, {}, endpoints.routes(for_metrics=True), http_limits),
         }
-        for server in self._pages.values():
-            server.may_accept = lambda _: self._balance.may_take_pages()
+        for server in self._http_servers.values():
+            server.may_accept = lambda _: self._balance.may_accept_http()
         self._balance.tick(time.monotonic())
         speaks = {what: how for what, how in config.speaks.items() if what != "peer"}
-        how: dict[str, Callable[[ClientServer], ClientProtocol]] = {"plaintext": ClientProtocol}
-        if any(word != "plaintext" for words in speaks.values() for word in words):
-            from trouped.actors.gateway.client_tls import ways_to_speak
+        protocols: dict[str, Callable[[ClientServer], ClientProtocol]] = {
+            "plaintext": ClientProtocol
+        }
+        if any(mode != "plaintext" for modes in speaks.values() for mode in modes):
+            from trouped.actors.gateway.client_tls import tls_protocols
 
-            how |= ways_to_speak(loop, config, self._log, (clients, *self._pages.values()))
-        for purpose, server in ({"client": clients} | self._pages).items():
+            protocols |= tls_protocols(
+                loop, config, self._log, (clients, *self._http_servers.values())
+            )
+        for purpose, server in ({"client": clients} | self._http_servers).items():
             opened = sockets.get(purpose, ())
-            words = speaks.get(purpose) or ["plaintext"] * len(opened)
-            for descriptor, word in zip(opened, words, strict=True):
-                server.listen(socket.socket(fileno=descriptor), how[word])
+            modes = speaks.get(purpose) or ["plaintext"] * len(opened)
+            for descriptor, mode in zip(opened, modes, strict=True):
+                server.listen(socket.socket(fileno=descriptor), protocols[mode])
 
     def release(self) -> None:
-        """Let clients in that wait for the member to be ready."""
+        """Serve the clients that were waiting for the member to become ready."""
         self._clients.release()
         self._json.release()
 
     @property
     def connections(self) -> int:
-        """How many clients are connected."""
+        """The number of connections on the client URLs."""
         return self._clients.connections
 
     def flush(self) -> None:
-        """Send what the turn's answers put together."""
+        """Write the responses that this event-loop iteration has produced."""
         self._clients.flush()
 
     def tick(self, now: float, *, leaderless: bool) -> None:
-        """End streams that lack a leader; see which gateways live; tell the board."""
+        """End streams that need a missing leader, update the load balancing, and update metrics."""
         clients = self._clients
         if leaderless:
             clients.end_leaderless()
         self._balance.tick(now)
-        self._balance.tell(clients.connections)
+        self._balance.publish(clients.connections)
         self._metric(GatewayMetric.RECEIVED_BYTES, self._received_before + clients.bytes_received)
         self._metric(GatewayMetric.SENT_BYTES, self._sent_before + clients.bytes_sent)
 
     async def shutdown(self, answer_seconds: float) -> None:
-        """Take nobody any more; let answers under way end, streams have a moment."""
-        servers = (self._clients, *self._pages.values())
+        """Stop accepting, let in-flight requests finish, and give streams a short grace period."""
+        servers = (self._clients, *self._http_servers.values())
         if any(server.owes for server in servers):
             until = time.monotonic() + answer_seconds
             self._shared.answers_until = int(until * 1e9)

@@ -1,14 +1,15 @@
-"""A gateway's way to readiness: open the session, publish the member, then serve.
+"""Publishes the member's name and client URLs through Raft, which makes the gateway ready.
 
-Gateway 0 puts the member's name and client URLs into the log; the others wait to see them. `ready
-to serve client requests` is logged once the member's attributes have been applied, so a quorum and
-a leader exist. A member alone waits for the cluster version too (cluster_version.py), which it
-decides itself at the same moment; among several a silent one holds nobody up. Once all members
-have been heard, readiness also waits for the leader to record the version and what they can do, so
-that the first requests find every feature enabled.
+Gateway 0 proposes these attributes, and the other gateways wait to see them applied. `ready to
+serve client requests` is logged after that, so it implies a quorum and a leader. A single-member
+cluster also waits for the cluster version (admin/cluster_version.py), which it decides at the same
+moment. In a larger cluster, an unreachable member does not delay readiness. Once all members have
+reported their versions, readiness also waits for the leader to record the cluster version and the
+common release, so that the first requests find every feature enabled.
 
-gRPC clients that come before that are kept waiting, as by etcd: they would be told an old name and
-old URLs, or none. A member that has nothing new to tell serves them at once, without a leader too.
+As in etcd, gRPC clients that connect earlier are held, because they would otherwise see an outdated
+or missing name and URLs. A member whose attributes are unchanged serves them at once, even without
+a leader.
 """
 
 from __future__ import annotations
@@ -28,11 +29,11 @@ from trouped.kv.version import RELEASE
 from trouped.storage.read.reader import Reader
 
 AGREEMENT_SECONDS: Final = 2.0
-"""The longest wait for the leader's record: the leader may not hear every member."""
+"""The longest wait for the leader to record the versions, as it may not reach every member."""
 
 
 class Publisher:
-    """Publishes once; the state machine ignores what it knows already."""
+    """Publishes the member's attributes once. The state machine ignores duplicates."""
 
     def __init__(
         self,
@@ -46,7 +47,10 @@ class Publisher:
         lowest_release: Callable[[], int],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`lowest_release()` is TransportState.lowest_release."""
+        """`lowest_release()` returns TransportState.lowest_release.
+
+        `ready()` is called when done.
+        """
         self._lowest_release = lowest_release
         self._clock = clock
         self._agreement_deadline: float | None = None
@@ -59,7 +63,7 @@ class Publisher:
         self.done = False
 
     def is_known(self) -> bool:
-        """Tell whether the database has of this member what it would publish."""
+        """Whether the database already holds the attributes that this member would publish."""
         with self._reader.view() as view:
             return self._is_in(view.members())
 
@@ -68,13 +72,16 @@ class Publisher:
         return me is not None and (me.name, tuple(me.client_urls)) == self._attributes
 
     def attributes(self, release: int) -> bytes:
-        """Return what is published by a member that knows the lowest release of all."""
+        """Encode this member's attributes, with the lowest release that all members support."""
         name, urls = self._attributes
         data: bytes = msgpack.packb((self._member_id, name, list(urls), release))
         return data
 
     def start(self, *, publish: bool) -> None:
-        """Publish what differs; without `publish` only look."""
+        """Become ready if the attributes are applied.
+
+        If they are not and `publish`, propose them.
+        """
         if self.done or self._in_flight:
             return
         with self._reader.view() as view:
@@ -93,7 +100,7 @@ class Publisher:
             data = msgpack.packb((self._member_id, name, list(urls)))
             if len(members) == 1:
                 data = self.attributes(RELEASE)
-            self._proposals.add(Op.MEMBER_ATTRIBUTES, data, _Step(self))
+            self._proposals.add(Op.MEMBER_ATTRIBUTES, data, _PublishResult(self))
 
     def _awaits_agreement(self, version: str | None, release: int) -> bool:
         lowest = self._lowest_release()
@@ -103,15 +110,18 @@ class Publisher:
             self._agreement_deadline = self._clock() + AGREEMENT_SECONDS
         return self._clock() < self._agreement_deadline
 
-    def stepped(self, *, refused: bool) -> None:
-        """The proposal is over: look again, after a refusal on the next `start`."""
+    def proposal_finished(self, *, refused: bool) -> None:
+        """Check again after the proposal has been applied.
+
+        A refused one waits for the next `start`.
+        """
         self._in_flight = False
         if not refused:
             self.start(publish=True)
 
 
-class _Step:
-    """Waits for one proposal; its outcome counts once, whatever comes later."""
+class _PublishResult:
+    """Receives the result of one proposal. It then closes, so a later result is ignored."""
 
     def __init__(self, publisher: Publisher) -> None:
         self._publisher = publisher
@@ -119,8 +129,8 @@ class _Step:
 
     def answered(self, revision: int, body: bytes) -> None:
         self.closed = True
-        self._publisher.stepped(refused=False)
+        self._publisher.proposal_finished(refused=False)
 
     def fail(self, status: Status) -> None:
         self.closed = True
-        self._publisher.stepped(refused=True)
+        self._publisher.proposal_finished(refused=True)

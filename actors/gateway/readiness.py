@@ -26,14 +26,14 @@ class Readiness:
     def __init__(
         self, shm: SharedTable, later: Callable[[float, Callable[[], None]], None], timeout: float
     ) -> None:
-        """`timeout`: the seconds that a probe waits for the member to become ready."""
+        """`timeout` is how many seconds a probe waits for the member to become ready."""
         self._later = later
         self._timeout = timeout
         self._gateways = gateway_states(shm)
         self._ready = self._any_gateway_is_ready()
 
     def is_ready(self) -> bool:
-        """Tell whether the member has become ready since it started."""
+        """Whether the member has become ready at any time since it started."""
         self._ready = self._ready or self._any_gateway_is_ready()
         return self._ready
 

@@ -14,7 +14,7 @@ from typing import Final
 import msgpack
 
 from trouped.actors.gateway.backend import GatewayBackend
-from trouped.actors.gateway.kv.retry import applier_is_at_work, recover, retry_late
+from trouped.actors.gateway.kv.retry import applier_is_busy, recover, retry_late
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import (
     Applied,
@@ -90,7 +90,7 @@ class Session:
 
     def retry_overdue(self, now: float) -> None:
         """Recover the batches whose retry is due, and fail the requests that have timed out."""
-        busy = applier_is_at_work(self._applier, now)
+        busy = applier_is_busy(self._applier, now)
         found = self._actor.observer.found
-        resent = retry_late(self._reader, self._proposals, now, found, at_work=busy)
+        resent = retry_late(self._reader, self._proposals, now, found, applier_busy=busy)
         self._actor.count(GatewayMetric.REPROPOSED, resent)

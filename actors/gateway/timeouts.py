@@ -1,13 +1,13 @@
-"""Why a request timed out, in etcd's words (parseProposeCtxErr): told from the board.
+"""Chooses the error for a request that timed out, as etcd's parseProposeCtxErr does.
 
-1. It came while there was no leader, or within two election timeouts before there was one again:
-   the leader before has failed.
-2. The leader is another member to which there was no connection all the time, or this member
-   itself without a connection to a quorum: the connection is lost.
-3. Anything else is a plain time-out.
+1. If the request arrived within two election timeouts before the current leader was elected, the
+   cause is the previous leader's failure.
+2. If the connection to the leader was not up the whole time, the cause is a lost connection. On the
+   leader itself, the same holds for the connections to a quorum.
+3. Anything else is a plain timeout.
 
-A linearizable read that was retried for as long as it may (raft answers no read index over a
-change of leader) is told that the leader has changed.
+A linearizable read that times out across a change of leader fails with "leader changed", because
+Raft drops pending ReadIndex requests at such a change.
 
 Streams that require a leader end after NO_LEADER_TIMEOUTS election timeouts without one.
 """
@@ -29,10 +29,10 @@ NO_LEADER_TIMEOUTS: Final = 3
 
 
 class Timeouts:
-    """Watches the leader and the links. Times are CLOCK_MONOTONIC in seconds."""
+    """Tracks leader changes to explain timeouts. Times are seconds of CLOCK_MONOTONIC."""
 
     def __init__(self, status: SharedMemberStatus, election_timeout: float) -> None:
-        """`election_timeout` in seconds."""
+        """`election_timeout` is in seconds."""
         self._status = status
         self._election_timeout = election_timeout
         self._leader = status.leader
@@ -40,7 +40,7 @@ class Timeouts:
         self._led_at: float | None = None
 
     def check_leader(self, now: float) -> bool:
-        """Note who leads; to be called often. True if that has changed."""
+        """Record the current leader, and return whether it has changed. Call this frequently."""
         leader = self._status.leader
         if leader or self._led_at is None:
             self._led_at = now
@@ -52,12 +52,12 @@ class Timeouts:
         return True
 
     def is_leaderless(self, now: float) -> bool:
-        """Whether there has been no leader for so long that streams that require one end."""
-        patience = NO_LEADER_TIMEOUTS * self._election_timeout
-        return self._led_at is not None and now - self._led_at >= patience
+        """Whether there has been no leader for so long that streams that require one must end."""
+        limit = NO_LEADER_TIMEOUTS * self._election_timeout
+        return self._led_at is not None and now - self._led_at >= limit
 
     def of_proposal(self, start: float) -> Status:
-        """Return what a proposal made at `start` is told when its time is over."""
+        """Return the error for a proposal that was made at `start` and has timed out."""
         lost_at = self._elected_at - 2 * self._election_timeout
         if lost_at < start < self._elected_at:
             return TIMEOUT_DUE_TO_LEADER_FAIL
@@ -66,11 +66,11 @@ class Timeouts:
         return TIMEOUT_DUE_TO_CONNECTION_LOST
 
     def of_read(self, start: float) -> Status:
-        """Return what a linearizable read asked for at `start` is told when its time is over."""
+        """Return the error for a linearizable read that began at `start` and has timed out."""
         return LEADER_CHANGED if start < self._elected_at else TIMEOUT
 
     def _is_connected(self, start: float) -> bool:
-        """Whether the leader's links, or the link to it, have held since `start`."""
+        """Whether the link to the leader, or the leader's links to a quorum, held since `start`."""
         since = self._status.peers.active_since()
         if self._leader != self._status.member_id:
             return 0 < since.get(self._leader, 0) <= start * 1e9

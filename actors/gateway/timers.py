@@ -64,7 +64,7 @@ class Timers:
         failed_before = reads.failed
         actor.count(GatewayMetric.SLOW_READ_INDEXES, reads.late(now))
         actor.count(GatewayMetric.READ_INDEXES_FAILED, reads.failed - failed_before)
-        backend.lease_calls.late(now)
+        backend.lease_calls.retry_overdue(now)
         backend.finish_physical_compactions()
         if len(defragments):
             defragments.look()

@@ -13,7 +13,7 @@ from trouped.actors.gateway.admin.passwords import Passwords
 from trouped.actors.gateway.admin.token_upkeep import AgesFile, TokenUpkeep
 from trouped.actors.gateway.backend import GatewayBackend
 from trouped.actors.gateway.http.debug_access import DebugAccess
-from trouped.actors.gateway.http.endpoints import MemberPages
+from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.kv.reads import OPERATIONS
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.session import Session
@@ -160,7 +160,7 @@ def _token_upkeep(
 
 def _http_endpoints(
     resources: Resources, components: Components, passwords: Passwords
-) -> MemberPages:
+) -> MemberEndpoints:
     """Build the health, metrics and debug endpoints. The last two are imported on first use."""
     actor, backend = resources.actor, components.backend
     config = actor.context.config
@@ -186,7 +186,7 @@ def _http_endpoints(
 
         return ActorPages(actor.context.run_dir, actor.loop, actor.log)
 
-    return MemberPages(
+    return MemberEndpoints(
         resources.readiness.gated(backend.probe),
         backend.reader,
         resources.status,
@@ -202,7 +202,7 @@ def _http_endpoints(
     )
 
 
-def _add_v2(resources: Resources, components: Components, endpoints: MemberPages) -> None:
+def _add_v2(resources: Resources, components: Components, endpoints: MemberEndpoints) -> None:
     from trouped.actors.gateway.v2.routes import V2Routes
     from trouped.actors.gateway.v2.stats import V2Stats
 

@@ -1,9 +1,9 @@
-"""Backups for clients: a process of its own writes the file, the event loop only sends it.
+"""Serves the Snapshot RPC: a child process writes the backup, and the event loop streams it.
 
-The file has no name, in the folder of the database: whoever ends, nothing is left of it. It is
-complete before the first byte leaves, so the read transaction it is made from does not wait for
-clients, however slowly they read. Where the CPUs are busy the loop is left to other clients most of
-the time.
+The backup is an unnamed file in the database's directory, so nothing is left behind when a process
+dies. It is complete before its first byte is sent, so a slow client does not prolong the read
+transaction. When the CPUs are busy, sending pauses to leave most of the event loop's time to other
+clients.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from trouped.transport.local.log import Logger
 
 PROGRAM: Final = "trouped.storage.bolt.save"
 BACKUPS_MAX: Final = 4
-"""At once; each takes as much of the disk as the database."""
+"""The most backups at once. Each takes as much disk space as the database."""
 WAITING_MAX: Final = 1000
 BLOB_BYTES: Final = 32 << 10
-BLOBS_A_TURN: Final = 4
-RESTS: Final = 6
-"""For how long the next turn waits on busy CPUs, in turns."""
+BLOBS_PER_BURST: Final = 4
+PAUSE_FACTOR: Final = 6
+"""On busy CPUs, each burst of sending is followed by a pause this many times as long."""
 _REASON_BYTES: Final = 4096
 
 
 class Backups:
-    """All backups under way in one gateway."""
+    """The running and queued backups of one gateway."""
 
     def __init__(
         self, directory: Path, loop: asyncio.AbstractEventLoop, log: Logger, cpu: CpuWait
     ) -> None:
-        """`cpu`: how long the loop's thread waits."""
+        """`cpu` measures how long the event loop's thread waits for a CPU."""
         self._directory = directory
         self._loop = loop
         self._log = log
@@ -57,7 +57,7 @@ class Backups:
         return len(self._running) + len(self._waiting)
 
     def start(self, call: Call, version: str) -> None:
-        """Answer a call with SnapshotResponses; when too many are running, after those."""
+        """Stream a backup as SnapshotResponses. It is queued if too many are already running."""
         if len(self._waiting) >= WAITING_MAX:
             self._waiting = deque(each for each in self._waiting if not each[0].closed)
         if len(self._waiting) >= WAITING_MAX:
@@ -100,7 +100,7 @@ class Backups:
 
 
 class _Backup:
-    """One backup. `size` is that of the file in bytes, once it is complete."""
+    """One running backup. `size` is the file's size in bytes, once the file is complete."""
 
     def __init__(
         self,
@@ -111,8 +111,8 @@ class _Backup:
         cpu: CpuWait,
         ended: Callable[[_Backup | None, Call, str], None],
     ) -> None:
-        """Start the process that writes. Raises OSError."""
-        from tempfile import TemporaryFile  # most gateways never make one
+        """Start the child process that writes the file. Raises OSError."""
+        from tempfile import TemporaryFile  # imported late: most gateways never make a backup
 
         self.began = time.monotonic()
         self.size = 0
@@ -126,8 +126,9 @@ class _Backup:
         self._file: IO[bytes] = TemporaryFile(dir=directory, prefix="snapshot.")  # noqa: SIM115
         command = [sys.executable, "-P", "-m", PROGRAM, os.fspath(directory), str(os.getpid())]
         try:
-            # Linux may share processors out by session (autogroup), and niceness counts only
-            # within one: in ours it would use up the actors' share, and puts take twice as long.
+            # Linux may divide CPU time by session (autogroup), and niceness counts only within a
+            # session. In ours the child would use up the actors' share, which doubles the latency
+            # of puts.
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
@@ -140,17 +141,17 @@ class _Backup:
             raise
         assert self._process.stderr is not None
         self._errors = self._process.stderr
-        loop.add_reader(self._errors.fileno(), self._told)
-        call.on_close = self._give_up
+        loop.add_reader(self._errors.fileno(), self._read_stderr)
+        call.on_close = self._abort
 
-    def _told(self) -> None:
-        """Take what the process says; its last word is that it has ended."""
-        words = os.read(self._errors.fileno(), _REASON_BYTES)
-        self._reason = (self._reason + words)[-_REASON_BYTES:]
-        if words:
+    def _read_stderr(self) -> None:
+        """Collect the child's stderr. End of file means that the child is exiting."""
+        output = os.read(self._errors.fileno(), _REASON_BYTES)
+        self._reason = (self._reason + output)[-_REASON_BYTES:]
+        if output:
             return
-        self._hear_no_more()
-        if self._process.wait():  # it has ended but for its last steps
+        self._close_stderr()
+        if self._process.wait():  # returns almost at once
             lines = self._reason.decode(errors="replace").split("\n")
             self._end(next((line for line in reversed(lines) if line), "its process was killed"))
             return
@@ -158,12 +159,12 @@ class _Backup:
         self._send()
 
     def _send(self) -> None:
-        """Send some of the file, unless the client has enough to read; then wait for it."""
+        """Send a few blobs, or wait for the client if it applies backpressure."""
         if self._call.closed:
             return
         begun = time.monotonic()
         last = self.size - SHA_BYTES
-        for _ in range(BLOBS_A_TURN):
+        for _ in range(BLOBS_PER_BURST):
             if not self._call.writable:
                 self._call.on_drain = self._send
                 return
@@ -178,27 +179,27 @@ class _Backup:
                 return
         now = time.monotonic()
         self._cpu.look(now)
-        pause = RESTS * (now - begun) if self._cpu.spacing else 0
+        pause = PAUSE_FACTOR * (now - begun) if self._cpu.spacing else 0
         self._loop.call_later(pause, guarded(self._call, self._send))
 
-    def _give_up(self) -> None:
-        """The client has gone."""
+    def _abort(self) -> None:
+        """Abort the backup, because the client has disconnected."""
         if self._process.returncode is None:
             self._process.kill()
-            self._hear_no_more()
-        self._end("the client has gone")
+            self._close_stderr()
+        self._end("the client disconnected")
 
-    def _hear_no_more(self) -> None:
+    def _close_stderr(self) -> None:
         self._loop.remove_reader(self._errors.fileno())
         self._errors.close()
 
     def _end(self, reason: str) -> None:
         self._call.on_close = self._call.on_drain = None
         self._ended(self, self._call, reason)
-        threading.Thread(target=self._let_go, name="backup-close", daemon=True).start()
+        threading.Thread(target=self._clean_up, name="backup-close", daemon=True).start()
 
-    def _let_go(self) -> None:
-        """Run on a thread: a killed process is nice and takes its time to end, as the file does."""
+    def _clean_up(self) -> None:
+        """Reap the child and free the file. Both can be slow, so this runs on a thread."""
         self._process.wait()
         free_gradually(self._file.fileno())
         self._file.close()

@@ -1,13 +1,14 @@
-"""The cluster version: the leader's first gateway decides it, and raises it when all agree.
+"""Maintains the cluster version. The leader's gateway 0 sets it, and raises it after an upgrade.
 
-During a downgrade it lowers it, and raises it again when that is cancelled.
+The version is lowered during a downgrade, and raised again if the downgrade is cancelled.
 
-Every member tells its own version to all others (transport/peers/manager.py), so the leader knows the
-lowest. While a member is silent an undecided version waits for it a moment, then becomes the
-oldest there is, as in etcd; a later look raises it. A later leader goes on where this one stopped.
+Every member reports its version to its peers (transport/peers/manager.py), so the leader knows the
+lowest. If a member has not reported and no version is set yet, the leader waits briefly and then
+sets the oldest version, as etcd does. A later poll raises it. A new leader continues where the
+previous one stopped.
 
-Beside it stands what all members of trouped can do (kv.version.RELEASE), which is told to a cluster
-when all of its members were heard.
+The leader also records the lowest trouped release (kv.version.RELEASE), which determines the
+features that all members support. It does so once every member has reported.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from trouped.kv.version import RELEASE, VERSION, next_cluster_version, packed
 from trouped.storage.read.reader import Reader
 from trouped.transport.local.log import Logger
 
-LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 1.0
 SILENCE_SECONDS: Final = 1.0
 
 
 class ClusterVersion:
-    """Proposes the version of one cluster. Times are monotonic seconds."""
+    """Proposes the cluster version and the common release. Times are monotonic seconds."""
 
     def __init__(
         self,
@@ -39,9 +40,9 @@ class ClusterVersion:
         lowest_release: Callable[[], int],
         attributes: Callable[[int], bytes],
     ) -> None:
-        """`lowest()` is TransportState.lowest_version, `lowest_release()` its lowest_release.
+        """`lowest()` and `lowest_release()` return TransportState's lowest version and release.
 
-        `attributes(release)` is what this member publishes of itself with a release of all.
+        `attributes(release)` encodes this member's attributes together with the common release.
         """
         self._lowest_release = lowest_release
         self._attributes = attributes
@@ -49,27 +50,27 @@ class ClusterVersion:
         self._reader = reader
         self._lowest = lowest
         self._log = log
-        self._next_look = 0.0
+        self._next_poll = 0.0
         self._led_since: float | None = None
         self._in_flight = False
 
     def poll(self, now: float, *, leads: bool) -> None:
-        """Propose a version if there is one to propose; to be called often."""
+        """Propose a new version or release if one is due. Call this frequently."""
         if not leads:
             self._led_since = None
-            self._next_look = 0.0
+            self._next_poll = 0.0
             return
         if self._led_since is None:
             self._led_since = now
-        if now < self._next_look or self._in_flight or not self._proposals.open:
+        if now < self._next_poll or self._in_flight or not self._proposals.open:
             return
         with self._reader.view() as view:
             decided = view.cluster_version()
             alone = len(view.members()) == 1
             release = view.release()
             target = view.downgrade()
-        if decided is not None and release:  # until then, clients may be waiting for it
-            self._next_look = now + LOOK_SECONDS
+        if decided is not None and release:  # until then, clients may be waiting
+            self._next_poll = now + POLL_SECONDS
         lowest = packed(VERSION) if alone else self._lowest()
         if not lowest and now - self._led_since < SILENCE_SECONDS:
             return
@@ -79,8 +80,8 @@ class ClusterVersion:
             self._propose(decided, wanted)
         elif lowest_release and lowest_release != release + 1:
             self._in_flight = True
-            told = self._attributes(lowest_release - 1)
-            self._proposals.add(Op.MEMBER_ATTRIBUTES, told, _Release(self))
+            request = self._attributes(lowest_release - 1)
+            self._proposals.add(Op.MEMBER_ATTRIBUTES, request, _Release(self))
 
     def _propose(self, decided: str | None, wanted: str) -> None:
         if decided is None:
@@ -92,12 +93,12 @@ class ClusterVersion:
         self._in_flight = True
         self._proposals.add(Op.CLUSTER_VERSION, wanted.encode(), _Update(self, wanted))
 
-    def free(self) -> None:
-        """A proposal is over; what came of it is looked up."""
+    def release_finished(self) -> None:
+        """Allow the next proposal. The next poll reads this one's outcome from the database."""
         self._in_flight = False
 
-    def over(self, version: str, refused: Status | None) -> None:
-        """A proposal is over; a refused one is made again at the next look."""
+    def version_finished(self, version: str, refused: Status | None) -> None:
+        """Log the outcome of a version proposal. If it was refused, the next poll repeats it."""
         self._in_flight = False
         if refused is None:
             self._log.info("cluster version is updated", cluster_version=version)
@@ -106,7 +107,7 @@ class ClusterVersion:
 
 
 class _Release:
-    """Waits for a release to be published; if it was not, the next look sees it."""
+    """Receives the result of proposing the release. The next poll notices a failure."""
 
     def __init__(self, owner: ClusterVersion) -> None:
         self._owner = owner
@@ -117,11 +118,11 @@ class _Release:
 
     def fail(self, status: Status | None) -> None:
         self.closed = True
-        self._owner.free()
+        self._owner.release_finished()
 
 
 class _Update:
-    """Waits for one proposal."""
+    """Receives the result of proposing the cluster version."""
 
     def __init__(self, owner: ClusterVersion, version: str) -> None:
         self._owner = owner
@@ -130,8 +131,8 @@ class _Update:
 
     def answered(self, revision: int, body: bytes) -> None:
         self.closed = True
-        self._owner.over(self._version, None)
+        self._owner.version_finished(self._version, None)
 
     def fail(self, status: Status) -> None:
         self.closed = True
-        self._owner.over(self._version, status)
+        self._owner.version_finished(self._version, status)

@@ -1,7 +1,7 @@
-"""Defragment: calls that wait until the board says that a run has ended.
+"""Serves the Defragment RPC: each call waits until shared memory shows that a run has ended.
 
-The compactor looks at this gateway's word. A run needs neither leader nor log, and goes on when its
-callers have hung up.
+The gateway requests a run by setting its `defrag_awaited` slot, which the compactor polls. A run
+needs neither a leader nor the Raft log, and continues if its callers disconnect.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from trouped.transport.shm.table import SharedTable
 FAILED: Final = "trouped: failed to defragment: "
 REASONS: Final = {
     Vacuuming.NO_SPACE: "no space left on device",
-    Vacuuming.DISK_FAILED: "the disk or the database on it is damaged, see the log",
-    Vacuuming.WAITS: "the database's log can't be copied; the file gets shorter once it is",
+    Vacuuming.DISK_FAILED: "the disk or the database is damaged, see the server's log",
+    Vacuuming.WAITS: "the SQLite WAL cannot be checkpointed yet; the file shrinks once it is",
 }
 
 
 class Defragments:
-    """The callers of one gateway."""
+    """The pending Defragment calls of one gateway."""
 
     def __init__(self, shm: SharedTable, shared: GatewayStateWriter) -> None:
         self._compactor = CompactorState(shm)
@@ -39,38 +39,38 @@ class Defragments:
         return len(self._waiting)
 
     def have_ended(self) -> bool:
-        """Tell whether a run has ended since this was asked last, whoever asked for it."""
+        """Whether any run has ended since the last call, even one requested by another gateway."""
         before, self._seen = self._seen, self._compactor.defrags_ended
         return self._seen != before
 
     def begin(self, call: Call) -> None:
-        """Answer the call at the end of the run under way, or of one that begins for it."""
+        """Answer the call when the current run ends. If there is none, request one."""
         run = self._compactor.defrags_ended + 1
         self._shared.defrag_awaited = run
         self._waiting.append((run, call))
 
     def look(self) -> None:
-        """Answer whose run is over, forget who has gone."""
+        """Answer the calls whose run has ended, and drop those that have closed."""
         ended, outcome = self._compactor.last_defrag()
-        still = []
+        pending = []
         for run, call in self._waiting:
             if call.closed:
                 continue
             if run > ended:
-                still.append((run, call))
+                pending.append((run, call))
                 continue
             reason = REASONS.get(Vacuuming(outcome))
             if reason is None:
                 call.reply(DefragmentResponse().SerializeToString())
-            else:  # etcd's code for it
+            else:  # etcd uses this code too
                 call.finish(Code.UNKNOWN, FAILED + reason)
-        self._waiting = still
+        self._waiting = pending
 
 
 class DefragHealth:
-    """The feature gate StopGRPCServiceOnDefrag: the health service says so during a run.
+    """Implements the feature gate StopGRPCServiceOnDefrag: health is NOT_SERVING during a run.
 
-    Clients that look at it go elsewhere meanwhile. Calls that come all the same are served.
+    Clients that check health use another member meanwhile. Calls that arrive anyway are served.
     """
 
     def __init__(self, shm: SharedTable, log: Logger, changed: Callable[[], None]) -> None:
@@ -80,7 +80,7 @@ class DefragHealth:
         self.active = False
 
     def poll(self) -> None:
-        """Tell who watches when a run has begun or ended; to be called often."""
+        """Notify the health service when a run has started or ended. Call this frequently."""
         active = bool(self._compactor.defrag_inflight)
         if active == self.active:
             return

@@ -1,4 +1,4 @@
-"""MoveLeader: calls that wait until the board says that the target leads."""
+"""Serves the MoveLeader RPC: each call waits until shared memory shows the target as leader."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ class _Transfer:
 
 
 class Transfers:
-    """The transfers clients have asked for and that are not over. Times are monotonic seconds."""
+    """The pending leadership transfers of one gateway. Times are monotonic seconds."""
 
     def __init__(
         self,
         status: SharedMemberStatus,
-        order: Callable[[TransferLeader], object],
+        send: Callable[[TransferLeader], object],
         header: Callable[[int], bytes],
         log: Logger,
         timeout: float,
     ) -> None:
-        """`order` sends to the raft node; `timeout` in seconds, for callers without deadline."""
+        """`send` sends to the raft node. `timeout`, in seconds, bounds calls without a deadline."""
         self._status = status
-        self._order = order
+        self._send = send
         self._header = header
         self._log = log
         self._timeout = timeout
@@ -44,35 +44,37 @@ class Transfers:
         return len(self._waiting)
 
     def begin(self, call: Call, target: int, now: float) -> None:
-        """Ask the raft node to hand leadership to `target`, a voter; answer when it has it."""
+        """Ask the raft node to transfer leadership to the voter `target`, and wait for that."""
         status = self._status
         if not status.is_leader:
             call.fail(NOT_LEADER)
             return
         transfer = _Transfer(call, target, now, status.leader)
-        self._log.info("leadership transfer starting", **self._named(transfer))
+        self._log.info("leadership transfer starting", **self._log_fields(transfer))
         if target != status.leader:
-            self._order(TransferLeader(target))
+            self._send(TransferLeader(target))
         self._waiting.append(transfer)
         self.poll(now)
 
     def poll(self, now: float) -> None:
-        """Answer what is over."""
+        """Answer the transfers that have completed or timed out."""
         leader = self._status.leader
-        still = []
+        pending = []
         for transfer in self._waiting:
             if leader == transfer.target:
                 took = round(now - transfer.began, 6)
-                self._log.info("leadership transfer finished", **self._named(transfer), took=took)
+                self._log.info(
+                    "leadership transfer finished", **self._log_fields(transfer), took=took
+                )
                 response = MoveLeaderResponse().SerializeToString()
                 transfer.call.reply(self._header(0) + response)
             elif now - transfer.began >= self._timeout:
                 transfer.call.fail(TIMEOUT_LEADER_TRANSFER)
             elif not transfer.call.closed:
-                still.append(transfer)
-        self._waiting = still
+                pending.append(transfer)
+        self._waiting = pending
 
-    def _named(self, transfer: _Transfer) -> dict[str, str]:
+    def _log_fields(self, transfer: _Transfer) -> dict[str, str]:
         return {
             "local-member-id": f"{self._status.member_id:x}",
             "current-leader-member-id": f"{transfer.old_leader:x}",

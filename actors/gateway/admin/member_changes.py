@@ -1,15 +1,17 @@
-"""MemberAdd, MemberRemove, MemberUpdate and MemberPromote, from the call to the answer.
+"""Serves MemberAdd, MemberRemove, MemberUpdate and MemberPromote.
 
 Rules:
-1. A change is checked against a linearizable view and, if the member is strict about it, against
-   who is connected here (kv/reconfiguration.py); against that first of all, since without a quorum
-   there is no such view. What does not pass is refused with etcd's error. A learner that lags is
-   given a moment: what is known of its log is as old as its last ping.
-2. It goes to the raft node with a random number that the log keeps. The leader checks it again
-   (raft_node/changes.py). Nobody tells what became of it: the database does, by that number.
-3. What is not there after half a second, or with a new leader, is asked for again; a copy does no
-   harm. When another change came first it is checked again as if it were new, and fails or is asked
-   for again. It fails too when its time is over.
+1. A change is validated against a linearizable view, and refused with etcd's error if it is
+   invalid. With --strict-reconfig-check it is also checked against the peers that are connected to
+   this member (kv/reconfiguration.py). That check comes first, because a linearizable read needs a
+   quorum. A lagging learner gets a short grace period, because its log position is only as recent
+   as its last ping.
+2. The change goes to the raft node with a random request id, which is replicated with it. The
+   leader validates it again (raft_node/conf_changes.py). No message reports the outcome: the
+   gateway finds the request id in the database.
+3. A change is resent if it has not been applied after half a second, or when the leader changes. A
+   duplicate is harmless. If another change is applied first, this one is validated again, and then
+   fails or is resent. It also fails when it times out.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ TYPES: Final[dict[Kind, ConfChangeType]] = {
 
 
 def order_of(change: MemberChange) -> ProposeChange:
-    """Return what the raft node is to propose."""
+    """Return the message that asks the raft node to propose a membership change."""
     kind = TYPES[change.kind]
     if change.kind == "add" and change.member.is_learner:
         kind = ConfChangeType.ADD_LEARNER_NODE
@@ -54,7 +56,7 @@ def order_of(change: MemberChange) -> ProposeChange:
 
 @slotted
 class _Waiting:
-    """`ask_at` is infinite as long as the change has not passed its check."""
+    """A pending change. `ask_at`, the time of the next send, is infinite until it is validated."""
 
     call: Call
     change: MemberChange
@@ -65,13 +67,13 @@ class _Waiting:
 
 
 class MemberChanges:
-    """All changes that clients of one gateway wait for. Times are CLOCK_MONOTONIC in seconds."""
+    """The pending membership changes of one gateway. Times are seconds of CLOCK_MONOTONIC."""
 
     def __init__(
         self,
         reader: Reader,
         read: Callable[[Call, Serve], None],
-        order: Callable[[ProposeChange], object],
+        send: Callable[[ProposeChange], object],
         status: SharedMemberStatus,
         timed_out: Callable[[float], Status],
         *,
@@ -79,10 +81,10 @@ class MemberChanges:
         strict: bool,
         learners_max: int,
     ) -> None:
-        """`read(call, serve)` is a linearizable read; `timed_out(began)` says why it took long."""
+        """`read(call, serve)` queues a linearizable read. `timed_out(began)` chooses the error."""
         self._reader = reader
         self._read = read
-        self._order = order
+        self._send = send
         self._status = status
         self._timed_out = timed_out
         self._timeout = timeout
@@ -95,9 +97,9 @@ class MemberChanges:
         return len(self._waiting)
 
     def begin(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
-        """Check a change and have it made; `done(members, member)` answers the call.
+        """Validate and propose a change. `done(members, member)` answers the call once it applies.
 
-        A member that is added gets its id here.
+        A new member is assigned its id here.
         """
         if kind == "add":
             member = replaced(member, id=member_id(member.peer_urls, "", int(time.time())))
@@ -113,15 +115,15 @@ class MemberChanges:
 
         def serve(view: Any, call: Call) -> None:
             now = time.monotonic()
-            one = _Waiting(call, change, done, now, ask_at=inf)
-            if not self._is_over(one, view, now):
-                self._waiting.append(one)
-                self._ask(one, now)
+            pending = _Waiting(call, change, done, now, ask_at=inf)
+            if not self._try_finish(pending, view, now):
+                self._waiting.append(pending)
+                self._ask(pending, now)
 
         self._read(call, serve)
 
     def _check(self, view: View, change: MemberChange) -> MemberChange:
-        """Return the change as one to these members. Raises EtcdError if it can't be made."""
+        """Validate a change and tie it to this view's membership. Raises EtcdError if invalid."""
         members, past = {member.id: member for member in view.members()}, view.past()
         check_member_change(members, past, change, self._learners_max)
         status = self._status
@@ -139,45 +141,47 @@ class MemberChanges:
         check_quorum(members, change, connected={own, *long}, answering={own, *since})
 
     def poll(self, now: float) -> None:
-        """Answer what is over, ask again for what is late; to be called often."""
+        """Answer finished changes and resend overdue ones. Call this frequently."""
         if not self._waiting:
             return
         index = self._status.applied_index
-        if index != self._seen_index or any(one.ask_at == inf for one in self._waiting):
+        if index != self._seen_index or any(pending.ask_at == inf for pending in self._waiting):
             with self._reader.view() as view:
-                self._seen_index = min(index, view.applied_index)  # the slot may be seen first
-                self._waiting = [one for one in self._waiting if not self._is_over(one, view, now)]
-        for one in self._waiting[:]:
-            if one.call.closed or now >= one.began + self._timeout:
-                one.call.fail(self._timed_out(one.began))
-                self._waiting.remove(one)
+                self._seen_index = min(index, view.applied_index)  # the slot may be ahead
+                self._waiting = [
+                    pending for pending in self._waiting if not self._try_finish(pending, view, now)
+                ]
+        for pending in self._waiting[:]:
+            if pending.call.closed or now >= pending.began + self._timeout:
+                pending.call.fail(self._timed_out(pending.began))
+                self._waiting.remove(pending)
             else:
-                self._ask(one, now)
+                self._ask(pending, now)
 
-    def _ask(self, one: _Waiting, now: float) -> None:
-        if now >= one.ask_at:
-            self._order(order_of(one.change))
-            one.ask_at = now + one.pause
-            one.pause *= 2
+    def _ask(self, pending: _Waiting, now: float) -> None:
+        if now >= pending.ask_at:
+            self._send(order_of(pending.change))
+            pending.ask_at = now + pending.pause
+            pending.pause *= 2
 
-    def _is_over(self, one: _Waiting, view: View, now: float) -> bool:
+    def _try_finish(self, pending: _Waiting, view: View, now: float) -> bool:
         past = view.past()
-        if one.change.request in past.requests:
-            one.done(view.members(), one.change.member)
+        if pending.change.request in past.requests:
+            pending.done(view.members(), pending.change.member)
             return True
-        if one.change.after != past.newest:
+        if pending.change.after != past.newest:
             try:
-                one.change = self._check(view, one.change)
+                pending.change = self._check(view, pending.change)
             except EtcdError as error:
-                if error.status == LEARNER_NOT_READY and now < one.began + READY_SECONDS:
+                if error.status == LEARNER_NOT_READY and now < pending.began + READY_SECONDS:
                     return False
-                one.call.fail(error.status)
+                pending.call.fail(error.status)
                 return True
-            one.ask_at = 0.0
+            pending.ask_at = 0.0
         return False
 
     def ask_again(self) -> None:
-        """There is a new leader, raft node or transport: what was asked for may be lost."""
-        for one in self._waiting:
-            if one.ask_at != inf:
-                one.ask_at = 0.0
+        """Resend the validated changes at the next poll, because they may have been lost."""
+        for pending in self._waiting:
+            if pending.ask_at != inf:
+                pending.ask_at = 0.0

@@ -1,8 +1,9 @@
-"""The process that hashes passwords for a gateway: `python -m …password_hasher`.
+"""The child process that runs bcrypt for a gateway (see passwords.py).
 
-A frame in is a length, a cost (0: compare), the length of a hash, that hash and the password; a
-frame out is a length and a hash, or one byte that says whether they belong together. It ends when
-nothing comes for a while, or its gateway has gone.
+A request on stdin is a length, a cost (0 means compare), the length of a hash, that hash, and the
+password. A response on stdout is a length followed by either the new hash or one byte that says
+whether the password matched. The process exits when it has been idle for a while, or when its
+gateway exits.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ IDLE_SECONDS: Final = 60.0
 NICENESS: Final = 19
 
 
-def worked(job: bytes) -> bytes:
-    """Return what a job comes to."""
+def run_job(job: bytes) -> bytes:
+    """Hash or compare one password, and return the response body."""
     cost, size = JOB.unpack_from(job)
     hashed, secret = job[JOB.size : JOB.size + size], job[JOB.size + size :]
     if cost:
@@ -35,7 +36,7 @@ def worked(job: bytes) -> bytes:
 
 
 def main() -> None:
-    """Work until nothing comes."""
+    """Serve requests until stdin closes or stays idle for IDLE_SECONDS."""
     os.nice(NICENESS)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # exit quietly if the gateway dies mid-job
     requests, answers = sys.stdin.buffer, sys.stdout.buffer
@@ -44,7 +45,7 @@ def main() -> None:
         if not head:
             return
         job = os.read(requests.fileno(), *FRAME.unpack(head))
-        answer = worked(job)
+        answer = run_job(job)
         answers.write(FRAME.pack(len(answer)) + answer)
         answers.flush()
 

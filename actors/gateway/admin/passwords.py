@@ -1,8 +1,8 @@
-"""Passwords, hashed by bcrypt: tenths of a second each, so in a process of its own.
+"""Hashes and verifies passwords with bcrypt, in a child process because each takes about 0.1 s.
 
-That yields to everybody else on the machine, and only so many passwords wait for it. One that was
-right once is known again without it: a crowd of clients that comes back costs one hash a user. What
-is kept for that is a keyed digest, in memory alone.
+The child runs at the lowest priority, and its queue is bounded. Successful verifications are
+cached, so many clients that reconnect at once cost one hash per user. The cache holds only keyed
+digests, and only in memory.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from trouped.transport.local.log import Logger
 
 PROGRAM: Final = "trouped.actors.gateway.admin.password_hasher"
 WAITING_MAX: Final = 100_000
-UNDER_WAY_MAX: Final = 16
-RIGHT_KEPT: Final = 10_000
+IN_FLIGHT_MAX: Final = 16
+VERIFIED_MAX: Final = 10_000
 HASH_BYTES_MAX: Final = 255
-"""What a frame has room for. A user may have been given anything for one; bcrypt's are shorter."""
+"""The longest hash that fits in a frame. A stored hash can be any length; bcrypt's are shorter."""
 DEATHS_MAX: Final = 10
-"""Of the process, one after the other without a password hashed: who waits then is told so."""
+"""After this many consecutive child deaths without a result, all waiting requests fail."""
 COSTS: Final = range(4, 32)
 DEFAULT_COST: Final = 10
 
@@ -38,40 +38,40 @@ Job = tuple[bytes, Done, Asker, bytes]
 
 
 class Passwords:
-    """Hashes and checks, one after the other, for whoever still waits by then."""
+    """The queue of bcrypt jobs of one gateway. Jobs whose call has closed are skipped."""
 
     def __init__(self, cost: int, loop: asyncio.AbstractEventLoop, log: Logger) -> None:
         self._cost = cost if cost in COSTS else DEFAULT_COST
         self._loop = loop
         self._log = log
         self._waiting: deque[Job] = deque()
-        self._under_way: deque[Job] = deque()
+        self._in_flight: deque[Job] = deque()
         self._process: subprocess.Popen[bytes] | None = None
         self._received = b""
         self._deaths = 0
         self._key = os.urandom(32)
-        self._right: OrderedDict[bytes, None] = OrderedDict()
+        self._verified: OrderedDict[bytes, None] = OrderedDict()
 
     def hash(self, password: str, done: Done, asker: Asker) -> None:
-        """Tell `done` what bcrypt makes of a password."""
+        """Hash a password and call `done` with the result."""
         self._add(bytes((self._cost, 0)) + password.encode(), done, asker)
 
     def check(
         self, password: str, hashed: bytes, done: Callable[[bool], None], asker: Asker
     ) -> None:
-        """Tell `done` whether a password is the one that was hashed."""
+        """Call `done` with whether a password matches a hash."""
         secret = password.encode()[:PASSWORD_BYTES_MAX]
         digest = blake2b(hashed + b"\0" + secret, key=self._key).digest()
-        if digest in self._right:
-            self._right.move_to_end(digest)
+        if digest in self._verified:
+            self._verified.move_to_end(digest)
             done(True)
             return
 
         def checked(answer: bytes) -> None:
             if answer == b"\1":
-                self._right[digest] = None
-                if len(self._right) > RIGHT_KEPT:
-                    self._right.popitem(last=False)
+                self._verified[digest] = None
+                if len(self._verified) > VERIFIED_MAX:
+                    self._verified.popitem(last=False)
             done(answer == b"\1")
 
         hashed = hashed[:HASH_BYTES_MAX]
@@ -82,17 +82,17 @@ class Passwords:
             asker.fail(REQUEST_TOO_MANY_REQUESTS)
             return
         self._waiting.append((job, done, asker, digest))
-        self._go_on()
+        self._send_waiting()
 
-    def _go_on(self) -> None:
-        while self._waiting and len(self._under_way) < UNDER_WAY_MAX:
+    def _send_waiting(self) -> None:
+        while self._waiting and len(self._in_flight) < IN_FLIGHT_MAX:
             frame, done, asker, digest = job = self._waiting.popleft()
             if asker.closed:
                 continue
-            if digest in self._right:  # verified for another client while this one waited
+            if digest in self._verified:  # verified for another client while this one waited
                 guarded(asker, done, b"\1")()
             else:
-                self._under_way.append(job)
+                self._in_flight.append(job)
                 self._send(frame)
 
     def _send(self, job: bytes) -> None:
@@ -100,16 +100,16 @@ class Passwords:
             try:
                 self._process = self._start()
             except OSError as error:
-                self._give_up(str(error))
+                self._fail_all(str(error))
                 return
         assert self._process.stdin is not None
         try:
             os.write(self._process.stdin.fileno(), len(job).to_bytes(4) + job)
-        except BrokenPipeError:  # it has just ended: `_heard` begins anew
+        except BrokenPipeError:  # the child has just exited; `_read_responses` restarts it
             return
 
     def _start(self) -> subprocess.Popen[bytes]:
-        # In a session of its own: niceness may count only within one (autogroup).
+        # In a session of its own, because niceness may count only within a session (autogroup).
         process = subprocess.Popen(
             [sys.executable, "-P", "-m", PROGRAM],
             stdin=subprocess.PIPE,
@@ -118,10 +118,10 @@ class Passwords:
         )
         assert process.stdout is not None
         self._received = b""
-        self._loop.add_reader(process.stdout.fileno(), self._heard, process)
+        self._loop.add_reader(process.stdout.fileno(), self._read_responses, process)
         return process
 
-    def _heard(self, process: Any) -> None:
+    def _read_responses(self, process: Any) -> None:
         data = os.read(process.stdout.fileno(), 65536)
         if not data:
             self._ended(process)
@@ -133,32 +133,34 @@ class Passwords:
                 break
             answer, self._received = self._received[4:size], self._received[size:]
             self._deaths = 0
-            _, done, asker, _ = self._under_way.popleft()
+            _, done, asker, _ = self._in_flight.popleft()
             if not asker.closed:
                 guarded(asker, done, answer)()
-        self._go_on()
+        self._send_waiting()
 
     def _ended(self, process: Any) -> None:
-        """Begin anew with what it owes, if it does: it ends when idle, or was killed."""
+        """Reap the child, which exited when idle or was killed, and queue its jobs again."""
         self._loop.remove_reader(process.stdout.fileno())
         process.stdin.close()
         process.stdout.close()
         process.wait()
         self._process = None
-        self._deaths += bool(self._under_way)
+        self._deaths += bool(self._in_flight)
         if self._deaths >= DEATHS_MAX:
-            self._give_up(f"their process ends at once, the last one with {process.returncode}")
+            self._fail_all(
+                f"the hashing process keeps exiting, last with code {process.returncode}"
+            )
             return
-        self._waiting.extendleft(reversed(self._under_way))
-        self._under_way.clear()
-        self._go_on()
+        self._waiting.extendleft(reversed(self._in_flight))
+        self._in_flight.clear()
+        self._send_waiting()
 
-    def _give_up(self, reason: str) -> None:
-        """Refuse all who wait; the next one is tried for anew. Others need no passwords."""
-        self._log.error("passwords can't be hashed", error=reason)
+    def _fail_all(self, reason: str) -> None:
+        """Fail all waiting jobs without crashing the gateway. The next job starts a new child."""
+        self._log.error("failed to hash passwords", error=reason)
         self._deaths = 0
-        jobs = [*self._under_way, *self._waiting]
-        self._under_way.clear()
+        jobs = [*self._in_flight, *self._waiting]
+        self._in_flight.clear()
         self._waiting.clear()
         for _, _, asker, _ in jobs:
             if not asker.closed:

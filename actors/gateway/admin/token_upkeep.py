@@ -1,9 +1,9 @@
 """Background work on simple tokens: renews those in use, ages the others, deletes expired ones.
 
 Every gateway scans the token rows, a slice per tick, so that a token's age counts from when it was
-written and not from when a client first presents it here (api/auth/token_ages.py). The ages are saved in
-the data directory and survive restarts. The leader deletes tokens at twice their TTL, which leaves
-time for renewals in flight and keeps old tokens from members that join later.
+written and not from when a client first presents it here (api/auth/token_ages.py). The ages are
+saved in the data directory and survive restarts. The leader deletes tokens at twice their TTL,
+which leaves time for renewals in flight and keeps old tokens from members that join later.
 
 Only requests that release 0.2 applies the same way are proposed, so mixed clusters do not diverge.
 """
@@ -31,7 +31,7 @@ RENEW_SECONDS_MIN: Final = 0.5
 
 
 class AgesFile:
-    """Stores when each stamp was first seen, by this machine's wall clock. Gateways share it."""
+    """A file, shared by the gateways, of the wall-clock time at which each token stamp was seen."""
 
     def __init__(self, data_dir: Path, gateway: str, log: Logger) -> None:
         self._path = data_dir / "member" / "token-ages"
@@ -52,7 +52,7 @@ class AgesFile:
             return {int(stamp): float(seen) for stamp, seen in saved}
         except FileNotFoundError:
             return None
-        except (OSError, ValueError, TypeError) as error:  # it is not synced to disk
+        except (OSError, ValueError, TypeError) as error:  # a crash can damage it: no fsync
             self._log.warning("failed to read the ages of tokens", error=str(error))
             return None
 
@@ -87,7 +87,7 @@ class _Outcome:
 
 
 class TokenUpkeep:
-    """The token timers of one gateway. Times are the guard's: seconds of CLOCK_BOOTTIME."""
+    """The token timers of one gateway. Times are the authenticator's: seconds of CLOCK_BOOTTIME."""
 
     def __init__(
         self,

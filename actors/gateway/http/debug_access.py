@@ -62,7 +62,7 @@ _REFUSALS: Final = {
 
 
 class _Client:
-    """The credentials of one request, in the form in which Guard and Reads take a gRPC call."""
+    """The credentials of one HTTP request, shaped like a gRPC call for Authenticator and Reads."""
 
     def __init__(self, request: Request, guard: Authenticator, *, on_metrics_url: bool) -> None:
         self.request = request
@@ -160,7 +160,7 @@ class DebugAccess:
         return True
 
     def _listener_refusal(self, client: _Client) -> Response | None:
-        """Return the answer if the request came by a listener that serves no debug routes."""
+        """Return the refusal if the request's listener may not serve debug routes."""
         if client.on_metrics_url:
             is_protected = self._guard.on or self._needs_certificate
             return NOT_FOUND if is_protected and not self._metrics_are_exempt else None

@@ -1,24 +1,25 @@
-"""`/debug/actors`: what troupectl shows, as a page and as JSON, on the client and metrics URLs.
+"""The `/debug/actors` routes: troupectl's views as a web page and as JSON.
 
-debug_access.py decides which requests get here.
+They are served on the client and metrics URLs. debug_access.py decides which requests get here.
 
-Read-only (but for faults, see debug_faults.py) and without values: everything comes from the board,
-the recorders and the actors' own summaries. It answers while any other actor is stuck or dead. What
-may take milliseconds (memory maps, questions to other processes) runs on threads of its own: the
-event loop never waits for it. Each answer ends its connection: a page that was served by a gateway
-that is stuck now finds another one with its next question. A page that fails is logged and answered
-with 500, as by Go's net/http: it has only looked, and what clients are served by goes on.
+The routes are read-only, except for fault injection (debug_faults.py), and never show stored
+values. Their data comes from shared memory, the flight recorders and the actors' own summaries, so
+they work while any other actor is stuck or dead. Work that can take milliseconds (reading memory
+maps, querying other processes) runs on threads, so the event loop never waits for it. Each response
+closes its connection, so that a browser whose gateway gets stuck reaches another one with its next
+request. A handler that raises is reported and answered with 500, as in Go's net/http. It has only
+read state, so the gateway keeps serving.
 
-    /debug/actors                         the page
+    /debug/actors                         the web page
     /debug/actors/tree.json top.json edges.json peers.json events.json
     /debug/actors/explain.json slow.json crashes.json
-    /debug/actors/explain.json?over=100ms&limit=20&kept   as `troupectl explain` takes them
+    /debug/actors/explain.json?over=100ms&limit=20&kept   the options of `troupectl explain`
     /debug/actors/recorder/ACTOR.json state/ACTOR.json peek/ACTOR.json tap/ACTOR.json
-    /debug/actors/crash/REPORT.json       a crash report, whole
+    /debug/actors/crash/REPORT.json       a complete crash report
     /debug/actors/events?stream tap/ACTOR?stream   server-sent events, see debug_streams.py
-    /debug/actors/faults                           GET: whether there are any; POST: one
+    /debug/actors/faults                  GET: whether faults are enabled; POST: inject one
     /debug/vars                           etcd's variables, see debug_vars.py
-    /debug/pprof/…                        what there is instead of a Go program's profiles
+    /debug/pprof/…                        lists the alternatives to Go's profiles
 """
 
 from __future__ import annotations
@@ -62,18 +63,18 @@ _HEADERS: Final = (
 )
 _NO_PROFILES: Final = Response(
     404,
-    b"""trouped is no Go program and has no pprof profiles. Instead:
+    b"""trouped is not a Go program and has no pprof profiles. Instead:
 
   troupectl top              CPU, memory and mailbox of every actor
   troupectl explain          where the slowest requests spent their time
-  troupectl peek ACTOR       what an actor is at, and what waits for it
+  troupectl peek ACTOR       what an actor is doing, and its queued messages
   /debug/actors              the same as a page
 
 For a CPU profile of an actor, with its pid from `troupectl tree`:
 
   pip install py-spy && py-spy record --pid PID --output profile.svg
 """,
-    headers=(("X-Go-Pprof", "1"), *_HEADERS),  # has `go tool pprof` show the text
+    headers=(("X-Go-Pprof", "1"), *_HEADERS),  # makes `go tool pprof` show the text
 )
 _POLICY: Final = (
     "Content-Security-Policy",
@@ -86,14 +87,14 @@ Handler = Callable[[Request], Response | None]
 
 
 class Rates(Generic[T]):
-    """Remembers samples, so that a rate is one of about the last second, whoever asks."""
+    """Keeps recent samples, so that rates cover about a second however often clients poll."""
 
     def __init__(self, take: Callable[[], T]) -> None:
         self._take = take
         self._past: deque[tuple[float, T]] = deque(maxlen=8)
 
     def pair(self) -> tuple[T, T, float]:
-        """Return a sample from RATE_SECONDS ago or a little more, one of now, and the seconds."""
+        """Return a sample from about RATE_SECONDS ago, a current one, and the seconds between."""
         now = time.monotonic()
         if not self._past or now - self._past[0][0] < RATE_SECONDS / 4:
             self._past.append((now, self._take()))
@@ -108,7 +109,7 @@ class Rates(Generic[T]):
 
 
 class ActorPages:
-    """The pages of one member, served by one gateway."""
+    """The handlers of a member's debug routes in one gateway."""
 
     def __init__(self, run_dir: Path, loop: asyncio.AbstractEventLoop, log: Logger) -> None:
         self._run_dir = run_dir
@@ -121,7 +122,7 @@ class ActorPages:
         self._top: Rates[dict[str, Sample]] = Rates(self._samples)
         self._edges: Rates[list[EdgeSample]] = Rates(lambda: list(self._view().edges()))
         self._peers: Rates[dict[str, PeerSample]] = Rates(lambda: peers.samples(self._view()))
-        self._whole: dict[str, Callable[[], Any]] = {
+        self._of_member: dict[str, Callable[[], Any]] = {
             "tree": lambda: tree.tree(self._view()),
             "top": self._top_rows,
             "edges": self._edge_rows,
@@ -138,7 +139,7 @@ class ActorPages:
         }
 
     def add_to(self, routes: HttpRoutes) -> None:
-        """Route the pages."""
+        """Register the debug routes."""
         routes.add("/debug/vars", self._guarded(self._vars), "GET")
         for path in (PPROF, f"{PPROF}/"):
             routes.add(path, lambda _: _NO_PROFILES, "GET", "HEAD", "POST")
@@ -160,7 +161,7 @@ class ActorPages:
         return Response(200, body, "text/html; charset=utf-8", (*_HEADERS, _POLICY), closes=True)
 
     def _vars(self, request: Request) -> Response | None:
-        return self._later(request, lambda: expvars(self._view()))
+        return self._on_thread(request, lambda: expvars(self._view()))
 
     def _data(self, request: Request) -> Response | None:
         path = request.path[len(ROOT) + 1 :]
@@ -171,9 +172,9 @@ class ActorPages:
             return self._explain(request)
         try:
             if not name:
-                return self._later(request, self._whole[kind])
+                return self._on_thread(request, self._of_member[kind])
             if kind == "crash":
-                return self._later(request, lambda: self._report(name))
+                return self._on_thread(request, lambda: self._report(name))
             of_actor = self._of_actor[kind]
             if name not in self._view().shm.names:
                 return NOT_FOUND
@@ -181,7 +182,7 @@ class ActorPages:
             return NOT_FOUND
         except ObserveError as error:
             return _failed(str(error))
-        return self._later(request, lambda: of_actor(name))
+        return self._on_thread(request, lambda: of_actor(name))
 
     def _explain(self, request: Request) -> Response | None:
         """Answer as `troupectl explain --over=.. --limit=.. --kept` would."""
@@ -193,8 +194,10 @@ class ActorPages:
                 raise ValueError(f"a limit is between 0 and {LIMIT_MAX}")
         except ValueError as error:
             return _failed(str(error), 400)
-        look = explain.kept if "kept" in query else explain.explain
-        return self._later(request, lambda: look(self._view(), slower_than_ms=over, limit=limit))
+        query_of = explain.kept if "kept" in query else explain.explain
+        return self._on_thread(
+            request, lambda: query_of(self._view(), slower_than_ms=over, limit=limit)
+        )
 
     def _stream(self, request: Request, path: str) -> Response | None:
         kind, _, name = path.partition("/")
@@ -217,16 +220,16 @@ class ActorPages:
             return _failed(str(error), 403)
         except debug_faults.FaultOrderError as error:
             return _failed(str(error), 400)
-        return self._later(request, lambda: debug_faults.inject(self._view(), order))
+        return self._on_thread(request, lambda: debug_faults.inject(self._view(), order))
 
-    def _later(self, request: Request, work: Callable[[], Any]) -> Response | None:
-        """Have it answered by a thread; refuse what nobody will get to."""
+    def _on_thread(self, request: Request, work: Callable[[], Any]) -> Response | None:
+        """Compute the response on a worker thread, or respond with 503 if too many are queued."""
         if self._waiting >= WAITING_MAX:
-            return _failed("too many questions at once")
+            return _failed("too many concurrent debug requests")
         if self._threads is None:
             self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="debug")
         self._waiting += 1
-        self._threads.submit(self._answered, request.path, work).add_done_callback(
+        self._threads.submit(self._compute, request.path, work).add_done_callback(
             lambda done: self._loop.call_soon_threadsafe(self._reply, request, done)
         )
         return None
@@ -242,12 +245,13 @@ class ActorPages:
 
     # --- on the threads ---------------------------------------------------------------------------
 
-    def _answered(self, path: str, work: Callable[[], Any]) -> Response:
+    def _compute(self, path: str, work: Callable[[], Any]) -> Response:
         try:
             return _json(work())
         except (ObserveError, ControlTimeoutError) as error:
             return _failed(str(error) or "no answer")
-        except Exception as error:  # noqa: BLE001 - as net/http recovers a handler: it only looks
+        # it has only read state, so the gateway can go on
+        except Exception as error:  # noqa: BLE001
             return _failed(page_failed(self._log, path, error), 500)
 
     def _samples(self) -> dict[str, Sample]:
@@ -271,7 +275,7 @@ class ActorPages:
     def _events(self) -> list[dict[str, Any]]:
         answer = tree.ask_root(self._view(), "events")
         if answer is None:
-            raise ObserveError("root does not answer")
+            raise ObserveError("the supervisor does not answer")
         events: list[dict[str, Any]] = answer["events"]
         return events
 
@@ -279,7 +283,7 @@ class ActorPages:
         return crash.load(crash.crash_directory(Path(self._view().info["data_dir"])), name)
 
     def _tap(self, name: str) -> list[dict[str, Any]]:
-        """Return what passes within a second; never values."""
+        """Return the messages that an actor handles within one second, without values."""
         seen: list[dict[str, Any]] = []
         tap.tap(
             self._view(), name, seen.append, limit=TAP_MESSAGES, seconds=TAP_SECONDS, remote=True

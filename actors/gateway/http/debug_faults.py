@@ -1,10 +1,12 @@
-"""Faults over HTTP: `POST /debug/actors/faults`, on members started with --enable-faults only.
+"""Fault injection over HTTP: `POST /debug/actors/faults`, only with --enable-faults.
 
-The body is JSON: {"verb": "suspend", "target": "applier", "for": 5} and what `troupectl fault` has
-as options: ms, p99_ms, type, ratio, count, bytes. Who asks must own the run directory, and proves
-it by the key that lies there (`Authorization: Bearer KEY`; `troupectl page` prints an address with
-it): no cookie, nothing a browser would add by itself, so no other site's page can ask. Where
-`Authorization` carries a user's credentials (debug_access.py), the key goes in `Fault-Key: KEY`.
+The body is JSON, such as {"verb": "suspend", "target": "applier", "for": 5}. It may also have the
+options of `troupectl fault`: ms, p99_ms, type, ratio, count and bytes.
+
+The client must own the run directory, and proves that with the key stored there (`Authorization:
+Bearer KEY`; `troupectl page` prints a URL that includes it). A browser never adds this header by
+itself, as it would a cookie, so another site cannot forge the request. When `Authorization` carries
+a user's credentials (debug_access.py), the key goes in `Fault-Key: KEY`.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from trouped.observe.member_view import MemberView, ObserveError
 
 NUMBERS: Final = ("for", "ms", "p99_ms", "ratio", "count", "bytes")
 BUTTONS: Final = ("suspend", "resume", "freeze", "kill", "crash", "hang", "slow")
-"""What the page offers for an actor."""
+"""The faults for which the web page shows a button on each actor."""
 NOT_OWNER: Final = (
     f"only the owner of the run directory may inject faults: send Authorization: Bearer, or "
     f"Fault-Key, with the key in its file {fault_client.KEY_FILE} (troupectl page prints it)"
@@ -29,15 +31,15 @@ NOT_OWNER: Final = (
 
 
 class FaultRefusedError(Exception):
-    """Nobody, or not this client, may inject faults; the text says why (status 403)."""
+    """Fault injection is disabled, or this client is not allowed to use it (status 403)."""
 
 
 class FaultOrderError(Exception):
-    """The body is no order (status 400)."""
+    """The body is not a valid fault request (status 400)."""
 
 
 def check_owner(run_dir: Path, request: Request) -> None:
-    """Raise FaultRefusedError unless the member takes faults and the client owns it."""
+    """Raise FaultRefusedError unless faults are enabled and the request has the right key."""
     key = fault_client.key(run_dir)
     if not key:
         raise FaultRefusedError(REFUSED)
@@ -48,30 +50,30 @@ def check_owner(run_dir: Path, request: Request) -> None:
 
 
 def parse_order(body: bytes) -> tuple[str, str, dict[str, Any]]:
-    """Return verb, target and arguments of fault.inject. Raises FaultOrderError."""
+    """Parse a request body into verb, target and arguments. Raises FaultOrderError."""
     try:
-        order = json.loads(body)
+        fault = json.loads(body)
     except (ValueError, RecursionError):
-        raise FaultOrderError("the body is no JSON") from None
-    if not isinstance(order, dict) or order.get("verb") not in fault_client.VERBS:
+        raise FaultOrderError("the body is not valid JSON") from None
+    if not isinstance(fault, dict) or fault.get("verb") not in fault_client.VERBS:
         raise FaultOrderError(f"verb must be one of {', '.join(fault_client.VERBS)}")
-    target = order.get("target", "")
-    arguments = {name: order[name] for name in (*NUMBERS, "type") if name in order}
-    unknown = order.keys() - {"verb", "target", *NUMBERS, "type"}
+    target = fault.get("target", "")
+    arguments = {name: fault[name] for name in (*NUMBERS, "type") if name in fault}
+    unknown = fault.keys() - {"verb", "target", *NUMBERS, "type"}
     if unknown:
         raise FaultOrderError(f"unknown: {', '.join(sorted(unknown))}")
     for name, value in arguments.items():
         wanted = str if name == "type" else int | float
         if isinstance(value, bool) or not isinstance(value, wanted):
-            raise FaultOrderError(f"{name} must be a {'text' if name == 'type' else 'number'}")
+            raise FaultOrderError(f"{name} must be a {'string' if name == 'type' else 'number'}")
     if not isinstance(target, str):
-        raise FaultOrderError("target must be a text")
-    return order["verb"], target, arguments
+        raise FaultOrderError("target must be a string")
+    return fault["verb"], target, arguments
 
 
-def inject(view: MemberView, order: tuple[str, str, dict[str, Any]]) -> dict[str, Any]:
-    """Inject; return what was answered. Raises ObserveError."""
-    verb, target, arguments = order
+def inject(view: MemberView, fault: tuple[str, str, dict[str, Any]]) -> dict[str, Any]:
+    """Inject a fault and return the target's response. Raises ObserveError."""
+    verb, target, arguments = fault
     try:
         return fault_client.inject(view, verb, target, **arguments)
     except (ValueError, TypeError) as error:
@@ -79,5 +81,5 @@ def inject(view: MemberView, order: tuple[str, str, dict[str, Any]]) -> dict[str
 
 
 def offered(run_dir: Path) -> dict[str, Any]:
-    """Return what the page may offer."""
+    """Return whether faults are enabled, and the verbs that the web page offers."""
     return {"enabled": bool(fault_client.key(run_dir)), "verbs": list(BUTTONS)}

@@ -1,14 +1,15 @@
-"""Server-sent events: what happens in a member, told to a browser or curl as it happens.
+"""Server-sent event streams that show a member's activity live, in a browser or with curl.
 
-    GET /debug/actors/events?stream                     what root tells of its children
-    GET /debug/actors/tap/ACTOR?stream&type=..&from=..  what an actor receives and sends, no values
+    GET /debug/actors/events?stream                     the supervisor's events
+    GET /debug/actors/tap/ACTOR?stream&type=..&from=..  an actor's messages, without values
 
-Each stream has a thread of its own, which asks the actor by its control mailbox and hands text to
-the event loop; it asks for the next only when less than a client's share of text waits to be sent.
-A client that does not read holds up nobody: of a tap it is told how many messages it has missed
-(`event: missed`), events it gets later. In silence it is told that the gateway lives
-(`event: alive`): whoever hears nothing asks another one. Nothing is kept for a client that has
-gone, and a stream ends when the server does.
+Each stream has its own thread, which polls the actor's control mailbox and passes text to the event
+loop. The thread sends more only while the client's buffer has space, so a client that does not read
+blocks nothing. Such a client receives the supervisor's events later. From a tap it receives only
+the number of messages that it has missed (`event: missed`).
+
+An idle stream sends heartbeats (`event: alive`), and a client that receives none reconnects to
+another gateway. No state is kept for a disconnected client, and streams end when the server stops.
 """
 
 from __future__ import annotations
@@ -30,15 +31,15 @@ from trouped.transport.local.control import ControlTimeoutError
 from trouped.transport.local.log import Logger
 
 STREAMS_MAX: Final = 8
-"""Of one gateway; each is a thread and a connection."""
+"""The most streams per gateway. Each costs a thread and a connection."""
 ALIVE_SECONDS: Final = 0.5
-"""A stream with nothing to say says that so often; who has gone is noticed too."""
-LOOK_SECONDS: Final = 0.1
+"""The heartbeat interval of an idle stream. Heartbeats also detect disconnected clients."""
+WRITABLE_POLL_SECONDS: Final = 0.1
 _TYPE: Final = "text/event-stream"
 
 
 def told(data: Any, *, event: str = "", number: str = "") -> str:
-    """Return one event of a stream."""
+    """Format one server-sent event, with the credentials in URLs redacted."""
     head = (f"id: {number}\n" if number else "") + (f"event: {event}\n" if event else "")
     shown = map_strings(redact_urls, data)
     return f"{head}data: {json.dumps(shown, separators=(',', ':'))}\n\n"
@@ -53,7 +54,7 @@ def page_failed(log: Logger, page: str, error: Exception) -> str:
 
 
 class EventStreams:
-    """The open streams of one gateway. Used by the event loop."""
+    """The open streams of one gateway. Only the event loop's thread calls it."""
 
     def __init__(
         self,
@@ -61,7 +62,7 @@ class EventStreams:
         headers: tuple[tuple[str, str], ...],
         log: Logger,
     ) -> None:
-        """`headers` are sent besides the content type."""
+        """`headers` are sent in addition to the content type."""
         self._loop = loop
         self._headers = headers
         self._log = log
@@ -71,17 +72,17 @@ class EventStreams:
         return len(self._open)
 
     def events(self, request: Request, view: MemberView) -> Response | None:
-        """Answer with what root tells, all of it first; Last-Event-ID says where to go on."""
+        """Stream the supervisor's events, from the oldest or else from after Last-Event-ID."""
         after = request.headers.get("last-event-id", "")
-        return self._start(request, lambda stream: _tell_events(stream, view, after))
+        return self._start(request, lambda stream: _stream_events(stream, view, after))
 
     def tap(self, request: Request, view: MemberView, name: str) -> Response | None:
-        """Answer with what passes from now on; `type` and `from` let only these through."""
+        """Stream an actor's messages from now on, filtered by the parameters `type` and `from`."""
         query = request.query
         types, peers = query.get("type", []), query.get("from", [])
-        return self._start(request, lambda stream: _tell_tap(stream, view, name, types, peers))
+        return self._start(request, lambda stream: _stream_tap(stream, view, name, types, peers))
 
-    def _start(self, request: Request, tell: Callable[[_Stream], None]) -> Response | None:
+    def _start(self, request: Request, produce: Callable[[_Stream], None]) -> Response | None:
         if request.method == "HEAD":
             return Response(200, b"", _TYPE, self._headers)
         if len(self._open) >= STREAMS_MAX:
@@ -90,23 +91,24 @@ class EventStreams:
         stream = _Stream(request, self._loop, self._open)
         request.on_close = request.on_drain = stream.end
         request.begin(Response(200, b"retry: 1000\n\n", _TYPE, self._headers))
-        told_by = partial(self._tell, request.path, tell, stream)
-        threading.Thread(target=told_by, name="stream", daemon=True).start()
+        run = partial(self._run, request.path, produce, stream)
+        threading.Thread(target=run, name="stream", daemon=True).start()
         return None
 
-    def _tell(self, path: str, tell: Callable[[_Stream], None], stream: _Stream) -> None:
-        """Run on a stream's thread."""
+    def _run(self, path: str, produce: Callable[[_Stream], None], stream: _Stream) -> None:
+        """Run `produce` on the stream's thread, and send any error as a final event."""
         try:
-            tell(stream)
+            produce(stream)
         except (ObserveError, ControlTimeoutError) as error:
             stream.send(told({"error": str(error) or "no answer"}, event="failed"))
-        except Exception as error:  # noqa: BLE001 - as net/http recovers a handler: it only looks
+        # it has only read state, so the gateway can go on
+        except Exception as error:  # noqa: BLE001
             stream.send(told({"error": page_failed(self._log, path, error)}, event="failed"))
         stream.finish()
 
 
 class _Stream:
-    """One answer without an end: its loop's side, and what its thread may call."""
+    """One open-ended response, shared between the event loop and the stream's thread."""
 
     def __init__(
         self, request: Request, loop: asyncio.AbstractEventLoop, all_streams: set[_Stream]
@@ -115,106 +117,106 @@ class _Stream:
         self._loop = loop
         self._all = all_streams
         self._all.add(self)
-        self._over = threading.Event()
+        self._ended = threading.Event()
         self._ready = threading.Event()
         self._ready.set()
 
     # --- on the event loop ------------------------------------------------------------------------
 
     def end(self) -> None:
-        """End the answer, if its client is still there."""
-        self._over.set()
+        """End the response. The client may already have disconnected."""
+        self._ended.set()
         self._all.discard(self)
         self._request.end()
 
     def _push(self, text: str) -> None:
         self._request.write(text.encode())
-        self._look()
+        self._poll_writable()
 
-    def _look(self) -> None:
-        if self._over.is_set() or self._request.writable:
+    def _poll_writable(self) -> None:
+        if self._ended.is_set() or self._request.writable:
             self._ready.set()
         else:
-            self._loop.call_later(LOOK_SECONDS, self._look)
+            self._loop.call_later(WRITABLE_POLL_SECONDS, self._poll_writable)
 
     # --- on the stream's thread -------------------------------------------------------------------
 
     @property
-    def over(self) -> bool:
-        """Whether nobody listens any more."""
-        return self._over.is_set()
+    def ended(self) -> bool:
+        """Whether the stream has ended."""
+        return self._ended.is_set()
 
     @property
     def ready(self) -> bool:
-        """Whether the client has taken enough of what was sent before."""
+        """Whether the client has read enough of the earlier data to be sent more."""
         return self._ready.is_set()
 
     def send(self, text: str) -> None:
-        """Send; only while `ready`."""
+        """Send text to the client. Call it only while `ready`."""
         self._ready.clear()
         self._call(lambda: self._push(text))
 
     def pause(self, seconds: float) -> None:
-        """Wait, but not once it is over."""
-        self._over.wait(seconds)
+        """Sleep, but return early if the stream ends."""
+        self._ended.wait(seconds)
 
     def finish(self) -> None:
-        """End it."""
+        """Ask the event loop to end the response."""
         self._call(self.end)
 
     def _call(self, what: Callable[[], None]) -> None:
         try:
             self._loop.call_soon_threadsafe(what)
-        except RuntimeError:  # the loop has been closed: so has the server
-            self._over.set()
+        except RuntimeError:  # the loop is closed, so the server has stopped
+            self._ended.set()
 
 
-class _Silence:
-    """Since when a stream has said nothing."""
+class _Heartbeat:
+    """Inserts heartbeats into a stream that has been idle."""
 
     def __init__(self) -> None:
-        self._told = time.monotonic()
+        self._last_sent = time.monotonic()
 
     def filled(self, text: str) -> str:
-        """Return what to send in a round: what there is to say, or that the gateway lives."""
+        """Return `text`, or a heartbeat if it is empty and the stream has been idle too long."""
         now = time.monotonic()
-        if not text and now - self._told < ALIVE_SECONDS:
+        if not text and now - self._last_sent < ALIVE_SECONDS:
             return ""
-        self._told = now
+        self._last_sent = now
         return text or told({}, event="alive")
 
 
-def _tell_events(stream: _Stream, view: MemberView, after: str) -> None:
-    """Tell of events until nobody listens; while root does not answer nothing is told."""
-    silence = _Silence()
+def _stream_events(stream: _Stream, view: MemberView, after: str) -> None:
+    """Send the supervisor's events until the stream ends. None come while it does not answer."""
+    heartbeat = _Heartbeat()
     with events.EventReader(view, after=after) as reader:
-        while not stream.over:
+        while not stream.ended:
             if stream.ready:
                 new = reader.read() or ()
                 text = "".join(told(one, number=events.event_id(one)) for one in new)
-                if text := silence.filled(text):
+                if text := heartbeat.filled(text):
                     stream.send(text)
             stream.pause(events.POLL_SECONDS)
 
 
-def _tell_tap(
+def _stream_tap(
     stream: _Stream, view: MemberView, name: str, types: list[str], peers: list[str]
 ) -> None:
-    """Tell of messages until nobody listens. Raises what TapReader raises."""
-    silence = _Silence()
-    missed = told_missed = 0
+    """Send an actor's messages until the stream ends. Raises what TapReader raises."""
+    heartbeat = _Heartbeat()
+    missed = reported_missed = 0
     with tap.TapReader(view, name, types=types, peers=peers, remote=True) as reader:
-        while not stream.over:
+        while not stream.ended:
             messages, more = reader.read()
-            if not stream.ready:  # read all the same: else the actor takes the tap for forgotten
+            if not stream.ready:  # keep reading, or the actor would expire the tap
                 missed += len(messages)
-                stream.pause(LOOK_SECONDS)
+                stream.pause(WRITABLE_POLL_SECONDS)
                 continue
             text = "".join(told(one) for one in messages)
-            if reader.dropped + missed > told_missed:
-                told_missed = reader.dropped + missed
-                text += told({"messages": told_missed}, event="missed")
-            if text := silence.filled(text):
+            if reader.dropped + missed > reported_missed:
+                reported_missed = reader.dropped + missed
+                text += told({"messages": reported_missed}, event="missed")
+            if text := heartbeat.filled(text):
                 stream.send(text)
             if not more:
                 stream.pause(tap.POLL_SECONDS)

@@ -1,4 +1,4 @@
-"""`/debug/vars`: what etcd publishes by Go's expvar, but for the memory of a Go runtime."""
+"""`/debug/vars`: the variables that etcd publishes with Go's expvar, except Go's memory stats."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from trouped.observe.state import state
 
 
 def expvars(view: MemberView) -> dict[str, Any]:
-    """Return the variables. Waits for the raft node. Raises ObserveError if it does not answer."""
+    """Return the variables. Blocks on the raft node, and raises ObserveError if it is silent."""
     status = state(view, "raft-node")["state"].get("status")
-    if status is None:  # frozen, dead, or only starting
+    if status is None:  # frozen, dead or still starting
         raise ObserveError("the raft node does not answer")
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return {
-        "cmdline": view.info.get("cmdline", []),  # root has removed the secrets
+        "cmdline": view.info.get("cmdline", []),  # the supervisor has redacted the secrets
         "file_descriptor_limit": descriptors,
         "raft.status": status,
     }

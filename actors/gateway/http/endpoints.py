@@ -1,7 +1,8 @@
-"""HTTP pages of a member on its client port: version, health, readiness, metrics.
+"""The HTTP endpoints of a member: version, health, liveness, readiness and metrics.
 
-Bodies and status codes are etcd's (server/etcdserver/api/etcdhttp); health is asked as there:
-alarms, then the leader, then a read, linearizable unless the query says `serializable=true`.
+Bodies and status codes are etcd's (server/etcdserver/api/etcdhttp). So is the order of the health
+checks: alarms, then the leader, then a read. The read is linearizable unless the query has
+`serializable=true`.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ ANY_METHOD: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
 
 
 class _Probe:
-    """A read whose outcome is a text: empty when it went well."""
+    """A health-check read. It reports an error text, which is empty on success."""
 
     closed = False
 
@@ -45,11 +46,11 @@ class _Probe:
         self._done = done
 
     def fail(self, status: Status) -> None:
-        """The read was refused."""
+        """Report that the read failed."""
         self._done(status.text)
 
     def passed(self, view: Any, _: Any) -> None:
-        """The read was served."""
+        """Report that the read succeeded."""
         self._done("")
 
 
@@ -57,8 +58,8 @@ def _unavailable(body: bytes) -> Response:
     return Response(503, body, headers=NO_SNIFFING)
 
 
-class MemberPages:
-    """The pages of one member, served by one gateway."""
+class MemberEndpoints:
+    """The handlers of a member's HTTP endpoints in one gateway."""
 
     def __init__(
         self,
@@ -73,14 +74,15 @@ class MemberPages:
         refresh: Callable[[], None] = lambda: None,
         access: DebugAccess | None = None,
     ) -> None:
-        """`read(call, serve, serializable=...)` queues a read, `count` counts a metric word.
+        """`read(call, serve, serializable=...)` queues a read. `count` increments a metric.
 
-        `refresh()` is called before the metrics are told. `collector` and `debug` are called when
-        somebody asks for them: few do, and they take long to load. `access` guards `debug`.
+        `refresh()` is called before each scrape. The factories `collector` and `debug` are called
+        on first use, because their modules are slow to import and rarely needed. `access` guards
+        the debug routes.
         """
         self._refresh = refresh
         self.add_more: Callable[[HttpRoutes], None] = lambda routes: None
-        """Adds what clients are served beside pages."""
+        """Registers further routes on the client URLs, such as the v2 API."""
         self._memory = memory
         self._debug = debug
         self._access = access
@@ -93,10 +95,10 @@ class MemberPages:
         self.checks = checks
 
     def routes(self, *, for_metrics: bool = False) -> HttpRoutes:
-        """Return what answers which path.
+        """Return the routing table for the client URLs or the metrics URLs.
 
-        Metrics URLs go without the version, and each scrape there is a connection of its own: the
-        next one finds a gateway that lives.
+        Metrics URLs have no /version. They close the connection after each scrape, so that the next
+        scrape reaches a live gateway.
         """
         routes = HttpRoutes()
         if not for_metrics:
@@ -106,19 +108,19 @@ class MemberPages:
         routes.add("/metrics", lambda request: self._metrics(request, closes=for_metrics))
         if self._debug is not None:
             routes.add("/debug/", partial(self._admit, on_metrics_url=for_metrics), *ANY_METHOD)
-        for page, checks in (("livez", LIVEZ), ("readyz", READYZ)):
-            routes.add(f"/{page}", self._checks_page(page, checks), "GET")
+        for endpoint, checks in (("livez", LIVEZ), ("readyz", READYZ)):
+            routes.add(f"/{endpoint}", self._checks_handler(endpoint, checks), "GET")
             for check in checks:
-                routes.add(f"/{page}/{check}", self._checks_page(page, (check,)), "GET")
+                routes.add(f"/{endpoint}/{check}", self._checks_handler(endpoint, (check,)), "GET")
         return routes
 
     def _admit(self, request: Request, *, on_metrics_url: bool) -> None:
         if self._access is None:
-            self._debug_page(request)
+            self._handle_debug(request)
         else:
-            self._access.admit(request, self._debug_page, on_metrics_url=on_metrics_url)
+            self._access.admit(request, self._handle_debug, on_metrics_url=on_metrics_url)
 
-    def _debug_page(self, request: Request) -> None:
+    def _handle_debug(self, request: Request) -> None:
         if self._debug_routes is None:
             assert self._debug is not None
             self._debug_routes = HttpRoutes()
@@ -178,17 +180,17 @@ class MemberPages:
             raised = {alarm for _, alarm in view.alarms()}
         return sorted(alarm_name(alarm) for alarm in raised)
 
-    def _checks_page(self, page: str, checks: tuple[str, ...]) -> Callable[[Request], None]:
+    def _checks_handler(self, endpoint: str, checks: tuple[str, ...]) -> Callable[[Request], None]:
         def handle(request: Request) -> None:
             excluded = request.query.get("exclude", [])
             wanted = [check for check in checks if check not in excluded]
             verbose = "verbose" in request.query
-            _Checklist(self, request, page, wanted, verbose=verbose).start()
+            _Checklist(self, request, endpoint, wanted, verbose=verbose).start()
 
         return handle
 
     def check(self, name: str, done: Callable[[str], None]) -> None:
-        """Run one check; `done("")` if it passes, else why not."""
+        """Run one check, and call `done` with the reason for its failure, or "" if it passes."""
         if name == "data_corruption":
             done("alarm activated: CORRUPT" if "CORRUPT" in self._alarms() else "")
         elif name == "non_learner":
@@ -199,14 +201,20 @@ class MemberPages:
 
 
 class _Checklist:
-    """Runs checks one after the other and answers with all of their outcomes."""
+    """Runs the checks of /livez or /readyz in sequence, and responds with all their outcomes."""
 
     def __init__(
-        self, pages: MemberPages, request: Request, page: str, checks: list[str], *, verbose: bool
+        self,
+        endpoints: MemberEndpoints,
+        request: Request,
+        endpoint: str,
+        checks: list[str],
+        *,
+        verbose: bool,
     ) -> None:
-        self._pages = pages
+        self._endpoints = endpoints
         self._request = request
-        self._page = page
+        self._endpoint = endpoint
         self._waiting = list(checks)
         self._outcomes: list[tuple[str, str]] = []
         self._verbose = verbose
@@ -219,10 +227,10 @@ class _Checklist:
 
         def done(text: str) -> None:
             self._outcomes.append((check, text))
-            self._pages.checks.note(self._page, check, passed=not text)
+            self._endpoints.checks.note(self._endpoint, check, passed=not text)
             self.start()
 
-        self._pages.check(check, done)
+        self._endpoints.check(check, done)
 
     def _answer(self) -> None:
         failed = any(text for _, text in self._outcomes)
@@ -231,7 +239,7 @@ class _Checklist:
             for check, text in self._outcomes
         ]
         if failed:
-            lines.append("\n")  # as Go's http.Error
+            lines.append("\n")  # as Go's http.Error does
             self._request.reply(_unavailable("".join(lines).encode()))
         else:
             body = "".join(lines) + "ok\n" if self._verbose else "ok\n"

@@ -1,10 +1,10 @@
-"""Slow requests explained while the recorders still know: kept by the gateway they came through.
+"""Explains a gateway's slow requests while the flight recorders still hold them, and keeps that.
 
-A turn of the gateway's timers looks through the gateway's own new records (tens of microseconds):
-an answer whose question was asked longer than the threshold ago is explained there and then, and
-kept, as long as that costs a hundredth of the time: where everything is slow, explaining it all
-would make it slower. So is one request in ten seconds whatever it took, as a sample, for explaining
-reads all recorders and takes milliseconds; one a second if both leave as traces (tracing).
+Each tick scans the gateway's new records, which takes tens of microseconds. A request that took
+longer than the threshold is explained at once. Explaining reads all recorders and takes
+milliseconds, so it may use only 1% of the time: otherwise it would make an overloaded member slower
+still. One request every ten seconds is also explained as a sample, whatever its duration. With
+tracing enabled, there is one sample a second.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from trouped.transport.shm.table import RECORDS, SharedTable
 
 KEPT_MAX: Final = 50
 OPEN_MAX: Final = 1000
-EXPLAINED_PER_TURN: Final = 2
+EXPLAINED_PER_TICK: Final = 2
 SHARE_MAX: Final = 0.01
-CREDIT_SECONDS_MAX: Final = 0.05  # some ten of them one after the other, after a quiet time
+CREDIT_SECONDS_MAX: Final = 0.05  # a burst of about ten explanations after a quiet period
 SAMPLE_SECONDS: Final = 10.0
-OFTEN_SECONDS: Final = 1.0
+FAST_SAMPLE_SECONDS: Final = 1.0
 _TAGS: Final = {cls: tag for tag, cls in WIRE.items()}
 PROPOSE: Final = _TAGS[messages.Propose]
 READ_INDEX: Final = _TAGS[messages.ReadIndex]
@@ -41,16 +41,18 @@ READ_STATES: Final = _TAGS[messages.ReadStates]
 
 
 class SlowRequests:
-    """What was slow at one gateway. Used by its own thread; `to_list` by any."""
+    """The recent slow requests of one gateway. Only `to_list` may be called from another thread."""
 
     def __init__(
         self, context: ActorContext, shm: SharedTable, log: Logger, *, first_sample: float = 0.0
     ) -> None:
-        """The threshold is --warning-unary-request-duration; 0 keeps samples only.
+        """The threshold is --warning-unary-request-duration. If it is 0, only samples are kept.
 
-        `first_sample` is when there may be one: what a member asks itself at its start is none.
+        `first_sample` is the earliest time for a sample, which excludes the member's own start-up
+        requests.
         """
-        self._view = MemberView(context.run_dir, shm)  # now: later no descriptor may be left
+        # open now: file descriptors may run out later
+        self._view = MemberView(context.run_dir, shm)
         self._shm = shm
         self._log = log
         self._name = name = context.name
@@ -62,7 +64,7 @@ class SlowRequests:
         self._credit = CREDIT_SECONDS_MAX
         self._credited = 0.0
         self.answered: Callable[[list[Answered]], None] = lambda found: None
-        """Is told what was answered since the last turn, as far as the recorder still knows."""
+        """Called with the requests answered since the last tick that the recorder still holds."""
         self._slow: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         self._samples: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         rate = context.config.distributed_tracing_sampling_rate
@@ -72,7 +74,7 @@ class SlowRequests:
             self._traces = TraceExporter(context.config, name, log)
 
     def look(self, now: float) -> list[dict[str, Any]]:
-        """Look at what was answered since the last turn; return what was slow and is new."""
+        """Examine the requests answered since the last tick, and return the new slow ones."""
         newest = self._shm.slots[self._shm.recorder(self._name)]
         if newest == self._seen:
             return []
@@ -88,8 +90,8 @@ class SlowRequests:
         )
         found.sort(key=lambda one: -one[1])
         slow = [sent for sent, took in found if 0 < self._threshold_ns <= took]
-        told = self._explain_some(slow, now)
-        for one in told:
+        explanations = self._explain_some(slow, now)
+        for one in explanations:
             self._slow.append(one)
             self._log.warning("request stats", **_stats(one))
             self._trace(one)
@@ -97,39 +99,39 @@ class SlowRequests:
         if found and not slow and now >= self._next_sample:
             sample = self._explained(found[0][0])
             often = self._traces is not None or sample is None
-            self._next_sample = now + (OFTEN_SECONDS if often else SAMPLE_SECONDS)
+            self._next_sample = now + (FAST_SAMPLE_SECONDS if often else SAMPLE_SECONDS)
             if sample:
                 self._samples.append(sample)
                 if self._sampler.wants():
                     self._trace(sample)
-        return told
+        return explanations
 
     def _explain_some(self, slow: list[Record], now: float) -> list[dict[str, Any]]:
-        """Explain the slowest as far as the credit goes; its unit is the seconds that takes."""
+        """Explain the slowest requests while the time budget, in seconds, lasts."""
         earned = (now - self._credited) * SHARE_MAX
         self._credit = min(CREDIT_SECONDS_MAX, self._credit + earned)
         self._credited = now
-        told = []
-        for sent in slow[:EXPLAINED_PER_TURN]:
+        explanations = []
+        for sent in slow[:EXPLAINED_PER_TICK]:
             if self._credit <= 0.0:
                 break
             began = monotonic()
             explained = self._explained(sent)
             self._credit -= monotonic() - began
             if explained is not None:
-                told.append(explained)
-        return told
+                explanations.append(explained)
+        return explanations
 
     def _trace(self, explained: dict[str, Any]) -> None:
         if self._traces is not None:
             self._traces.send(explained)
 
     def to_list(self) -> dict[str, list[dict[str, Any]]]:
-        """Return what is kept, oldest first."""
+        """Return the stored explanations, oldest first."""
         return {"slow": list(self._slow), "samples": list(self._samples)}
 
     def _note(self, record: Record, found: list[tuple[Record, int]]) -> None:
-        """Match answers with what was asked, for the first time if it was asked again."""
+        """Match a response record to its request. A resent request counts from its first send."""
         if record.kind == Kind.OUT and record.tag in (PROPOSE, READ_INDEX):
             if len(self._open) >= OPEN_MAX:
                 del self._open[next(iter(self._open))]
@@ -153,7 +155,7 @@ class SlowRequests:
 
 
 def _stats(explained: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields of etcd's line of that name, as far as they are known, and the verdict."""
+    """Return the known fields of etcd's "request stats" log line, plus trouped's verdict."""
     return {
         "time spent": f"{explained['total_ns'] / 1e9:.6f}s",
         "operations": explained["operations"],

@@ -1,10 +1,10 @@
-"""OpenTelemetry traces of what `explain` shows, sent to a collector by OTLP over gRPC.
+"""Exports request explanations as OpenTelemetry traces, with OTLP over gRPC.
 
-Only with --enable-distributed-tracing, and the packages of `pip install trouped[tracing]`. Nothing
-is measured for it: a trace is an explanation (observe.explain) that a gateway has made anyway, of a
-slow request always, else of one request a second at most, with the likelihood that
---distributed-tracing-sampling-rate asks for. A thread makes spans of it; the SDK's own thread sends
-them. What a collector does not take is dropped.
+It needs --enable-distributed-tracing and `pip install trouped[tracing]`. Tracing adds no
+measurements: a trace is an explanation (observe.explain) that the gateway has made anyway. Every
+explained slow request is exported. Of the other requests at most one a second is, with the
+probability that --distributed-tracing-sampling-rate sets. One thread builds the spans, and the
+SDK's thread sends them. Spans that the collector does not accept are dropped.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from trouped.transport.local.log import Logger
 WAITING_MAX: Final = 100
 SPANS_MAX: Final = 1000
 SEND_MILLISECONDS: Final = 1000
-COMPLAINT_SECONDS: Final = 60.0
+WARNING_INTERVAL_SECONDS: Final = 60.0
 MILLION: Final = 1_000_000
 Explained = Mapping[str, Any]
 
 
 class Sampler:
-    """Decides which explanations become traces: slow ones, and of others `rate` in a million."""
+    """Decides which samples become traces, aiming at `rate` per million requests."""
 
     def __init__(self, rate: int, chance: Callable[[], float]) -> None:
-        """`chance` gives numbers from 0 to 1."""
+        """`chance()` returns a random number between 0 and 1."""
         self._rate = rate
         self._chance = chance
         self._requests = 0
@@ -42,30 +42,30 @@ class Sampler:
         self._requests += requests
 
     def wants(self) -> bool:
-        """Whether the sample that was just taken, one for all counted, is to be sent."""
+        """Whether to export the latest sample, which stands for all requests counted so far."""
         likelihood = self._requests * self._rate / MILLION
         self._requests = 0
         return likelihood > 0 and self._chance() < likelihood
 
 
 class TraceExporter:
-    """Sends explanations. `send` never waits and may be called by any one thread."""
+    """Exports explanations as traces. `send` never blocks, and must be called from one thread."""
 
     def __init__(self, config: ActorConfig, name: str, log: Logger) -> None:
-        """`name` is the gateway's; the flags are etcd's --distributed-tracing-*."""
+        """`name` is the gateway's name. The settings are etcd's --distributed-tracing-* flags."""
         self._address = config.distributed_tracing_address
         self._service = config.distributed_tracing_service_name
         self._instance = config.distributed_tracing_instance_id
         self._name = name
         self._log = log
         self._waiting: Queue[Explained] = Queue(WAITING_MAX)
-        # CLOCK_MONOTONIC, which records have, to the time of day, which collectors want.
+        # Converts the records' CLOCK_MONOTONIC to the wall-clock time that collectors expect.
         self._epoch_ns = time.time_ns() - time.monotonic_ns()
         self.dropped = 0
         threading.Thread(target=self._run, name="tracing", daemon=True).start()
 
     def send(self, explained: Explained) -> None:
-        """Have one explanation sent; dropped if too many wait."""
+        """Queue an explanation for export, or drop it if the queue is full."""
         try:
             self._waiting.put_nowait(explained)
         except Full:
@@ -74,13 +74,13 @@ class TraceExporter:
     # --- on the thread ----------------------------------------------------------------------------
 
     def _run(self) -> None:
-        # Imported here: they take half a second and 20 MB, and are there only with the extra.
+        # Imported here: they are optional, and take half a second and 20 MB to load.
         from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter
         from opentelemetry.sdk.resources import Resource
         from opentelemetry.sdk.trace import TracerProvider
         from opentelemetry.sdk.trace.export import BatchSpanProcessor
 
-        self._tell_of_failures()
+        self._forward_sdk_warnings()
         attributes = {"service.name": self._service, "service.version": VERSION}
         if self._instance:
             attributes["service.instance.id"] = self._instance
@@ -96,7 +96,7 @@ class TraceExporter:
             self._make_spans(tracer, self._waiting.get())
 
     def _make_spans(self, tracer: Any, explained: Explained) -> None:
-        """Make a span of the request, and one below it of each stretch of its way."""
+        """Create a span for the request, with a child span for each of its stages."""
         from opentelemetry.trace import SpanKind, set_span_in_context
 
         began = self._epoch_ns + explained["began_ns"]
@@ -126,14 +126,14 @@ class TraceExporter:
             span.end(end_time=start + part["length_ns"])
         whole.end(end_time=began + explained["total_ns"])
 
-    def _tell_of_failures(self) -> None:
-        """Put what the SDK complains of into the member's log, now and then."""
+    def _forward_sdk_warnings(self) -> None:
+        """Forward the SDK's warnings to the member's log, at most once a minute."""
         logger = logging.getLogger("opentelemetry")
         logger.propagate = False
-        logger.addHandler(_Complaints(self._log, self._address))
+        logger.addHandler(_SdkWarnings(self._log, self._address))
 
 
-class _Complaints(logging.Handler):
+class _SdkWarnings(logging.Handler):
     def __init__(self, log: Logger, address: str) -> None:
         super().__init__(logging.WARNING)
         self._log = log
@@ -143,6 +143,6 @@ class _Complaints(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         now = time.monotonic()
         if now >= self._next:
-            self._next = now + COMPLAINT_SECONDS
+            self._next = now + WARNING_INTERVAL_SECONDS
             text = record.getMessage()[:300]
             self._log.warning("traces were not sent", address=self._address, reason=text)

@@ -1,14 +1,16 @@
-"""A gateway's questions to the lessor: keep-alives and remaining TTLs.
+"""A gateway's requests to the lessor: lease keep-alives and remaining TTLs.
 
 Rules:
-1. All questions of a turn are one message. They do not pass the log and never wait behind it.
-2. A question without an answer is asked again after half a second: the lessor, the leader or a link
-   may have died with it. Renewing twice does no harm.
-3. "Unknown" is believed only after a linearizable read of the database has not found the lease
-   either; if it is there, the lessor is asked again.
-4. After `timeout` the question fails as in etcd: no leader, or timed out.
+1. The requests of one event-loop iteration travel in one message. They do not go through the Raft
+   log and never wait behind it.
+2. An unanswered request is resent after half a second, because the lessor, the leader or a link may
+   have failed. Renewing a lease twice is harmless.
+3. When the lessor does not know a lease, the gateway checks the database with a linearizable read.
+   If the lease exists there, it asks the lessor again.
+4. After `timeout` the request fails as in etcd, with "no leader" or "request timed out".
 
-Ids begin at a random number, so an answer meant for a gateway that has died fits nothing here.
+Request ids start at a random number, so a response meant for an earlier incarnation of the gateway
+matches nothing.
 """
 
 from __future__ import annotations
@@ -31,24 +33,24 @@ WAITING_MAX: Final = 200_000
 
 
 class LeaseAnswer(Protocol):
-    """Who asked; `token` is what it gave with the question."""
+    """The receiver of responses from the lessor. `token` is the value it passed to `ask`."""
 
     closed: bool
 
     def told(self, token: Any, seconds: int) -> None:
-        """The lease has so many seconds, or is UNKNOWN."""
+        """Receive the lease's remaining seconds, or UNKNOWN if there is no such lease."""
 
     def refused(self, token: Any, status: Status) -> None:
-        """There is no answer."""
+        """Receive the error with which the request failed."""
 
     def settle(self) -> None:
-        """All answers that came together have been told."""
+        """Flush: all responses that arrived together have now been delivered."""
 
 
-class _Question:
-    """Implements what a read of the gateway wants of a call.
+class _Request:
+    """One pending request to the lessor. It can stand in for a call in a database read.
 
-    It is never `closed`, so that every read of it ends in `_look` or `fail`.
+    It is never `closed`, so every such read ends in either `_check_database` or `fail`.
     """
 
     closed = False
@@ -74,7 +76,7 @@ class _Question:
 
 
 class LeaseCalls:
-    """All questions of one gateway. Knows no clock and no socket."""
+    """The pending lessor requests of one gateway. It uses no clock and no socket."""
 
     def __init__(
         self,
@@ -86,7 +88,7 @@ class LeaseCalls:
         *,
         timeout: float,
     ) -> None:
-        """`read(call, serve)` is a linearizable read; `later(seconds, callback)` a timer."""
+        """`read(call, serve)` queues a linearizable read. `later(seconds, callback)` is a timer."""
         self._gateway = gateway
         self._send = send
         self._read = read
@@ -94,122 +96,122 @@ class LeaseCalls:
         self._has_leader = has_leader
         self._timeout = timeout
         self._next_id = random.SystemRandom().getrandbits(62)
-        self._new: list[_Question] = []
-        self._asked: dict[int, _Question] = {}  # in the order they were asked last
+        self._new: list[_Request] = []
+        self._in_flight: dict[int, _Request] = {}  # in the order in which they were last sent
         self._waiting = 0
 
     def __len__(self) -> int:
         return self._waiting
 
     def ask(self, kind: int, lease: int, answer: LeaseAnswer, token: Any) -> None:
-        """Queue a question (messages.LeaseKind) for the end of the turn."""
+        """Queue a request of a messages.LeaseKind for the next `flush`."""
         if self._waiting >= WAITING_MAX:
             answer.refused(token, REQUEST_TOO_MANY_REQUESTS)
             return
         self._next_id += 1
         self._waiting += 1
-        self._new.append(_Question(self, self._next_id, kind, lease, answer, token))
+        self._new.append(_Request(self, self._next_id, kind, lease, answer, token))
 
     def flush(self, now: float) -> None:
-        """Send what is queued."""
+        """Send the queued requests to the lessor."""
         if self._new:
             new, self._new = self._new, []
             for start in range(0, len(new), BATCH_MAX):
                 self._ask(new[start : start + BATCH_MAX], now)
 
-    def _ask(self, questions: list[_Question], now: float) -> None:
+    def _ask(self, requests: list[_Request], now: float) -> None:
         ids: list[int] = []
         leases: list[int] = []
         kinds = bytearray()
-        for question in questions:
-            if question.answer.closed:
-                self.done(question)
+        for request in requests:
+            if request.answer.closed:
+                self.done(request)
                 continue
-            if not question.deadline:
-                question.deadline = now + self._timeout
-            elif question.deadline <= now:
-                self._time_out(question)
+            if not request.deadline:
+                request.deadline = now + self._timeout
+            elif request.deadline <= now:
+                self._time_out(request)
                 continue
-            question.asked = now
-            self._asked[question.id] = question
-            ids.append(question.id)
-            leases.append(question.lease)
-            kinds.append(question.kind)
+            request.asked = now
+            self._in_flight[request.id] = request
+            ids.append(request.id)
+            leases.append(request.lease)
+            kinds.append(request.kind)
         if ids:
             self._send(LeaseAsk(self._gateway, ids, leases, bytes(kinds)))
 
     def answered(self, ids: list[int], seconds: list[int]) -> None:
-        """Answer what is answered; one that was answered before is passed over."""
+        """Deliver the lessor's responses. Duplicates are ignored."""
         settled: dict[LeaseAnswer, None] = {}
-        pop = self._asked.pop
+        pop = self._in_flight.pop
         for number, left in zip(ids, seconds, strict=True):
-            question = pop(number, None)
-            if question is None:
+            request = pop(number, None)
+            if request is None:
                 continue
             if left >= 0:
                 self._waiting -= 1
                 try:
-                    question.answer.told(question.token, left)
+                    request.answer.told(request.token, left)
                 except Exception as error:  # noqa: BLE001
                     contain(error)
-                    question.answer.refused(question.token, INTERNAL_ERROR)
-                settled[question.answer] = None
-            elif question.answer.closed:
+                    request.answer.refused(request.token, INTERNAL_ERROR)
+                settled[request.answer] = None
+            elif request.answer.closed:
                 self._waiting -= 1
             elif left == AGAIN:
-                self._ask_later(question)
+                self._ask_later(request)
             else:
-                self._read(question, self._look)
+                self._read(request, self._check_database)
         for answer in settled:
             answer.settle()
 
-    def _look(self, view: Any, question: _Question) -> None:
+    def _check_database(self, view: Any, request: _Request) -> None:
         failpoints.hit("beforeLookupWhenLeaseTimeToLive")
-        if view.lease(question.lease) is not None and not question.answer.closed:
-            self._ask_later(question)
+        if view.lease(request.lease) is not None and not request.answer.closed:
+            self._ask_later(request)
             return
-        self.done(question)
-        question.answer.told(question.token, UNKNOWN)
-        question.answer.settle()
+        self.done(request)
+        request.answer.told(request.token, UNKNOWN)
+        request.answer.settle()
 
-    def _ask_later(self, question: _Question) -> None:
-        self._later(question.pause, lambda: self._new.append(question))
-        question.pause = min(PAUSE_SECONDS_MAX, 2 * question.pause)
+    def _ask_later(self, request: _Request) -> None:
+        self._later(request.pause, lambda: self._new.append(request))
+        request.pause = min(PAUSE_SECONDS_MAX, 2 * request.pause)
 
-    def _time_out(self, question: _Question) -> None:
-        question.fail(TIMEOUT if self._has_leader() else NO_LEADER)
+    def _time_out(self, request: _Request) -> None:
+        request.fail(TIMEOUT if self._has_leader() else NO_LEADER)
 
-    def done(self, question: _Question) -> None:
-        """Forget a question."""
-        self._asked.pop(question.id, None)
+    def done(self, request: _Request) -> None:
+        """Remove a request that has been answered or abandoned."""
+        self._in_flight.pop(request.id, None)
         self._waiting -= 1
 
     def ask_again(self, now: float) -> None:
-        """The lessor or the leader is new: everything unanswered is asked for anew."""
-        asked, self._asked = self._asked, {}
+        """Resend all unanswered requests, after a restart of the lessor or a change of leader."""
+        asked, self._in_flight = self._in_flight, {}
         self._ask_again(list(asked.values()), now)
 
     def fail_all(self, status: Status) -> None:
-        """Fail every question that waits for the lessor."""
-        questions, self._new = [*self._asked.values(), *self._new], []
-        for question in questions:
-            question.fail(status)
+        """Fail every request that is waiting for the lessor."""
+        requests, self._new = [*self._in_flight.values(), *self._new], []
+        for request in requests:
+            request.fail(status)
 
-    def late(self, now: float) -> None:
-        """Ask again what waits too long; give up on what is past its timeout."""
-        due: list[_Question] = []
-        for question in self._asked.values():
-            if question.asked + RETRY_SECONDS > now:
+    def retry_overdue(self, now: float) -> None:
+        """Resend the requests whose response is overdue, and fail those that have timed out."""
+        due: list[_Request] = []
+        for request in self._in_flight.values():
+            if request.asked + RETRY_SECONDS > now:
                 break
-            due.append(question)
-        for question in due:
-            del self._asked[question.id]
+            due.append(request)
+        for request in due:
+            del self._in_flight[request.id]
         self._ask_again(due, now)
         self.flush(now)
 
-    def _ask_again(self, questions: list[_Question], now: float) -> None:
-        for question in questions:
-            if question.deadline <= now and not question.answer.closed:
-                self._time_out(question)
+    def _ask_again(self, requests: list[_Request], now: float) -> None:
+        for request in requests:
+            if request.deadline <= now and not request.answer.closed:
+                self._time_out(request)
             else:
-                self._new.append(question)
+                self._new.append(request)

@@ -1,12 +1,16 @@
-"""A gateway's session: what was proposed and is not yet answered (RIFL).
+"""A gateway's write path: batches requests, proposes them, and matches results to their calls.
 
-Requests are numbered from 1 and travel in batches; a batch keeps its content and its number for
-ever, so proposing it again is safe: the state machine answers a copy with the first result. The
-session's *mark* is the lowest number not yet answered: what is below it may be forgotten.
-A revocation of a lease does not wait behind other requests, and finds room when they have none.
+The session makes each request take effect exactly once, as in RIFL (Lee et al., SOSP 2015).
+Requests are numbered from 1 and travel in batches. A batch never changes its content or its
+numbers, so it is safe to propose it again: the state machine answers a duplicate with the first
+result. The session's *mark* (low-water mark) is the lowest unanswered number. The state machine may
+forget the results below it.
 
-Invariants: numbers of unanswered batches ascend; outstanding requests and bytes never exceed the
-credit; a call is answered at most once.
+Lease revocations have a queue of their own. They do not wait behind other requests, and are
+accepted when the main queue is full.
+
+Invariants: the numbers of unanswered batches ascend; the requests and bytes in flight never exceed
+the credit; a call is answered at most once.
 """
 
 from __future__ import annotations
@@ -40,24 +44,27 @@ QUEUE_MAX: Final = 100_000
 QUEUE_BYTES_MAX: Final = 256 << 20
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 4.0
-_EARLY: Final = -AUTH_OLD_REVISION.number
+_AUTH_CHANGED: Final = -AUTH_OLD_REVISION.number
 URGENT: Final = frozenset((Op.LEASE_REVOKE,))
 
 
 class SessionClosedError(Exception):
-    """The Raft log has closed the session of a member, so another gateway has taken its slot."""
+    """The session was closed through the Raft log, because another gateway has taken its slot."""
 
 
 class Answer(Protocol):
-    """Who waits for a result: a call of the client API, or the gateway itself."""
+    """The receiver of a proposal's result: a client's call, or a part of the gateway itself."""
 
     closed: bool
 
     def answered(self, revision: int, body: bytes) -> None:
-        """The request was applied at `revision`; `body` is the response without header."""
+        """Receive the result.
+
+        `revision` is the store's, and `body` is the response without header.
+        """
 
     def fail(self, status: Status) -> None:
-        """The request was refused; nothing changed."""
+        """Receive the error with which the request failed."""
 
 
 @slotted
@@ -73,8 +80,8 @@ class _Batch:
 
 
 @slotted
-class _Taken:
-    """What is to be proposed as one batch; `size` in bytes of requests."""
+class _Draft:
+    """The requests that are being collected for one batch. `size` is their total in bytes."""
 
     ops: bytearray = field(default_factory=bytearray)
     requests: list[bytes] = field(default_factory=list)
@@ -83,15 +90,15 @@ class _Taken:
 
 
 class _Queue:
-    """Requests that were not proposed yet, first in, first out."""
+    """A FIFO queue of requests that have not been proposed yet."""
 
     __slots__ = ("_ages", "_items", "_taken", "bytes")
 
     def __init__(self) -> None:
         self.bytes = 0
         self._items: deque[tuple[int, bytes, Answer]] = deque()
-        self._taken = 0  # requests that have left, ever
-        self._ages: deque[tuple[float, int]] = deque()  # (time, requests added by then, ever)
+        self._taken = 0  # the total number of requests ever removed
+        self._ages: deque[tuple[float, int]] = deque()  # (time, total added by then)
 
     def __len__(self) -> int:
         return len(self._items)
@@ -104,29 +111,29 @@ class _Queue:
         self._items.append((op, request, answer))
         self.bytes += len(request)
 
-    def take_into(self, batch: _Taken, room: int) -> None:
-        """Move to `batch` what anybody still waits for, until it has `room` or is long enough."""
+    def take_into(self, batch: _Draft, limit: int) -> None:
+        """Move requests into `batch` until it has `limit` or is full. Skip closed calls."""
         items, ops, requests, answers = self._items, batch.ops, batch.requests, batch.answers
-        size, before, waited = batch.size, len(items), self.bytes
-        if not requests and before <= room and waited < BATCH_BYTES_MAX:  # all fit, as most do
+        size, before, queued_bytes = batch.size, len(items), self.bytes
+        if not requests and before <= limit and queued_bytes < BATCH_BYTES_MAX:  # usually, all fit
             for op, request, answer in items:
                 if not answer.closed:
                     ops.append(op)
                     requests.append(request)
                     answers.append(answer)
             items.clear()
-            batch.size, self.bytes = waited, 0
+            batch.size, self.bytes = queued_bytes, 0
             self._taken += before
             return
-        while items and len(requests) < room and size < BATCH_BYTES_MAX:
+        while items and len(requests) < limit and size < BATCH_BYTES_MAX:
             op, request, answer = items.popleft()
-            waited -= len(request)
+            queued_bytes -= len(request)
             if not answer.closed:
                 ops.append(op)
                 requests.append(request)
                 answers.append(answer)
                 size += len(request)
-        batch.size, self.bytes = size, waited
+        batch.size, self.bytes = size, queued_bytes
         self._taken += before - len(items)
 
     def take_all(self) -> list[Answer]:
@@ -138,9 +145,10 @@ class _Queue:
         return answers
 
     def take_older(self, now: float, timeout: float) -> Iterator[tuple[Answer, float]]:
-        """Take out what is past its timeout; yield (answer, start).
+        """Remove the requests that have timed out, and yield (answer, start time) for each.
 
-        What waits is as old as the last call before it came.
+        Requests carry no timestamp. A request's age counts from the first call of this method that
+        finds it in the queue.
         """
         ages = self._ages
         while ages and ages[0][0] + timeout <= now:
@@ -155,7 +163,7 @@ class _Queue:
 
 
 class Proposals:
-    """All of one gateway's proposals. Knows no clock and no socket."""
+    """The queued and in-flight proposals of one gateway. It uses no clock and no socket."""
 
     def __init__(
         self,
@@ -170,25 +178,27 @@ class Proposals:
         again: Callable[[int, bytes, Answer], None] | None = None,
         is_removed: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`timeout` in seconds: etcd's ReqTimeout, 5 s and two election timeouts.
+        """`timeout` is in seconds. It is etcd's ReqTimeout: 5 s plus two election timeouts.
 
-        `deliver` and `refuse` tell what the log has made of a request. `callers` says who asks;
-        `again(op, request, answer)` is for what was refused since users have changed meanwhile.
-        `timed_out(start)` says what a request that came at `start` is told after that.
-        `is_removed()` says whether the member was removed from its cluster.
+        - `deliver` and `refuse` pass on the state machine's result or error for a request.
+        - `callers(answers)` returns the authenticated user of each request.
+        - `again(op, request, answer)` retries a request that was refused because users or roles
+          changed while it was in flight.
+        - `timed_out(start)` returns the error for a request that arrived at `start` and timed out.
+        - `is_removed()` returns whether the member has been removed from its cluster.
         """
         self.session = session
         self.open = False
         self.txns = 0
-        """Txns among all that was proposed, each once."""
+        """The number of txns proposed so far, not counting retries."""
         self.stopped = False
-        """Whether the session has ended for good: every request fails with STOPPED."""
+        """Whether the session has ended permanently. Every request then fails with STOPPED."""
         self._is_removed = is_removed
         self._send = send
         self._deliver = deliver
         self._refuse = refuse
         self._callers = callers
-        self._refused_early = again
+        self._retry_after_auth_change = again
         self._timeout = timeout
         self._timed_out = timed_out
         self._next_id = 1
@@ -199,7 +209,7 @@ class Proposals:
         self._outstanding_bytes = 0
         self._mark_sent = 0
         self._idle_since: float | None = None
-        self._gathering = BatchWindow()
+        self._window = BatchWindow()
 
     def __len__(self) -> int:
         return self._queued + self._outstanding
@@ -209,13 +219,13 @@ class Proposals:
         return len(self._urgent) + len(self._queue)
 
     def is_congested(self) -> bool:
-        """Whether so much is queued that clients should send no further large requests for now."""
+        """Whether the queue is so long that backpressure should apply to large requests."""
         return self._queue.bytes >= CREDIT_BYTES
 
     def refuses(self, op: int, *, overloaded: bool = False) -> bool:
         """Whether a new request must be refused with `too many requests`.
 
-        `overloaded`: there is too much that was proposed and not carried out yet.
+        `overloaded` means that too many committed entries are still waiting to be applied.
         """
         if op in URGENT:
             return self._urgent.is_full
@@ -223,7 +233,7 @@ class Proposals:
 
     @property
     def mark(self) -> int:
-        """The lowest number not answered."""
+        """The low-water mark: the lowest request number that has not been answered."""
         for first_id in self._batches:
             return first_id
         return self._next_id
@@ -233,16 +243,16 @@ class Proposals:
         (self._urgent if op in URGENT else self._queue).add(op, request, answer)
 
     def flush(self, now: float, spacing: float = 0.0) -> float:
-        """Propose what is queued, as far as the credit goes; what nobody waits for is dropped.
+        """Propose queued requests as far as the credit allows, dropping those of closed calls.
 
-        Returns in how many seconds it is to be called again, since something waits for more to go
-        with it (batch_window.py, also for `spacing`); 0.0 when nothing does.
+        Returns the seconds after which to call it again if requests are being held back to form a
+        larger batch, and otherwise 0.0. batch_window.py explains that delay and `spacing`.
         """
         if self.stopped:
             self._fail_all()
         if self.open and not self._urgent:
             waiting = len(self._queue)
-            pause = self._gathering.pause(waiting, now, spacing)
+            pause = self._window.pause(waiting, now, spacing)
             if pause or not waiting:
                 return pause
         while self.open and self._queued and self._outstanding < CREDIT_REQUESTS:
@@ -252,27 +262,27 @@ class Proposals:
         return 0.0
 
     def _propose_batch(self, now: float) -> None:
-        taken = _Taken()
-        room = min(BATCH_REQUESTS_MAX, CREDIT_REQUESTS - self._outstanding)
+        draft = _Draft()
+        limit = min(BATCH_REQUESTS_MAX, CREDIT_REQUESTS - self._outstanding)
         for queue in (self._urgent, self._queue):
-            queue.take_into(taken, room)
-        count = len(taken.requests)
+            queue.take_into(draft, limit)
+        count = len(draft.requests)
         if not count:
             return
         first_id = self._next_id
         self._next_id += count
         mark = self.mark if self._batches else first_id
-        kinds = bytes(taken.ops)
+        kinds = bytes(draft.ops)
         self.txns += kinds.count(Op.TXN)
-        callers = self._callers(taken.answers)
-        payload = encode_batch(self.session, mark, first_id, kinds, taken.requests, callers)
+        callers = self._callers(draft.answers)
+        payload = encode_batch(self.session, mark, first_id, kinds, draft.requests, callers)
         self._mark_sent = mark
         self._idle_since = None
         self._batches[first_id] = _Batch(
             first_id,
             payload,
             count,
-            taken.answers,
+            draft.answers,
             now + self._timeout,
             now + RETRY_SECONDS,
             RETRY_SECONDS,
@@ -283,14 +293,14 @@ class Proposals:
         self._send(Propose(self.session, first_id, count, payload, operations))
 
     def open_session(self, member_id_and_slot: bytes) -> None:
-        """Propose the session itself; `opened` follows when it has been applied."""
+        """Propose to open the session. The caller sets `open` once that has been applied."""
         batch = encode_batch(self.session, 0, 0, bytes([Op.OPEN_SESSION]), [member_id_and_slot])
         self._send(Propose(self.session, 0, 1, batch))
 
     def check(self, results: Sequence[Any]) -> None:
-        """Stop if these results say that the session is closed.
+        """Stop the session if these results report that it is closed.
 
-        Raises SessionClosedError unless the member's removal has closed it.
+        Raises SessionClosedError, unless it was closed because the member was removed.
         """
         if results and results[0] == CLOSED:
             if not self._is_removed():
@@ -311,10 +321,12 @@ class Proposals:
                 answer.fail(STOPPED)
 
     def applied(self, first_id: int, results: list[Result | list[int | bytes] | None]) -> None:
-        """Answer a batch; a copy of an answer already given is ignored.
+        """Deliver the results of a batch.
 
-        Raises SessionClosedError, and then answers nobody: whether a request was carried out before
-        the session was closed can't be told.
+        Results for a batch that was already answered are ignored.
+
+        Raises SessionClosedError without answering any call, because it is then unknown whether a
+        request was applied before the session closed.
         """
         batch = self._batches.get(first_id)
         if batch is None:
@@ -324,67 +336,67 @@ class Proposals:
             return
         del self._batches[first_id]
         assert len(results) == batch.count, f"{len(results)} results for {batch.count} requests"
-        self._gathering.answered(batch.count)
+        self._window.answered(batch.count)
         self._outstanding -= batch.count
         self._outstanding_bytes -= len(batch.payload)
-        early = False
+        auth_changed = False
         for answer, result in zip(batch.answers, results, strict=True):
             if answer.closed:
                 continue
             if type(result) is int:
                 if result > 0:
                     self._deliver(answer, result, b"")
-                elif result == _EARLY and self._refused_early is not None:
-                    early = True
+                elif result == _AUTH_CHANGED and self._retry_after_auth_change is not None:
+                    auth_changed = True
                 else:
                     self._refuse(answer, by_number(-result))
             elif result is None:
                 answer.fail(ANSWERED_ALREADY)
             else:
                 self._deliver(answer, result[0], result[1])  # type: ignore[index,arg-type]
-        if early and self._refused_early is not None:
+        if auth_changed and self._retry_after_auth_change is not None:
             known = decode_batch(batch.payload)
-            for place, answer in enumerate(batch.answers):
-                if results[place] == _EARLY and not answer.closed:
-                    self._refused_early(known.ops[place], known.requests[place], answer)
+            for offset, answer in enumerate(batch.answers):
+                if results[offset] == _AUTH_CHANGED and not answer.closed:
+                    self._retry_after_auth_change(known.ops[offset], known.requests[offset], answer)
 
     def unanswered(self) -> Iterator[tuple[int, int]]:
-        """Yield (first id, count) of every batch that waits."""
+        """Yield (first id, count) for every batch in flight."""
         for batch in self._batches.values():
             yield batch.first_id, batch.count
 
     def propose_again(self, now: float) -> int:
-        """Propose every unanswered batch again, in order; return how many requests that were."""
+        """Propose every unanswered batch again, in order, and return the number of requests."""
         for batch in self._batches.values():
             batch.pause = RETRY_SECONDS
-            self._again(batch, now)
+            self._resend(batch, now)
         return self._outstanding
 
-    def _again(self, batch: _Batch, now: float) -> None:
+    def _resend(self, batch: _Batch, now: float) -> None:
         batch.next_try = now + batch.pause
         self._send(
             Propose(self.session, batch.first_id, batch.count, batch.payload, batch.operations)
         )
 
     def late(self, now: float) -> list[tuple[int, int]]:
-        """Return the batches whose retry is due, and give up on calls past their timeout.
+        """Fail the calls that have timed out, and return the batches whose retry is due.
 
-        To be called regularly: what waits in a queue is as old as the last call before it came.
+        Call it regularly, because these calls also measure the age of queued requests.
         """
         for queue in (self._urgent, self._queue):
             for answer, start in queue.take_older(now, self._timeout):
-                self._give_up((answer,), start)
+                self._time_out((answer,), start)
         due = []
         for batch in self._batches.values():
             if now >= batch.deadline:
-                self._give_up(batch.answers, batch.deadline - self._timeout)
+                self._time_out(batch.answers, batch.deadline - self._timeout)
             if now >= batch.next_try:
                 batch.pause = min(RETRY_SECONDS_MAX, 2 * batch.pause)
                 batch.next_try = now + batch.pause
                 due.append((batch.first_id, batch.count))
         return due
 
-    def _give_up(self, answers: Sequence[Answer], start: float) -> None:
+    def _time_out(self, answers: Sequence[Answer], start: float) -> None:
         waiting = [answer for answer in answers if not answer.closed]
         if waiting:
             status = self._timed_out(start)
@@ -392,13 +404,13 @@ class Proposals:
                 answer.fail(status)
 
     def retry(self, first_id: int, now: float) -> None:
-        """Propose one batch again: it is not in the database."""
+        """Propose one batch again, after its results were not found in the database."""
         batch = self._batches.get(first_id)
         if batch is not None:
-            self._again(batch, now)
+            self._resend(batch, now)
 
     def tell_mark(self, now: float) -> None:
-        """An idle session tells its mark a second after its last answer, so rows can go."""
+        """Propose the low-water mark after one idle second, so that old results are deleted."""
         if self._batches or self._queued or self._mark_sent == self._next_id or not self.open:
             self._idle_since = None
             return

@@ -1,12 +1,13 @@
-"""The space quota: what would not fit is refused before it is proposed, and raises NOSPACE.
+"""The space quota: a write that would exceed it is refused, and raises the NOSPACE alarm.
 
-Rules (etcd's quotaAlarmer):
-1. Space is decided here, before the log; of what is in the log only the replicated alarm decides.
-2. The quota counts the pages of the database that hold data, less what an empty one has more than
-   an empty etcd: quotas are the same size here and there. What is on its way counts too, as an
-   estimate; near the quota the database itself is asked.
-3. Who is refused is answered when the alarm is in the log: it can be listed then. A request that
-   adds nothing is never refused.
+The rules follow etcd's quotaAlarmer:
+1. The gateway checks the quota before proposing. Once a request is in the Raft log, only the
+   replicated alarm can refuse it.
+2. The quota counts the database pages that hold data, minus the amount by which an empty database
+   exceeds etcd's, so the same quota means the same in both. Requests in flight count as an
+   estimate. Close to the quota, the gateway measures the database itself.
+3. A refused client is answered after the alarm has been applied, so that it can list the alarm at
+   once. A request that adds no data is never refused.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from trouped.kv.errors import NO_SPACE, Status
 from trouped.kv.quota import KV_OVERHEAD, cost
 from trouped.storage.read.reader import Reader
 
-NEAR_BYTES: Final = 1 << 20  # more than the estimate of one request can miss
+NEAR_BYTES: Final = 1 << 20  # more than the error in the estimate for one request
 WAITING_MAX: Final = 10_000
 EMPTY_BYTES: Final = 32 << 10
-"""An empty database is up to so much bigger than etcd's 20 KiB: with pages of 4 KiB."""
+"""How much larger than etcd's 20 KiB an empty database can be, with 4 KiB pages."""
 
 
 class SpaceQuota:
-    """One gateway's view of the quota."""
+    """Enforces the space quota in one gateway."""
 
     def __init__(
         self,
@@ -38,25 +39,25 @@ class SpaceQuota:
         *,
         member_id: int,
     ) -> None:
-        """`limit` in bytes, below 0 for none; `propose` puts the alarm into the log."""
+        """`limit` is in bytes, and negative for no quota. `propose` is used to raise the alarm."""
         self._limit = limit
         self._reader = reader
         self._propose = propose
         self._member_id = member_id
-        self._room = -1
+        self._free_estimate = -1
         self._waiting: list[Answer] = []
         self._raising = False
 
     def seen(self, used: int) -> None:
-        """Take how many bytes of the database are in use now."""
-        self._room = self._limit + EMPTY_BYTES - used - NEAR_BYTES
+        """Reset the estimate from a measurement of the database bytes in use."""
+        self._free_estimate = self._limit + EMPTY_BYTES - used - NEAR_BYTES
 
     def refuses(self, op: int, request: bytes, answer: Answer) -> bool:
-        """Whether a request has no room; it is answered then. For requests that take space."""
+        """Whether a request that adds data exceeds the quota. If so, this object will answer it."""
         if self._limit < 0:
             return False
-        self._room -= len(request) + KV_OVERHEAD
-        return self._room < 0 and self._refuses_near(op, request, answer)
+        self._free_estimate -= len(request) + KV_OVERHEAD
+        return self._free_estimate < 0 and self._refuses_near(op, request, answer)
 
     def _refuses_near(self, op: int, request: bytes, answer: Answer) -> bool:
         wanted = cost(op, request)
@@ -79,14 +80,14 @@ class SpaceQuota:
             alarm = AlarmRequest(
                 action=AlarmRequest.ACTIVATE, memberID=self._member_id, alarm=AlarmType.NOSPACE
             )
-            self._propose(Op.ALARM, alarm.SerializeToString(), _Raised(self))
+            self._propose(Op.ALARM, alarm.SerializeToString(), _AlarmResult(self))
 
     def _is_raised(self) -> bool:
         with self._reader.view() as view:
             return (self._member_id, AlarmType.NOSPACE) in view.alarms()
 
     def raised(self) -> None:
-        """The alarm is in the log, or could not be put there: answer who waits."""
+        """Fail the refused requests, now that proposing the alarm has succeeded or failed."""
         self._raising = False
         waiting, self._waiting = self._waiting, []
         for answer in waiting:
@@ -94,8 +95,8 @@ class SpaceQuota:
                 answer.fail(NO_SPACE)
 
 
-class _Raised:
-    """Waits for the alarm."""
+class _AlarmResult:
+    """Receives the result of proposing the alarm."""
 
     def __init__(self, quota: SpaceQuota) -> None:
         self._quota = quota

@@ -1,16 +1,15 @@
-"""A gateway's reads: one ReadIndex for all of a turn, one view for all that are due.
+"""A gateway's read path: one ReadIndex per batch of reads, and one view for all that are due.
 
-A linearizable read waits until the raft node has confirmed an index and a *view* (one read
-transaction) holds it. What messages say of progress only wakes: the applied index that counts is
-read in the same transaction as the data, so a reader can wait but never lie.
+A linearizable read waits until the raft node has confirmed an index and a *view* (one SQLite read
+transaction) has applied that index. Messages about progress are only wake-ups. The applied index
+that counts is read in the same transaction as the data, so a read can be late but never stale.
+speculative_read.py adds a shortcut for a single read.
 
-Who asks alone waits for processes to wake most of the time. Meanwhile the gateway looks into the
-database for it. What is found is the answer if that view has applied the index that is confirmed
-then: like one opened later, it was opened after the read came.
-
-Invariants: ReadIndex ids grow for ever, over restarts of the gateway too, so that an answer to a
-predecessor's question is never taken for one to ours; a read is served by a view whose
-applied_index is at least the index confirmed for an id asked *after* the read came.
+Invariants:
+- ReadIndex ids always increase, even across restarts of the gateway. A response meant for an
+  earlier incarnation therefore confirms nothing in this one.
+- A read is served by a view whose applied index is at least the index confirmed for a ReadIndex
+  that was sent *after* the read arrived.
 """
 
 from __future__ import annotations
@@ -39,14 +38,14 @@ Read = tuple[Call, Serve]
 RETRY_SECONDS: Final = 0.5
 SOON_SECONDS: Final = 0.001
 NAMED_MAX: Final = 8
-"""Of so many reads of a round the recorder is told what they are."""
+"""The flight recorder notes the operations of at most this many reads per round."""
 OPERATIONS: Final = {
     b"/etcdserverpb.KV/Range": Operation.RANGE,
     b"/etcdserverpb.KV/RangeStream": Operation.RANGE,
     b"/etcdserverpb.KV/Txn": Operation.TXN,
     b"/etcdserverpb.Lease/LeaseTimeToLive": Operation.LEASE_TIME_TO_LIVE,
 }
-"""Names of methods that read."""
+"""The operation that the flight recorder notes for each gRPC method that reads."""
 
 
 @slotted
@@ -56,7 +55,7 @@ class _Round:
     asked: float
     deadline: float
     found: SpeculativeResult | None = None
-    """The answer to its only read, as of an applied index."""
+    """The speculative result, if this round has a single read."""
 
 
 @slotted
@@ -68,7 +67,11 @@ class _Parked:
 
 @slotted
 class Reads:
-    """All reads of one gateway that wait for something. Knows no clock and no socket."""
+    """The pending reads of one gateway. It uses no clock and no socket.
+
+    A *round* is the batch of reads that share one ReadIndex. Once it is confirmed, its reads are
+    *parked* until the database has applied the index.
+    """
 
     reader: Reader
     ask: Callable[[int], None]
@@ -76,14 +79,14 @@ class Reads:
     timed_out: Callable[[float], Status] = lambda start: TIMEOUT
     incarnation: int = 0
     on_view: Callable[[View], None] = lambda view: None
-    """Is shown each view before anything is served from it."""
+    """Called with each view before any read is served from it."""
     failed: int = 0
-    """Rounds given up: nobody confirmed an index, or the database did not get there in time."""
+    """The number of rounds that timed out, waiting either for confirmation or for the database."""
     _new: list[Read] = field(default_factory=list)
     _now: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)
     _parked: deque[_Parked] = field(default_factory=deque)
-    _gathering: BatchWindow = field(default_factory=BatchWindow)
+    _window: BatchWindow = field(default_factory=BatchWindow)
     _next_id: int = 0
     _speculation: SpeculativeRead = field(default_factory=SpeculativeRead)
 
@@ -96,24 +99,24 @@ class Reads:
 
     @property
     def parked(self) -> bool:
-        """Whether reads wait for the database to reach their index."""
+        """Whether any read is waiting for the database to apply its confirmed index."""
         return bool(self._parked)
 
     def add(
         self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None
     ) -> None:
-        """Queue one read for the end of the turn; see api.backend for `found`."""
+        """Queue a read for the next `flush`. `found(view)` allows it to run speculatively."""
         (self._now if serializable else self._new).append((call, serve))
         if not serializable:
             self._speculation.query = found
 
     def flush(self, now: float, spacing: float = 0.0) -> float:
-        """Ask one index for all new linearizable reads; serve what is due.
+        """Send one ReadIndex for the new linearizable reads, and serve the serializable ones.
 
-        Returns in how many seconds it is to be called again, since something waits for more to go
-        with it (batch_window.py, also for `spacing`); 0.0 when nothing does.
+        Returns the seconds after which to call it again if reads are being held back to form a
+        larger batch, and otherwise 0.0. batch_window.py explains that delay and `spacing`.
         """
-        pause = self._gathering.pause(len(self._new), now, spacing)
+        pause = self._window.pause(len(self._new), now, spacing)
         if self._new and not pause:
             self._next_id += 1
             self._rounds.append(_Round(self._next_id, self._new, now, now + self.timeout))
@@ -129,7 +132,7 @@ class Reads:
 
     @property
     def is_lone(self) -> bool:
-        """Whether `look_ahead` is worth while: one read waits for its index, and likely no more."""
+        """Whether to speculate: exactly one read awaits its index, and no other is queued."""
         if (
             self._speculation.query is None
             or len(self._rounds) != 1
@@ -139,7 +142,7 @@ class Reads:
         return len(self._rounds[0].reads) == 1 and not self._new
 
     def look_ahead(self) -> None:
-        """Find the answer to a lone read while its index is asked for."""
+        """Execute the single pending read speculatively, while its ReadIndex is in flight."""
         only = self._rounds[0]
         with self.reader.view() as view:
             self.on_view(view)
@@ -148,7 +151,7 @@ class Reads:
             only.found = result
 
     def operations(self) -> int:
-        """Return what the newest round's first reads are, as kv.operations."""
+        """Return the kv.operations bit mask of the first reads in the newest round."""
         found = 0
         for call, _ in self._rounds[-1].reads[:NAMED_MAX]:
             method = getattr(call, "method", None)
@@ -156,7 +159,7 @@ class Reads:
         return found or int(Operation.OTHER)
 
     def confirmed(self, read_id: int, index: int) -> None:
-        """Every round up to `read_id` may be served from `index` on."""
+        """Confirm all rounds up to `read_id`: any view that has applied `index` may serve them."""
         reads: list[Read] = []
         deadline = 0.0
         was_behind = False
@@ -164,7 +167,7 @@ class Reads:
             first = self._rounds.popleft()
             if first.found is not None:
                 if reply_if_fresh(first.reads[0][0], first.found, index):
-                    self._gathering.answered(1)
+                    self._window.answered(1)
                     continue
                 was_behind = True
             reads += first.reads
@@ -175,36 +178,36 @@ class Reads:
             self._speculation.pays_off = not (self._parked or was_behind)
 
     def wake(self) -> None:
-        """Serve the parked reads whose index the database has reached."""
+        """Serve the parked reads whose index the database has applied."""
         if not self._parked:
             return
         with self.reader.view() as view:
             while self._parked and self._parked[0].index <= view.applied_index:
                 due = self._parked.popleft().reads
                 fail_all(self.serve_all(view, due), INVALID_AUTH_TOKEN)
-                self._gathering.answered(len(due))
+                self._window.answered(len(due))
 
     def serve_all(self, view: View, reads: list[Read]) -> list[Read]:
-        """Serve reads from one view; a refused one is answered with its status.
+        """Serve reads from one view. A read that raises fails alone.
 
-        Returns those of callers whose tokens the database may not know yet: a linearizable read is
-        sure to find them.
+        Returns the reads whose auth token may be newer than this view. A linearizable read is
+        certain to find such a token if it exists.
         """
         self.on_view(view)
-        ahead: list[Read] = []
+        token_too_new: list[Read] = []
         for call, serve in reads:
             if call.closed:
                 continue
             try:
                 serve(view, call)
             except TokenAheadError:
-                ahead.append((call, serve))
+                token_too_new.append((call, serve))
             except Exception as error:  # noqa: BLE001
                 fail_request(call, error)
-        return ahead
+        return token_too_new
 
     def ask_again(self) -> None:
-        """A new raft node or a gap: everything unconfirmed is asked for anew, under a new id."""
+        """Resend the ReadIndex for all unconfirmed rounds, under a new id, in case it was lost."""
         if self._rounds:
             self._next_id += 1
             self._rounds[-1].id = self._next_id
@@ -220,16 +223,15 @@ class Reads:
         fail_all(reads, status)
 
     def late(self, now: float) -> int:
-        """Retry rounds that wait too long, end those past their timeout; return the retries.
+        """Fail the rounds that have timed out, retry a slow ReadIndex, and return the retry count.
 
-        Also looks whether the database has reached what is parked: the message that says so may
-        have been lost.
+        It also polls the database for the parked reads, in case the applier's message was lost.
         """
         self.wake()
         while self._rounds and self._rounds[0].deadline <= now:
-            over = self._rounds.popleft()
+            expired = self._rounds.popleft()
             self.failed += 1
-            fail_all(over.reads, self.timed_out(over.deadline - self.timeout))
+            fail_all(expired.reads, self.timed_out(expired.deadline - self.timeout))
         while self._parked and self._parked[0].deadline <= now:
             self.failed += 1
             fail_all(self._parked.popleft().reads, TIMEOUT)
@@ -241,7 +243,7 @@ class Reads:
 
 
 def fail_all(reads: list[Read], status: Status) -> None:
-    """Answer every read that is still waited for with a status."""
+    """Fail each read whose call is still open."""
     for call, _ in reads:
         if not call.closed:
             call.fail(status)

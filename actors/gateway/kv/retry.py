@@ -1,7 +1,7 @@
-"""What a gateway does about requests whose answers may have been lost: look first, then ask again.
+"""Recovers proposals whose results may have been lost: checks the database, then proposes again.
 
-Results are replicated with the data, so whatever was applied and never told is found in
-the database. Only what is not there is proposed again.
+Results are replicated with the data. A batch that was applied, but whose Applied message never
+arrived, is therefore answered from the database. Only the other batches are proposed again.
 """
 
 from __future__ import annotations
@@ -13,26 +13,26 @@ from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.shared.process_state import ProcessState
 from trouped.storage.read.reader import Reader
 
-WORK_SECONDS: Final = 0.25
-"""Half of the time after which a batch is proposed again."""
+BUSY_SECONDS: Final = 0.25
+"""After this long in one message the applier counts as busy. It is half the retry interval."""
 Found = Callable[[int, int], None]
-"""Is told (first id, count) of a batch that the database answered, in place of a message."""
+"""Called with (first id, count) for a batch that was answered from the database."""
 
 
-def applier_is_at_work(applier: ProcessState, now: float) -> bool:
-    """Whether the applier has been in one message for a while; `now` by CLOCK_MONOTONIC.
+def applier_is_busy(applier: ProcessState, now: float) -> bool:
+    """Whether the applier has been handling one message for a while. `now` is CLOCK_MONOTONIC.
 
-    That nothing is applied would not do: the last entries may be lost on their way to it, and
-    only a later one shows it the gap.
+    A lack of progress would be the wrong test. The last entries may have been lost on their way to
+    the applier, and only a later entry reveals that gap.
     """
     since = applier.since_ns / 1e9
-    return bool(applier.tag) and now - since >= WORK_SECONDS
+    return bool(applier.tag) and now - since >= BUSY_SECONDS
 
 
-def look_up(
+def answer_from_database(
     reader: Reader, proposals: Proposals, batches: list[tuple[int, int]], found: Found
 ) -> None:
-    """Answer batches, as (first id, count), from the database as far as they were applied."""
+    """Answer those batches, given as (first id, count), whose results are in the database."""
     if not batches:
         return
     session = proposals.session
@@ -45,26 +45,26 @@ def look_up(
         results = answers[first_id]
         if len(results) == count:
             found(first_id, count)
-            proposals.applied(first_id, [results[first_id + place] for place in range(count)])
+            proposals.applied(first_id, [results[first_id + offset] for offset in range(count)])
 
 
 def recover(reader: Reader, proposals: Proposals, now: float, found: Found) -> int:
-    """Somebody on the way to the log is new: answer or propose again; return how many again."""
-    look_up(reader, proposals, list(proposals.unanswered()), found)
+    """Answer or resend all batches in flight, and return the number of requests resent."""
+    answer_from_database(reader, proposals, list(proposals.unanswered()), found)
     return proposals.propose_again(now)
 
 
 def retry_late(
-    reader: Reader, proposals: Proposals, now: float, found: Found, *, at_work: bool
+    reader: Reader, proposals: Proposals, now: float, found: Found, *, applier_busy: bool
 ) -> int:
-    """The same for batches that wait too long without any such notice.
+    """Answer or resend the overdue batches, and return how many were due for resending.
 
-    Not while the applier is `at_work` for long: they may be what it is at, or stand behind that,
-    and a copy of a txn over a big range would cost it as much again.
+    Nothing is resent while the applier is busy. It may be working on these batches or on earlier
+    ones, and a duplicate of a txn over a large range would cost it as much time again.
     """
     due = proposals.late(now)
-    look_up(reader, proposals, due, found)
-    if at_work:
+    answer_from_database(reader, proposals, due, found)
+    if applier_busy:
         return 0
     for first_id, _ in due:
         proposals.retry(first_id, now)

@@ -1,8 +1,9 @@
-"""Big reads in slices: a range or a hash that would hold up the event loop works a bit per turn.
+"""Runs large reads (ranges and hashes) in slices, so that they do not block the event loop.
 
-A client that does not read takes no turns and holds no connection until it can be written to
-again: a stream when its queue is full, a unary call when too much waits for the whole client.
-Nor does it take a place from others: jobs that have waited for it count for its connection alone.
+A job whose client is not reading is stalled. It gets no slices and holds no database connection
+until the client is writable again. A stream stalls when its own queue is full, and a unary call
+when its whole connection has too much unsent data. A job that has stalled once counts only against
+its own connection's limit, so slow clients cannot take the places of others.
 """
 
 from __future__ import annotations
@@ -26,43 +27,46 @@ if TYPE_CHECKING:
     from trouped.storage.read.history_hash import HistoryHash
 
 SCANS_MAX: Final = 1000
-"""Jobs that take turns at once, not counting those that have waited for their clients."""
+"""The most jobs that run at once, not counting those that have stalled on their clients."""
 BACKLOG_MAX: Final = 100_000
-"""Jobs that wait to begin; and, of one connection, jobs that wait for their client."""
-REST_LOOK_SECONDS: Final = 0.005
+"""The most jobs that may wait to start, and the most stalled jobs of one connection."""
+PAUSE_POLL_SECONDS: Final = 0.005
 Finished = Callable[[int, int, int, int], None]
 
 
-def turns(backend: Backend, reader: Reader) -> Callable[[Callable[[], None]], None]:
-    """Return what has the next slice be read after this turn, a little later while all rest."""
+def slice_scheduler(backend: Backend, reader: Reader) -> Callable[[Callable[[], None]], None]:
+    """Return a function that schedules the next slice, with a delay while long reads are paused."""
 
-    def next_turn(callback: Callable[[], None]) -> None:
+    def schedule(callback: Callable[[], None]) -> None:
         if reader.rests():
-            backend.later(REST_LOOK_SECONDS, callback)
+            backend.later(PAUSE_POLL_SECONDS, callback)
         else:
             backend.soon(callback)
 
-    return next_turn
+    return schedule
 
 
 class Job(Protocol):
-    """Work in slices for one call."""
+    """The work for one call, divided into slices."""
 
     def ready(self) -> bool:
-        """Whether there is room for what a step makes; if not, the call's on_drain tells when."""
+        """Whether the client can take a step's output.
+
+        If not, the call's `on_drain` fires later.
+        """
 
     def step(self) -> bool:
-        """Work about a millisecond; True when done. Raises EtcdError."""
+        """Work for about a millisecond, and return True when done. Raises EtcdError."""
 
     def finish(self, call: Call) -> None:
         """Answer the call."""
 
     def close(self) -> None:
-        """Let go of what the job holds; a step after that takes it again."""
+        """Release the job's database connection. A later step acquires one again."""
 
 
 class Scans:
-    """A queue of jobs, one slice a turn, round robin."""
+    """Schedules jobs round robin, one slice per event-loop iteration."""
 
     def __init__(
         self, reader: Reader, header: HeaderWriter, call_soon: Callable[[Callable[[], None]], Any]
@@ -74,17 +78,17 @@ class Scans:
         self._backlog: deque[tuple[Call, Job]] = deque()
         self._scheduled = False
         self._stalled = 0
-        self._slow: dict[Call, object] = {}  # calls that have waited -> their connections
+        self._slow: dict[Call, object] = {}  # the connection of each call that has stalled
         self._slow_of: Counter[object] = Counter()
         self._began: dict[Call, float] = {}
         self.took: Callable[[bytes, float], None] = lambda path, seconds: None
-        """Is told how long a call took, from its first slice to its last."""
+        """Called with a call's method path and the seconds from its start to its last slice."""
 
     def __len__(self) -> int:
         return len(self._jobs) + self._stalled + len(self._backlog)
 
     def start_range(self, call: Call, request: RangeRequest, view: View, *, stream: bool) -> None:
-        """Start a range over a state no older than a view."""
+        """Start a range scan over a state that is at least as new as `view`."""
         scan = self._reader.scan(request, view.applied_index, view.auth, stream=stream)
         self.start(
             call,
@@ -92,17 +96,17 @@ class Scans:
         )
 
     def start_txn(self, call: Call, request: TxnRequest, view: View) -> None:
-        """Start a read-only txn over a state no older than a view."""
+        """Start a read-only txn over a state that is at least as new as `view`."""
         scan = self._reader.scan_txn(request, view.applied_index, view.auth)
         self.start(call, _UnaryJob(scan, self._header, call))
 
     def start_hash(self, call: Call, revision: int, view: View, finished: Finished) -> None:
-        """Hash the history up to a revision (0: the newest) and tell `finished`."""
+        """Hash the history up to `revision` (0 for the newest), and call `finished`."""
         scan = self._reader.hash_kv(revision, view.applied_index, view.release())
         self.start(call, _HashJob(scan, finished))
 
     def start_state_hash(self, call: Call, floor: int, finished: Finished) -> None:
-        """Hash the whole state and tell `finished`, as start_hash does."""
+        """Hash the whole state as of applied index `floor` or later, and call `finished`."""
         self.start(call, _HashJob(self._reader.hash_state(floor), finished))
 
     def start(self, call: Call, job: Job) -> None:
@@ -119,9 +123,9 @@ class Scans:
             self._jobs.append(self._backlog.popleft())
         if self._jobs and not self._scheduled:
             self._scheduled = True
-            self._call_soon(self._turn)
+            self._call_soon(self._run_slice)
 
-    def _turn(self) -> None:
+    def _run_slice(self) -> None:
         self._scheduled = False
         call, job = self._jobs.popleft()
         if call.closed:
@@ -155,7 +159,7 @@ class Scans:
                 del self._slow_of[connection]
 
     def _stall(self, call: Call, job: Job) -> None:
-        """Wait until the client reads, or has gone; too many that wait for one client fail."""
+        """Suspend a job until its client reads or disconnects. Fail it if too many are stalled."""
         if call not in self._slow:
             connection = call.connection
             if self._slow_of[connection] >= BACKLOG_MAX:
@@ -166,17 +170,17 @@ class Scans:
             self._slow_of[connection] += 1
         self._stalled += 1
 
-        def go_on() -> None:
+        def resume() -> None:
             call.on_drain = call.on_close = None
             self._stalled -= 1
             self._jobs.append((call, job))
             self._schedule()
 
-        call.on_drain = call.on_close = go_on
+        call.on_drain = call.on_close = resume
 
 
 class _UnaryJob:
-    """Answers in one message; begins and goes on only while there is room for one."""
+    """A scan with a single response. It runs only while the connection can buffer a response."""
 
     def __init__(self, scan: Scan | TxnScan, header: HeaderWriter, call: Call) -> None:
         self._scan = scan
@@ -210,7 +214,7 @@ class _HashJob:
 
 
 class _StreamJob:
-    """Sends RangeStream's chunks as they come; waits while the client does not read."""
+    """A RangeStream scan. It sends chunks as they are read, and stalls under backpressure."""
 
     def __init__(self, scan: Scan, header: HeaderWriter, call: Call) -> None:
         self._scan = scan

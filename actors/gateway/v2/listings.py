@@ -1,10 +1,10 @@
-"""Long answers of the v2 API, put together in slices: they hold up nobody else.
+"""Builds large v2 API responses (directory listings) in slices, so other clients are not delayed.
 
-A few are read at a time, as connections allow; the others wait, at most WAITING_MAX of them. The
-tree has no older state to go on with, so an answer is whole before it leaves, and a client that
-reads slowly holds up no transaction. All that are being put together or read take BYTES_MAX at
-most: which would pass that is refused. None starts while the SQLite WAL waits to be reset
-(actors/shared/sqlite_wal_reset.py).
+A few listings are read at a time, as database connections allow, and at most WAITING_MAX wait. The
+v2 tree keeps no history from which a scan could resume. A response is therefore built completely
+before it is sent, so a slow client holds no transaction open. All responses that are being built or
+sent take at most BYTES_MAX together, and one that would exceed this is refused. No listing starts
+while the SQLite WAL is waiting to be reset (actors/shared/sqlite_wal_reset.py).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ Refused = Callable[[V2Error, int], None]
 
 
 class V2Listings:
-    """All long answers of one gateway; a slice of one of them each turn of the loop."""
+    """The v2 listings of one gateway. Each event-loop iteration reads one slice of one listing."""
 
     def __init__(
         self,
@@ -47,32 +47,35 @@ class V2Listings:
         self._soon = soon
         self._jobs: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
         self._waiting: deque[tuple[Request, TreeScan, Found, Refused]] = deque()
-        self._bytes = 0  # of all answers, as far as they are there and nobody has read them
+        self._bytes = 0  # held by all responses that are being built or sent
 
     def start(
         self, request: Request, floor: int, write: Write, found: Found, refused: Refused
     ) -> None:
-        """Read a state that has applied the index `floor`; `found(index)` heads the answer."""
+        """Start a listing as of applied index `floor` or later.
+
+        `found(index)` returns its headers.
+        """
         if len(self._waiting) >= WAITING_MAX:
             refused(_failure(REQUEST_TOO_MANY_REQUESTS), 0)
             return
         queue = self._jobs if len(self._jobs) < RUNNING_MAX else self._waiting
         queue.append((request, self._reader.scan_tree(floor, write), found, refused))
         if queue is self._jobs and len(queue) == 1:
-            self._soon(self._turn)
+            self._soon(self._run_slice)
 
-    def _turn(self) -> None:
+    def _run_slice(self) -> None:
         if self._gate.is_closed():
-            reading = (place for place, job in enumerate(self._jobs) if job[1].in_transaction)
-            place = next(reading, None)
-            if place is None:
-                self._later(GATE_POLL_SECONDS, self._turn)
+            reading = (position for position, job in enumerate(self._jobs) if job[1].in_transaction)
+            position = next(reading, None)
+            if position is None:
+                self._later(GATE_POLL_SECONDS, self._run_slice)
                 return
-            self._jobs.rotate(-place)
+            self._jobs.rotate(-position)
         request, scan, found, refused = job = self._jobs.popleft()
         self._bytes -= len(scan.body)
         try:
-            if request.closed:  # its client has gone
+            if request.closed:  # the client has disconnected
                 scan.close()
             else:
                 is_whole = scan.step()
@@ -85,7 +88,7 @@ class V2Listings:
                 else:
                     self._bytes += len(scan.body)
                     self._jobs.append(job)
-        except V2Error as error:  # what was there when it was asked for is gone
+        except V2Error as error:  # the node was deleted after the request was checked
             scan.close()
             refused(error, scan.index)
         except Exception as error:  # noqa: BLE001
@@ -95,7 +98,7 @@ class V2Listings:
         if self._waiting and len(self._jobs) < RUNNING_MAX:
             self._jobs.append(self._waiting.popleft())
         if self._jobs:
-            self._soon(self._turn)
+            self._soon(self._run_slice)
 
     def _send(self, request: Request, lines: bytes, body: bytearray) -> None:
         if len(body) <= PIECE_BYTES or request.method == "HEAD":
@@ -103,38 +106,38 @@ class V2Listings:
             return
         self._bytes += len(body)
 
-        def over() -> None:
+        def on_done() -> None:
             self._bytes -= len(body)
 
         request.begin(Response(200, content_type=JSON, lines=lines))
-        _Leaving(request, body, over)
+        _BodySender(request, body, on_done)
 
 
-class _Leaving:
-    """A whole answer on its way, as fast as its client reads."""
+class _BodySender:
+    """Sends a complete response in pieces, as fast as its client reads."""
 
-    def __init__(self, request: Request, body: bytearray, over: Callable[[], None]) -> None:
-        """`over()` is called once: it has left, or its client has."""
+    def __init__(self, request: Request, body: bytearray, on_done: Callable[[], None]) -> None:
+        """`on_done()` is called once, when the body has been sent or the client disconnects."""
         self._request = request
         self._body = memoryview(body)
         self._sent = 0
-        self._over = over
-        request.on_close = over
-        self._go_on()
+        self._on_done = on_done
+        request.on_close = on_done
+        self._send_more()
 
-    def _go_on(self) -> None:
+    def _send_more(self) -> None:
         request = self._request
         request.on_room = None
         while self._sent < len(self._body):
             if not request.writable:
-                request.on_room = self._go_on
+                request.on_room = self._send_more
                 return
             piece = self._body[self._sent : self._sent + PIECE_BYTES]
             self._sent += len(piece)
             request.write(bytes(piece))
         request.on_close = None
         request.end()
-        self._over()
+        self._on_done()
 
 
 def _failure(status: Status) -> V2Error:

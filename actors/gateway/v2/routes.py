@@ -1,4 +1,4 @@
-"""Where clients of the v2 API come in: /v2/… by path and method. Loaded with --enable-v2 alone."""
+"""Routes requests under /v2/ by path and method. Imported only with --enable-v2."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from html import escape
 from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
-from trouped.actors.gateway.kv.scans import turns
+from trouped.actors.gateway.kv.scans import slice_scheduler
 from trouped.actors.gateway.v2.listings import V2Listings
 from trouped.actors.gateway.v2.stats import V2Stats
 from trouped.actors.gateway.v2.watches import V2Watches
@@ -24,7 +24,7 @@ from trouped.storage.read.reader import Reader
 
 VERBS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE")
 PATH_BYTES_MAX: Final = 4096
-"""As long as a whole request line may be on etcd's plain-text port."""
+"""The limit on a whole request line on etcd's plaintext port."""
 BAD_ESCAPE: Final = Response(400, b"400 Bad Request", headers=(("Connection", "close"),))
 KEYS: Final = b"/v2/keys"
 KEYS_METHODS: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")
@@ -32,7 +32,7 @@ _BELOW_KEYS: Final = KEYS + b"/"
 
 
 class V2Routes:
-    """The v2 API of one gateway."""
+    """The HTTP routes of the v2 API in one gateway."""
 
     def __init__(
         self,
@@ -44,34 +44,36 @@ class V2Routes:
         *,
         unguarded: bool,
     ) -> None:
-        """`count(word)` counts a GatewayMetric.
+        """`count(metric)` increments a GatewayMetric.
 
-        `unguarded`: everybody is served, also while v3 asks for users.
+        With `unguarded`, every client is served even while v3 authentication is enabled.
         """
         self._stats = stats
         self._status = status
         self._unguarded = unguarded
-        asked = partial(count, GatewayMetric.V2_WATCHES)
-        self._watches = V2Watches(reader, lambda: status.applier.v2_index, self._is_refused, asked)
+        count_watch = partial(count, GatewayMetric.V2_WATCHES)
+        self._watches = V2Watches(
+            reader, lambda: status.applier.v2_index, self._is_refused, count_watch
+        )
         gate = ListingGate(lambda: status.applier.long_reads_rest_until_ns)
-        listings = V2Listings(reader, turns(backend, reader), backend.later, gate)
+        listings = V2Listings(reader, slice_scheduler(backend, reader), backend.later, gate)
 
-        def told(found: bool, recursive: bool) -> None:
+        def count_get(found: bool, recursive: bool) -> None:
             count(GatewayMetric.V2_GETS if found else GatewayMetric.V2_GETS_FAILED)
             if recursive:
                 count(GatewayMetric.V2_GETS_RECURSIVE)
 
         self._keys = KeysService(
-            backend, self._watches, listings, status.cluster_id, told, unguarded=unguarded
+            backend, self._watches, listings, status.cluster_id, count_get, unguarded=unguarded
         )
         self._members = MembersService(backend, status.cluster_id)
 
     def __len__(self) -> int:
-        """Return how many watches wait for events."""
+        """Return the number of open v2 watches."""
         return len(self._watches)
 
     def look(self) -> None:
-        """Tell watches what is new; to be called after each commit, and by timers."""
+        """Deliver new events to watches and track the leader. Called after commits and per tick."""
         self._watches.poll()
         self._stats.look()
 
@@ -79,12 +81,12 @@ class V2Routes:
         return self._status.asks_for_users and not self._unguarded
 
     def add_to(self, routes: HttpRoutes) -> None:
-        """Route here what begins with /v2/, as it comes."""
+        """Register /v2/. Paths arrive uncleaned, and `handle` redirects them as etcd does."""
         routes.add_unclean("/v2/", self.handle, *VERBS)
         routes.quick = PlainPuts(self._keys, routes.heads).take
 
     def handle(self, request: Request) -> None:
-        """Answer a request now or later."""
+        """Dispatch a request to its handler, which may respond later."""
         path = request.raw_path
         if b"%" in path:
             path = unquote_to_bytes(path)
@@ -133,12 +135,12 @@ class V2Routes:
 
 
 def clean(path: bytes) -> bytes:
-    """Return a path as Go's server wants it; a slash at its end stays."""
+    """Normalise a path as Go's HTTP server does, keeping a trailing slash."""
     return clean_path(path.decode("latin-1")).encode("latin-1")
 
 
 def moved(request: Request, path: bytes) -> Response:
-    """Send a client to the clean path, as Go does: most come back with a GET."""
+    """Return Go's redirect to the normalised path. Most clients follow it with a GET."""
     target = quote_from_bytes(path, safe="/$&+,:;=@~")
     if request.query_string:
         target += f"?{request.query_string}"
@@ -150,7 +152,7 @@ def moved(request: Request, path: bytes) -> Response:
 
 
 def _allows(request: Request, *methods: str) -> bool:
-    """Refuse a method that is none of these."""
+    """Whether the request uses one of `methods`. If it does not, respond with 405."""
     if request.method in methods:
         return True
     allowed = (("Allow", ",".join(methods)), *NO_SNIFFING)

@@ -1,7 +1,7 @@
-"""/v2/stats: the member, its followers while it leads, and what was asked of the v2 store.
+"""The /v2/stats endpoints: statistics on the member, the leader's followers and the v2 store.
 
-What etcd counts by message is counted by batch here, and what is told of round trips is as exact as
-the buckets they are counted in.
+Where etcd counts messages, trouped counts batches. Round-trip statistics are only as precise as the
+histogram buckets from which they are computed.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ COUNTS: Final = {
 
 
 class V2Stats:
-    """Answers for one member, whichever gateway is asked."""
+    """Serves the statistics of the whole member, whichever gateway receives the request."""
 
     def __init__(
         self, shm: SharedTable, name: str, reader: Reader, status: SharedMemberStatus
@@ -48,18 +48,18 @@ class V2Stats:
         self._leader_since = time.time()
 
     def look(self) -> None:
-        """Note who leads; to be called often."""
+        """Record the current leader and when it changed. Call this frequently."""
         if self._status.leader != self._leader:
             self._leader, self._leader_since = self._status.leader, time.time()
 
-    def answer(self, page: str) -> Response | None:
-        """Return a page: self, leader or store; None for any other."""
-        if page == "leader" and not self._status.is_leader:
+    def answer(self, endpoint: str) -> Response | None:
+        """Return the response for `self`, `leader` or `store`, and None for any other name."""
+        if endpoint == "leader" and not self._status.is_leader:
             return failure(403, "not current leader")
-        pages = {"self": self._self, "leader": self._followers, "store": self._store}
-        if page not in pages:
+        endpoints = {"self": self._self, "leader": self._followers, "store": self._store}
+        if endpoint not in endpoints:
             return None
-        body = json.dumps(pages[page](), separators=(",", ":")).encode()
+        body = json.dumps(endpoints[endpoint](), separators=(",", ":")).encode()
         return Response(200, body, "application/json")
 
     def _self(self) -> dict[str, Any]:
@@ -111,25 +111,27 @@ class V2Stats:
             "getsSuccess": self._of_gateways(GatewayMetric.V2_GETS),
             "getsFail": self._of_gateways(GatewayMetric.V2_GETS_FAILED),
         }
-        for place, action in enumerate(COUNTED):
-            found[f"{COUNTS[action]}Success"] = counts[place]
-            found[f"{COUNTS[action]}Fail"] = counts[place + len(COUNTED)]
+        for position, action in enumerate(COUNTED):
+            found[f"{COUNTS[action]}Success"] = counts[position]
+            found[f"{COUNTS[action]}Fail"] = counts[position + len(COUNTED)]
         watchers = self._of_gateways(GatewayMetric.V2_WATCHERS)
         return found | {"expireCount": counts[-1], "watchers": watchers}
 
-    def _of_gateways(self, word: GatewayMetric) -> int:
+    def _of_gateways(self, metric: GatewayMetric) -> int:
         names = [name for name in self._shm.names if name.startswith("gateway-")]
-        return sum(self._shm.get(name, Cell.METRICS + word) for name in names)
+        return sum(self._shm.get(name, Cell.METRICS + metric) for name in names)
 
 
 def spread(counts: Sequence[int], bounds: Sequence[float], total: float) -> dict[str, float]:
-    """Return how long something takes, in ms, of buckets that are bounded in seconds."""
+    """Return latency statistics in milliseconds from a histogram whose bounds are in seconds."""
     number = sum(counts)
     if not number:
         return dict.fromkeys(("average", "standardDeviation", "minimum", "maximum"), 0.0)
     average = total / number
     seen = [
-        (bounds[min(place, len(bounds) - 1)], count) for place, count in enumerate(counts) if count
+        (bounds[min(position, len(bounds) - 1)], count)
+        for position, count in enumerate(counts)
+        if count
     ]
     deviation = sqrt(sum(count * (bound - average) ** 2 for bound, count in seen) / number)
     return {

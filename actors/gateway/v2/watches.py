@@ -1,12 +1,12 @@
-"""Watches of the v2 API: long polls and streams, told what the database has of events.
+"""Watches of the v2 API: long polls and streams, fed from the database's event table.
 
 Rules:
-1. Messages only wake: what is told is read from the table of events, so no watch misses one
-   because an actor died, and none is told twice.
-2. A watch whose next event could have been forgotten is ended, and so is a stream that nobody
-   reads: clients then ask again, with the index they have come to.
-3. Who watches a path hears of that path; of what is below it with `recursive`, unless that is
-   hidden from there; and of a directory above it that is gone.
+1. Messages are only wake-ups. Events are read from the table, so an actor's crash neither loses nor
+   repeats one.
+2. A watch is ended if its next event may have been deleted, and a stream is ended if its client
+   does not read. The client then watches again from the index that it has reached.
+3. A watch receives the events of its own path and the removal of any directory above it. With
+   `recursive` it also receives the events below its path, except those of hidden nodes.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from trouped.storage.read.reader import Reader
 
 READ_EVENTS: Final = 500
 BURST_BYTES: Final = 8 << 20
-"""So much a stream may be told at once: nothing is sent before all that has happened is told."""
+"""The most that one poll may write to a stream. Nothing is sent until the poll has finished."""
 
 
 class Watch:
-    """One watch; it is told events from `since` on."""
+    """One v2 watch, which receives the events from index `since` on."""
 
     __slots__ = ("burst", "path", "poll", "recursive", "request", "since", "stream")
 
@@ -39,11 +39,11 @@ class Watch:
         self.since = since
         self.recursive = parameters.recursive
         self.stream = parameters.stream
-        self.poll = -1  # the one in which it was told something last, and how many bytes
+        self.poll = -1  # the poll that last wrote to it; `burst` counts that poll's bytes
         self.burst = 0
 
     def wants(self, path: bytes, kind: int) -> bool:
-        """Tell whether an event at a path is for this watch."""
+        """Whether an event at `path` matches this watch."""
         if kind == REFRESH:
             return False
         own = self.path
@@ -55,7 +55,7 @@ class Watch:
 
 
 class V2Watches:
-    """All watches of one gateway."""
+    """The v2 watches of one gateway."""
 
     def __init__(
         self,
@@ -64,10 +64,10 @@ class V2Watches:
         refused: Callable[[], bool],
         asked: Callable[[], None] = lambda: None,
     ) -> None:
-        """`index()` is the store's as the board tells it, 0 if unknown.
+        """`index()` returns the v2 store's index from shared memory, or 0 if it is unknown.
 
-        `refused()` tells whether nobody is to be told anything any more; `asked()` is called for
-        each watch.
+        `refused()` returns whether v2 access is now denied, which ends all watches. `asked()` is
+        called for each new watch.
         """
         self._asked = asked
         self._refused = refused
@@ -75,9 +75,9 @@ class V2Watches:
         self._index = index
         self._watches: dict[Watch, None] = {}
         self._of_path: dict[bytes, list[Watch]] = {}
-        self._paths: list[bytes] = []  # in order: those below a directory are neighbours
-        self._looks = 0
-        self._seen = 0  # every watch was told what there is up to here
+        self._paths: list[bytes] = []  # sorted, so that the paths below a directory are adjacent
+        self._polls = 0
+        self._seen = 0  # all events up to this index have been delivered
 
     def __len__(self) -> int:
         return len(self._watches)
@@ -85,7 +85,7 @@ class V2Watches:
     def add(
         self, request: Request, view: Any, path: bytes, parameters: Parameters, lines: bytes
     ) -> None:
-        """See api.v2.keys.Watches."""
+        """Start a watch and replay the history that it asks for. Raises V2Error if that is gone."""
         self._asked()
         reads = view.v2()
         index = reads.index()
@@ -101,7 +101,7 @@ class V2Watches:
         if since <= index:
             for number, name, kind in reads.events(since, index):
                 if watch.wants(name, kind):
-                    self._tell((watch,), reads.event(number))
+                    self._deliver((watch,), reads.event(number))
                     if request.closed:
                         return
             watch.since = index + 1
@@ -114,7 +114,7 @@ class V2Watches:
         request.on_drain = lambda: self._end(watch)
 
     def poll(self) -> None:
-        """Tell what has happened since the last look; to be called after each commit."""
+        """Deliver the events that were committed since the last poll. Call it after each commit."""
         if not self._watches:
             return
         if self._refused():
@@ -122,7 +122,7 @@ class V2Watches:
                 self._end(watch)
         if self._index() <= self._seen:
             return
-        self._looks += 1
+        self._polls += 1
         with self._reader.view() as view:
             reads = view.v2()
             index = reads.index()
@@ -130,18 +130,18 @@ class V2Watches:
             while self._seen < index and self._watches:
                 last = min(index, self._seen + READ_EVENTS)
                 for number, path, kind in reads.events(self._seen + 1, last):
-                    told = [
+                    matching = [
                         watch
-                        for watch in self._near(path, kind)
+                        for watch in self._candidates(path, kind)
                         if number >= watch.since and watch.wants(path, kind)
                     ]
-                    if told:
-                        self._tell(told, reads.event(number))
+                    if matching:
+                        self._deliver(matching, reads.event(number))
                 self._seen = last
             self._seen = index
 
-    def _near(self, path: bytes, kind: int) -> list[Watch]:
-        """Return the watches of a path and of those above it, and below a removed directory."""
+    def _candidates(self, path: bytes, kind: int) -> list[Watch]:
+        """Return the watches on a path and its ancestors, and those below a removed directory."""
         found = list(self._of_path.get(path, ()))
         if kind == REMOVED_DIRECTORY:
             first, end = (bisect_left(self._paths, path + mark) for mark in (b"/", b"0"))
@@ -159,11 +159,11 @@ class V2Watches:
                 self._end(watch)
             self._seen = oldest - 1
 
-    def _tell(self, watches: Iterable[Watch], event: bytes) -> None:
+    def _deliver(self, watches: Iterable[Watch], event: bytes) -> None:
         line = event_line(event)
         for watch in watches:
-            if watch.poll != self._looks:
-                watch.poll, watch.burst = self._looks, 0
+            if watch.poll != self._polls:
+                watch.poll, watch.burst = self._polls, 0
                 is_read = watch.request.writable
             else:
                 is_read = watch.burst < BURST_BYTES

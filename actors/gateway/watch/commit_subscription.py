@@ -1,8 +1,8 @@
-"""Whether a gateway hears of every commit, or only of those that answer its own requests.
+"""Decides whether the applier notifies a gateway of every commit, or only of its own results.
 
-Each message to a gateway wakes a process, which costs a cluster with little to do more than the
-commit itself. So the applier tells of every commit only where somebody waits for one: watchers, or
-reads whose index the database has not reached.
+Each message wakes the gateway's process, which costs a lightly loaded cluster more than the commit
+itself. A gateway therefore subscribes to all commits only while it has watchers, or reads that wait
+for an index to be applied.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from trouped.actors.gateway.watch.hub import WatchHub
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 
 
-class Waiting(Protocol):
-    """Watches of the v2 API."""
+class V2Watchers(Protocol):
+    """The watches of the v2 API."""
 
     def __len__(self) -> int: ...
 
     def look(self) -> None:
-        """Tell them what is new."""
+        """Deliver new events to the watches."""
 
 
 class CommitSubscription:
-    """Keeps GatewayState.follows, by which the applier goes."""
+    """Maintains the shared flag GatewayState.follows, which the applier reads after each commit."""
 
     def __init__(self, shared: GatewayStateWriter, reads: Reads, hub: WatchHub) -> None:
         self._shared = shared
         self._reads = reads
         self._hub = hub
         self._follows = False
-        self.v2: Waiting | None = None
+        self.v2: V2Watchers | None = None
         shared.follows = 0
 
     @property
@@ -40,7 +40,7 @@ class CommitSubscription:
         return self._reads.parked or len(self._hub) > 0 or (v2 is not None and len(v2) > 0)
 
     def subscribe_if_needed(self) -> None:
-        """Follow if somebody waits; to be asked at the end of each turn.
+        """Subscribe if anything waits for commits. Called at the end of each event-loop iteration.
 
         The applier loads the flag after COMMIT, and the gateway reads the database after storing
         it. Without a memory fence both may miss the other's store. That only costs time: the
@@ -55,7 +55,7 @@ class CommitSubscription:
                 self.v2.look()
 
     def tick(self) -> None:
-        """Follow no more once nobody has waited for a moment; to be asked by timers."""
+        """Unsubscribe if nothing waits for commits. Doing this only per tick avoids flapping."""
         if self._follows and not self._is_needed:
             self._follows = False
             self._shared.follows = 0

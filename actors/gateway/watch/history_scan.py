@@ -1,7 +1,8 @@
-"""One pass over the history for the watchers of some runs: read, match, hand out.
+"""A scan of the key history for a set of watchers: reads rows, matches them, delivers events.
 
-A pass reads whole revisions only. Mostly it is one slice; a revision with more rows than a slice
-(one delete of a long range) is read in several, and handed out when it is complete.
+A scan delivers only whole revisions. It usually reads a single slice of rows. A revision with more
+rows than a slice (such as the deletion of a large range) is read in several slices, and is
+delivered once it is complete.
 """
 
 from __future__ import annotations
@@ -15,18 +16,19 @@ from trouped.storage.read.events import EventReader, Slice
 
 SLICE_ROWS: Final = 512
 SLICE_BYTES: Final = 256 << 10
-# Of a slice to all its watchers together: the event loop runs between slices.
+# Limits on the bytes that one slice produces for all its watchers together. Other clients are
+# served between slices.
 LIVE_BYTES: Final = 2 << 20
-CURSOR_BYTES: Final = 128 << 10  # these have time, and who writes has not
-FEW_ROWS_BYTES: Final = 4 << 20  # before there are TURN_ROWS_MIN rows
-TURN_ROWS_MIN: Final = 16
+CURSOR_BYTES: Final = 128 << 10  # lower, because writers take priority over catching up
+FEW_ROWS_BYTES: Final = 4 << 20  # applies until the slice has SLICE_ROWS_MIN rows
+SLICE_ROWS_MIN: Final = 16
 
 
 class WatchCursor:
-    """Watchers that all want revision `next` next; `rows` is what to read for them at once.
+    """A set of watchers that all need revision `next`. `rows` is the size of their next slice.
 
-    How many watchers a row is for is known when it has been read. So a slice is cut when it is
-    enough for a turn, and the next one is asked for no more rows than that took.
+    A row's fan-out is known only after it has been read. A slice is therefore cut short once it has
+    produced enough bytes, and the next slice reads no more rows than that one used.
     """
 
     __slots__ = ("index", "next", "rows")
@@ -38,41 +40,47 @@ class WatchCursor:
 
 
 class HistoryScan:
-    """Reads from `run.next` on, in steps. `join(end)` gives the runs that start within it.
+    """Reads the history from `cursor.next` in steps, and collects events for the watchers.
 
-    Once `done`: all up to revision `end` was collected for `runs`, or `compact_revision` is set and
-    the history from `run.next` on is no longer there. `patient` believes rows below the compact
-    revision while they aren't pruned: its watchers were in time when they happened.
+    `join(end)` returns the other cursors that start within the scanned range, which then share the
+    scan. When `step` returns True, either all events up to revision `end` have been collected for
+    `cursors`, or `compact_revision` is set because the history at `cursor.next` is gone.
+
+    A `live` scan serves synced watchers. It also accepts rows below the compact revision that have
+    not been pruned yet, because its watchers were registered before those rows were written.
     """
 
     def __init__(
-        self, run: WatchCursor, join: Callable[[int], list[WatchCursor]], *, patient: bool
+        self, cursor: WatchCursor, join: Callable[[int], list[WatchCursor]], *, live: bool
     ) -> None:
-        self.runs = [run]
-        self.end = run.next - 1
-        self.complete = False  # nothing was left out up to where it was to read
+        self.cursors = [cursor]
+        self.end = cursor.next - 1
+        self.complete = False  # whether the scan reached its target revision
         self.compact_revision = 0
-        self.newest = 0  # the store's revision as it was read
+        self.newest = 0  # the store's revision at the last step
         self._join = join
-        self._patient = patient
-        self._place = row_id(run.next)
-        self._torn = 0  # the revision that is being read in several slices
+        self._live = live
+        self._next_row = row_id(cursor.next)
+        self._split_revision = 0  # the revision that spans several slices, if any
         self._touched: dict[Group, None] = {}
-        self._bytes = LIVE_BYTES if patient else CURSOR_BYTES
+        self._bytes = LIVE_BYTES if live else CURSOR_BYTES
 
     def step(self, reader: EventReader, to: int | None) -> bool:
-        """Read one slice, up to revision `to` or the newest; True when done."""
+        """Read one slice, up to revision `to` or else the newest.
+
+        Return True if the scan is done.
+        """
         with reader.slice() as part:
             self.newest = part.revision
             compact = part.compact_revision
-            if self.runs[0].next < compact and not (
-                self._patient and self._place >= part.intact_from
+            if self.cursors[0].next < compact and not (
+                self._live and self._next_row >= part.intact_from
             ):
                 self.compact_revision = compact
                 return True
             newest = part.revision if to is None else min(to, part.revision)
-            last = self._torn or newest
-            part.read(self._place, last, self.runs[0].rows, SLICE_BYTES)
+            last = self._split_revision or newest
+            part.read(self._next_row, last, self.cursors[0].rows, SLICE_BYTES)
             rows = part.rows
             done = True
             if not part.rest:
@@ -80,16 +88,19 @@ class HistoryScan:
                 self.complete = last == newest
             else:
                 done = self._cut(rows, part.rest >> SUB_BITS)
-            if not self._torn:
-                self.runs += self._join(self.end)
+            if not self._split_revision:
+                self.cursors += self._join(self.end)
             self._collect(part, rows, compact)
         return done
 
     def _cut(self, rows: list[HistoryRow], following: int) -> bool:
-        """Leave out the revision that goes on after the slice; False if that is all there is."""
+        """Drop the rows of the incomplete last revision.
+
+        Return False if it fills the whole slice.
+        """
         if rows[0][0] >> SUB_BITS == following:
-            self._torn = following
-            self._place = rows[-1][0] + 1
+            self._split_revision = following
+            self._next_row = rows[-1][0] + 1
             return False
         while rows[-1][0] >> SUB_BITS == following:
             rows.pop()
@@ -99,13 +110,13 @@ class HistoryScan:
     def _collect(self, part: Slice, rows: list[HistoryRow], compact: int) -> None:
         touched = self._touched
         wanted: dict[int, tuple[Event, bytes]] = {}
-        matchers = [(run.next, run.index.match) for run in self.runs]
+        matchers = [(cursor.next, cursor.index.match) for cursor in self.cursors]
         taken = size = last = 0
-        for row in rows if len(matchers) > 1 else self.runs[0].index.candidates(rows):
+        for row in rows if len(matchers) > 1 else self.cursors[0].index.candidates(rows):
             key = row[1]
             revision = row[0] >> SUB_BITS
             if revision != last:
-                if last and not self._torn and self._is_enough(taken, size):
+                if last and not self._split_revision and self._is_enough(taken, size):
                     self.end = revision - 1
                     self.complete = False
                     break
@@ -125,26 +136,26 @@ class HistoryScan:
                         wanted[row[0]] = event, key
         if wanted:
             _add_previous(part, wanted)
-        if self._torn:
+        if self._split_revision:
             return
         enough = self._is_enough(taken, size)
-        for run in self.runs:
-            run.rows = max(TURN_ROWS_MIN, taken) if enough else min(SLICE_ROWS, 2 * run.rows)
+        for cursor in self.cursors:
+            cursor.rows = max(SLICE_ROWS_MIN, taken) if enough else min(SLICE_ROWS, 2 * cursor.rows)
 
     def _is_enough(self, rows: int, size: int) -> bool:
-        """Whether rows that are `size` bytes to all their watchers are enough for one turn."""
-        return size >= (self._bytes if rows >= TURN_ROWS_MIN else FEW_ROWS_BYTES)
+        """Whether `rows` rows that produce `size` bytes for all watchers fill one slice."""
+        return size >= (self._bytes if rows >= SLICE_ROWS_MIN else FEW_ROWS_BYTES)
 
-    def hand_out(self) -> tuple[list[tuple[WatchCursor, Watcher]], list[Sink], int]:
-        """Give everybody what was collected.
+    def deliver(self) -> tuple[list[tuple[WatchCursor, Watcher]], list[Sink], int]:
+        """Give the collected events to each watcher's sink.
 
-        Returns who could not take it, the sinks that took some and want a flush, and the number of
-        events given.
+        Returns the watchers whose sinks were full, the sinks that accepted events and need a flush,
+        and the number of events delivered.
         """
-        slow: list[tuple[WatchCursor, Watcher]] = []
+        blocked: list[tuple[WatchCursor, Watcher]] = []
         sinks: dict[Sink, None] = {}
-        given = 0
-        owners = {id(run.index): run for run in self.runs}
+        delivered = 0
+        owners = {id(cursor.index): cursor for cursor in self.cursors}
         for group in self._touched:
             events, group.events = group.events, []
             for options, members in group.members.items():
@@ -156,22 +167,22 @@ class HistoryScan:
                 for watcher in members:
                     sink = watcher.sink
                     if sink.take(watcher, self.end, pieces if watcher.fragment else joined, size):
-                        given += len(pieces)
+                        delivered += len(pieces)
                         sinks[sink] = None
                     else:
-                        slow.append((owners[id(watcher.index)], watcher))
+                        blocked.append((owners[id(watcher.index)], watcher))
         self._touched = {}
-        return slow, list(sinks), given
+        return blocked, list(sinks), delivered
 
     def abandon(self) -> None:
-        """Forget what was collected."""
+        """Discard the collected events."""
         for group in self._touched:
             group.events = []
         self._touched = {}
 
 
 def _add_previous(part: Slice, wanted: dict[int, tuple[Event, bytes]]) -> None:
-    """Find the pairs as they were one revision before."""
+    """Attach to each event its key's value as of the preceding revision, for `prev_kv`."""
     found = part.previous({event.previous for event, _ in wanted.values()})
     for event, key in wanted.values():
         row = found.get(event.previous)

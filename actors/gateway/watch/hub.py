@@ -35,9 +35,9 @@ from trouped.kv.watch import Sink, Watcher
 from trouped.storage.read.events import EventReader
 
 LIVE_STEPS: Final = 2
-PARKED_LOOKED_AT: Final = 256
-REST_SECONDS: Final = 0.003
-CURSOR_REST_SECONDS: Final = 0.004
+BLOCKED_SAMPLED: Final = 256
+PAUSE_SECONDS: Final = 0.003
+CURSOR_PAUSE_SECONDS: Final = 0.004
 
 
 class WatcherState(Enum):
@@ -54,14 +54,18 @@ class WatcherState(Enum):
 
 
 class WatchHub:
-    """Feeds watchers. Knows no clock and no socket.
+    """Delivers events to the watchers of one gateway. It uses no clock and no socket.
 
-    `call_later(seconds, callback)` is for rests and gives a handle that can be cancelled: what is
-    new is read less often, many batches at a time, while nobody watches what is written; and
-    cursors leave time to who writes meanwhile, as long as they gain on them.
-    `turned()` is called after every turn that read, `users_changed(reader)` before what was written
-    after a change of users or roles is given out. `holds(revision)` is told what synced watchers
-    have to read next and so must not be pruned, 0 for nothing.
+    `call_later(seconds, callback)` returns a cancellable handle. The hub uses it for two pauses.
+    While new writes match no watcher, it reads them less often and in larger batches. While cursors
+    are gaining on the writers, they pause between slices to leave time to those writers.
+
+    Callbacks:
+    - `turned()` runs after each event-loop iteration in which the hub has read.
+    - `users_changed(reader)` runs when users or roles have changed, before any later event is
+      delivered.
+    - `hold_pruning(revision)` reports the next revision that synced watchers need, which must not
+      be pruned. It is 0 if there is none.
     """
 
     def __init__(
@@ -77,18 +81,18 @@ class WatchHub:
         self._reader = reader
         self._call_soon = call_soon
         self._call_later = call_later
-        self._rest: Any = None  # the handle of its end
-        self._cursors_rest = False
-        self._seen = 0  # what `revision` was at a cursor's last slice
-        self._newest = 0  # the newest revision of the store that was heard of
+        self._pause: Any = None  # the timer that ends a pause of live reading
+        self._cursors_paused = False
+        self._seen = 0  # `revision` at the time of the last catch-up slice
+        self._newest = 0  # the store's newest revision, as last read
         self._synced = WatchCursor(0)
-        self._runs: dict[int, WatchCursor] = {}  # CATCHING_UP, by next revision, in FIFO order
-        self._parked: dict[Sink, dict[Watcher, None]] = {}
+        self._cursors: dict[int, WatchCursor] = {}  # CATCHING_UP, by next revision, FIFO
+        self._blocked: dict[Sink, dict[Watcher, None]] = {}
         self._all: dict[Watcher, None] = {}
         self._waiting = FutureWatchers(self._all)
-        self._live: HistoryScan | None = None
-        self._pass: HistoryScan | None = None
-        self._grown = False
+        self._live_scan: HistoryScan | None = None
+        self._catch_up_scan: HistoryScan | None = None
+        self._has_unread = False
         self._scheduled = False
         self._auth: int | None = None
         self.turned = turned
@@ -101,12 +105,12 @@ class WatchHub:
 
     @property
     def revision(self) -> int:
-        """What synced watchers have everything up to."""
+        """The revision up to which synced watchers have received every event."""
         return self._synced.next - 1
 
     @property
     def slow(self) -> int:
-        """How many watchers are behind."""
+        """The number of watchers that are catching up or blocked."""
         return len(self._all) - len(self._synced.index) - len(self._waiting)
 
     def state_of(self, watcher: Watcher) -> WatcherState:
@@ -114,226 +118,236 @@ class WatchHub:
         index = watcher.index
         if index is not None:
             return WatcherState.SYNCED if index is self._synced.index else WatcherState.CATCHING_UP
-        if watcher in self._parked.get(watcher.sink, ()):
+        if watcher in self._blocked.get(watcher.sink, ()):
             return WatcherState.BLOCKED
         return WatcherState.WAITING
 
     def slowest(self, count: int) -> list[dict[str, Any]]:
-        """Return where the furthest behind are in the history, and how many. Any thread may ask.
+        """Describe the `count` groups of watchers that are furthest behind. Any thread may call it.
 
-        Cursors that read on, and clients that do not read (at most PARKED_LOOKED_AT of these).
+        It covers all cursors that are catching up, and at most BLOCKED_SAMPLED blocked clients.
         """
-        found = [(run.next, len(run.index), "reading") for run in list(self._runs.values())]
-        for parked in islice(tuple(self._parked.values()), PARKED_LOOKED_AT):
-            found.append((min(each.next for each in parked), len(parked), "not read"))
+        found = [
+            (cursor.next, len(cursor.index), "reading") for cursor in list(self._cursors.values())
+        ]
+        for blocked in islice(tuple(self._blocked.values()), BLOCKED_SAMPLED):
+            found.append((min(each.next for each in blocked), len(blocked), "not read"))
         return [
-            {"next": place, "behind": self.revision + 1 - place, "watchers": watchers, "why": why}
-            for place, watchers, why in sorted(found)[:count]
+            {
+                "next": position,
+                "behind": self.revision + 1 - position,
+                "watchers": watchers,
+                "why": why,
+            }
+            for position, watchers, why in sorted(found)[:count]
         ]
 
     # --- watchers -----------------------------------------------------------------------------
 
     def add(self, watcher: Watcher) -> int:
-        """Take a watcher in; return the store's revision. Without a start it begins after that.
+        """Add a watcher and return the store's revision. By default it starts after that revision.
 
-        One that comes before what it wants has happened is in time: no compaction cancels it.
+        A watcher that is added before its start revision is written is never cancelled by a
+        compaction.
         """
         revision = self._newest = self._reader.revision()
         if not self._all:
-            self._live = self._pass = None
+            self._live_scan = self._catch_up_scan = None
             self._synced.next = max(revision + 1, self._synced.next)
         elif revision > self.revision:
-            self._grown = True
+            self._has_unread = True
         self._wake()
         watcher.next = watcher.start or revision + 1
         self._all[watcher] = None
         if watcher.next <= revision:
-            self._read_from(watcher)
+            self._start_catching_up(watcher)
         else:
-            self._wait(watcher)
-        self._hold()
+            self._sync_or_wait(watcher)
+        self._update_pruning_hold()
         return revision
 
-    def _hold(self) -> None:
+    def _update_pruning_hold(self) -> None:
         self._hold_pruning(self._synced.next if self._synced.index or self._waiting else 0)
 
     def remove(self, watcher: Watcher) -> None:
-        """Forget a watcher; one that is not here is passed over."""
+        """Remove a watcher, if the hub has it."""
         if watcher not in self._all:
             return
         del self._all[watcher]
         self._leave(watcher)
-        self._hold()
+        self._update_pruning_hold()
 
     def _leave(self, watcher: Watcher) -> None:
         if watcher.index is not None:
             watcher.index.remove(watcher)
         elif self.state_of(watcher) is WatcherState.BLOCKED:
-            parked = self._parked[watcher.sink]
-            del parked[watcher]
-            if not parked:
-                del self._parked[watcher.sink]
+            blocked = self._blocked[watcher.sink]
+            del blocked[watcher]
+            if not blocked:
+                del self._blocked[watcher.sink]
         else:
             self._waiting.note_cancelled()
 
     def revision_now(self) -> int:
-        """Return the store's revision."""
+        """Return the store's current revision, after checking for changed users or roles."""
         revision = self._reader.revision()
-        self._look_at_users()
+        self._check_users()
         return revision
 
-    def _look_at_users(self) -> None:
-        """Tell of a change before anything is told that was written after it."""
+    def _check_users(self) -> None:
+        """Report a change of users or roles before delivering any event written after it."""
         if self._reader.auth != self._auth:
             self._auth = self._reader.auth
             self.users_changed(self._reader)
 
     def is_synced(self, watcher: Watcher) -> bool:
-        """Whether a watcher has everything up to `revision`, and what it waits for has begun."""
+        """Whether a watcher is SYNCED and its start revision has been reached."""
         return watcher.index is self._synced.index and watcher.start <= self.revision
 
     def is_behind(self, watcher: Watcher) -> bool:
-        """Whether there is something a watcher has yet to be told."""
+        """Whether the history may hold events that a watcher has not received yet."""
         state = self.state_of(watcher)
         if state is WatcherState.WAITING:
             return watcher.start <= self._newest
         return state is not WatcherState.SYNCED
 
     def resume(self, sink: Sink) -> None:
-        """A client reads again: its watchers go on."""
-        for watcher in self._parked.pop(sink, ()):
-            self._read_from(watcher)
+        """Let a client's blocked watchers catch up, now that it is reading again."""
+        for watcher in self._blocked.pop(sink, ()):
+            self._start_catching_up(watcher)
 
-    def _read_from(self, watcher: Watcher) -> None:
-        """Let a watcher read the history from what it wants next."""
-        self._run_at(watcher.next).index.add(watcher)
+    def _start_catching_up(self, watcher: Watcher) -> None:
+        """Put a watcher into state CATCHING_UP, at its next revision."""
+        self._cursor_at(watcher.next).index.add(watcher)
         self._schedule()
 
-    def _wait(self, watcher: Watcher) -> None:
-        """Let a watcher wait for what it wants next and has not missed."""
-        if watcher.next == self._synced.next and self._live is None:
+    def _sync_or_wait(self, watcher: Watcher) -> None:
+        """Put a watcher that has missed nothing into state SYNCED, or else into WAITING."""
+        if watcher.next == self._synced.next and self._live_scan is None:
             self._synced.index.add(watcher)
         else:
             self._waiting.add(watcher)
 
-    def _run_at(self, revision: int) -> WatchCursor:
-        run = self._runs.get(revision)
-        if run is None:
-            run = self._runs[revision] = WatchCursor(revision)
-        return run
+    def _cursor_at(self, revision: int) -> WatchCursor:
+        cursor = self._cursors.get(revision)
+        if cursor is None:
+            cursor = self._cursors[revision] = WatchCursor(revision)
+        return cursor
 
-    # --- turns --------------------------------------------------------------------------------
+    # --- reading ------------------------------------------------------------------------------
 
     def notice(self) -> None:
-        """The database may hold more than was read."""
+        """Schedule a read, because the database may hold new revisions."""
         if self._all:
-            self._grown = True
-            if self._rest is None:
+            self._has_unread = True
+            if self._pause is None:
                 self._schedule()
 
     def hurry(self) -> None:
-        """The database may hold more, and somebody waits for it."""
+        """Schedule a read as `notice` does, and end any pause, because a client is waiting."""
         self._wake()
         self.notice()
 
     def _wake(self) -> None:
-        """Rest no more."""
-        if self._rest is not None:
-            self._rest.cancel()
-            self._rest = None
-        if self._grown:
+        """End the pause of live reading."""
+        if self._pause is not None:
+            self._pause.cancel()
+            self._pause = None
+        if self._has_unread:
             self._schedule()
 
     def reopen(self) -> None:
-        """Go over to another database file, if there is one."""
+        """Switch to the new database file, if a snapshot has replaced the old one."""
         if self._reader.reopen():
             self.hurry()
 
     def read_now(self) -> None:
-        """Tell synced watchers what is new, as far as a few slices go."""
-        if not self._grown or self._rest is not None:
+        """Deliver new events to the synced watchers, reading at most LIVE_STEPS slices."""
+        if not self._has_unread or self._pause is not None:
             return
-        self._grown = False
+        self._has_unread = False
         for _ in range(LIVE_STEPS):
             if self._step_live():
                 break
         else:
-            self._grown = True
+            self._has_unread = True
             self._schedule()
-        self._hold()
+        self._update_pruning_hold()
         self.turned()
 
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._call_soon(self._turn)
+            self._call_soon(self._run_scheduled)
 
-    def _turn(self) -> None:
+    def _run_scheduled(self) -> None:
         self._scheduled = False
         self.read_now()
-        if not self._cursors_rest:
-            self._read_on()
-        grown = self._grown and self._rest is None
-        cursors = not self._cursors_rest and (self._pass is not None or bool(self._runs))
-        if grown or cursors:
+        if not self._cursors_paused:
+            self._catch_up()
+        grown = self._has_unread and self._pause is None
+        catching_up = not self._cursors_paused and (
+            self._catch_up_scan is not None or bool(self._cursors)
+        )
+        if grown or catching_up:
             self._schedule()
 
-    def _read_on(self) -> None:
-        """Read a slice for cursors."""
-        if self._pass is None:
-            self._pass = self._next_pass()
-        under_way = self._pass
-        if under_way is None:
+    def _catch_up(self) -> None:
+        """Read one slice for the watchers that are catching up."""
+        if self._catch_up_scan is None:
+            self._catch_up_scan = self._next_catch_up_scan()
+        scan = self._catch_up_scan
+        if scan is None:
             return
         failpoints.hit("beforeSyncWatchers")
-        start = under_way.runs[0].next
+        start = scan.cursors[0].next
         written, self._seen = self.revision - self._seen, self.revision
-        self._step_cursors(under_way)
-        if 0 < written <= (under_way.end + 1 - start) // 2:
-            self._cursors_rest = True
-            self._call_later(CURSOR_REST_SECONDS, self._cursors_rested)
-        self._hold()
+        self._step_cursors(scan)
+        if 0 < written <= (scan.end + 1 - start) // 2:
+            self._cursors_paused = True
+            self._call_later(CURSOR_PAUSE_SECONDS, self._resume_cursors)
+        self._update_pruning_hold()
         self.turned()
 
-    def _cursors_rested(self) -> None:
-        self._cursors_rest = False
+    def _resume_cursors(self) -> None:
+        self._cursors_paused = False
         self._schedule()
 
     def _step_live(self) -> bool:
-        """Read a slice of what is new; True when there is nothing more to read."""
+        """Read one slice for the synced watchers. Return True if nothing is left to read."""
         synced = self._synced
-        under_way = self._live
-        if under_way is None:
+        scan = self._live_scan
+        if scan is None:
             if not synced.index and not self._skip():
                 return True
-            under_way = self._live = HistoryScan(synced, self._waiting.pop_through, patient=True)
-        done = under_way.step(self._reader, None)
-        self._look_at_users()
-        self._newest = under_way.newest
+            scan = self._live_scan = HistoryScan(synced, self._waiting.pop_through, live=True)
+        done = scan.step(self._reader, None)
+        self._check_users()
+        self._newest = scan.newest
         if not done:
             return False
-        self._live = None
-        compact = under_way.compact_revision
+        self._live_scan = None
+        compact = scan.compact_revision
         cancelled: list[Watcher] = []
         sinks: list[Sink] = []
         if compact:
-            under_way.abandon()
-            under_way.runs += self._waiting.pop_through(compact - 1)
-            for run in under_way.runs:
-                if run.next < compact:
-                    cancelled += self._take_all(run)
+            scan.abandon()
+            scan.cursors += self._waiting.pop_through(compact - 1)
+            for cursor in scan.cursors:
+                if cursor.next < compact:
+                    cancelled += self._remove_all(cursor)
             synced.next = compact
         else:
-            sinks = self._hand_out(under_way)
-            if not sinks and under_way.complete and under_way.end >= synced.next:
-                self._rest = self._call_later(REST_SECONDS, self._wake)
-            synced.next = under_way.end + 1
-        self._settle(under_way.runs[1:])
-        _tell(sinks, cancelled, compact)
-        return under_way.complete
+            sinks = self._deliver(scan)
+            if not sinks and scan.complete and scan.end >= synced.next:
+                self._pause = self._call_later(PAUSE_SECONDS, self._wake)
+            synced.next = scan.end + 1
+        self._settle(scan.cursors[1:])
+        _notify(sinks, cancelled, compact)
+        return scan.complete
 
     def _skip(self) -> bool:
-        """Pass over what nobody is there to be told; False if that is everything."""
+        """With no synced watchers, skip to the first waiting one. Return False if none is due."""
         synced = self._synced
         self._newest = self._reader.revision()
         first = self._waiting.first_revision(self._newest + 1)
@@ -341,94 +355,98 @@ class WatchHub:
         self._settle([])
         return first <= self._newest
 
-    def _settle(self, runs: list[WatchCursor]) -> None:
-        """Place runs that a live pass took along, and who waits for what comes next."""
+    def _settle(self, cursors: list[WatchCursor]) -> None:
+        """Sync the cursors that joined a live scan, and the watchers whose revision is next."""
         synced = self._synced
-        for run in (*runs, *self._waiting.pop_through(synced.next)):
-            start = max(run.next, synced.next)
-            for watcher in list(run.index):
-                run.index.remove(watcher)
+        for cursor in (*cursors, *self._waiting.pop_through(synced.next)):
+            start = max(cursor.next, synced.next)
+            for watcher in list(cursor.index):
+                cursor.index.remove(watcher)
                 watcher.next = start
-                self._wait(watcher)
+                self._sync_or_wait(watcher)
 
-    def _next_pass(self) -> HistoryScan | None:
-        """Start a pass for the run that has waited longest."""
-        for revision in list(self._runs):
-            run = self._runs.pop(revision)
-            if not run.index:
+    def _next_catch_up_scan(self) -> HistoryScan | None:
+        """Start a scan for the cursor that has waited longest."""
+        for revision in list(self._cursors):
+            cursor = self._cursors.pop(revision)
+            if not cursor.index:
                 continue
             if revision > self._synced.next:
-                self._runs[revision] = run
+                self._cursors[revision] = cursor
                 continue
-            return HistoryScan(run, self._join, patient=False)
+            return HistoryScan(cursor, self._join, live=False)
         return None
 
     def _join(self, end: int) -> list[WatchCursor]:
-        """Take out the runs that a pass up to `end` meets; those before it are not met."""
-        assert self._pass is not None
-        start = self._pass.runs[0].next
-        return [self._runs.pop(place) for place in list(self._runs) if start <= place <= end]
+        """Remove and return the cursors that lie between the current scan's start and `end`."""
+        assert self._catch_up_scan is not None
+        start = self._catch_up_scan.cursors[0].next
+        return [
+            self._cursors.pop(position)
+            for position in list(self._cursors)
+            if start <= position <= end
+        ]
 
-    def _step_cursors(self, under_way: HistoryScan) -> None:
-        if not under_way.step(self._reader, self.revision):
+    def _step_cursors(self, scan: HistoryScan) -> None:
+        if not scan.step(self._reader, self.revision):
             return
-        self._look_at_users()
-        self._pass = None
-        compact = under_way.compact_revision
+        self._check_users()
+        self._catch_up_scan = None
+        compact = scan.compact_revision
         cancelled: list[Watcher] = []
         sinks: list[Sink] = []
         if compact:
-            under_way.abandon()
+            scan.abandon()
         else:
-            sinks = self._hand_out(under_way)
-        for run in under_way.runs:
-            if compact and run.next < compact:
-                cancelled += self._take_all(run)
+            sinks = self._deliver(scan)
+        for cursor in scan.cursors:
+            if compact and cursor.next < compact:
+                cancelled += self._remove_all(cursor)
                 continue
             if not compact:
-                run.next = max(run.next, under_way.end + 1)
-            self._return(run)
-        _tell(sinks, cancelled, compact)
+                cursor.next = max(cursor.next, scan.end + 1)
+            self._requeue(cursor)
+        _notify(sinks, cancelled, compact)
 
-    def _return(self, run: WatchCursor) -> None:
-        """Put a run back: to the synced one when it has caught up, else among the cursors."""
-        if not run.index:
+    def _requeue(self, cursor: WatchCursor) -> None:
+        """Merge a cursor into the synced one if it has caught up, and otherwise queue it again."""
+        if not cursor.index:
             return
-        if run.next == self._synced.next and self._live is None:
+        if cursor.next == self._synced.next and self._live_scan is None:
             other = self._synced
-        elif run.next in self._runs:
-            other = self._runs[run.next]
+        elif cursor.next in self._cursors:
+            other = self._cursors[cursor.next]
         else:
-            self._runs[run.next] = run
+            self._cursors[cursor.next] = cursor
             return
-        if len(run.index) > len(other.index):
-            run.index, other.index = other.index, run.index
-        for watcher in list(run.index):
-            run.index.remove(watcher)
-            watcher.next = run.next
+        if len(cursor.index) > len(other.index):
+            cursor.index, other.index = other.index, cursor.index
+        for watcher in list(cursor.index):
+            cursor.index.remove(watcher)
+            watcher.next = cursor.next
             other.index.add(watcher)
 
-    def _hand_out(self, under_way: HistoryScan) -> list[Sink]:
-        """Give out what was read and park who could not take it; return the sinks to flush."""
+    def _deliver(self, scan: HistoryScan) -> list[Sink]:
+        """Deliver a scan's events, block watchers whose sinks are full, return sinks to flush."""
         failpoints.hit("beforeSendWatchResponse")
-        slow, sinks, given = under_way.hand_out()
-        self.events += given
-        for run, watcher in slow:
-            run.index.remove(watcher)
-            watcher.next = run.next
-            self._parked.setdefault(watcher.sink, {})[watcher] = None
+        slow, sinks, delivered = scan.deliver()
+        self.events += delivered
+        for cursor, watcher in slow:
+            cursor.index.remove(watcher)
+            watcher.next = cursor.next
+            self._blocked.setdefault(watcher.sink, {})[watcher] = None
         return sinks
 
-    def _take_all(self, run: WatchCursor) -> list[Watcher]:
-        """Forget all watchers of a run."""
-        watchers = list(run.index)
+    def _remove_all(self, cursor: WatchCursor) -> list[Watcher]:
+        """Remove and return all watchers of a cursor."""
+        watchers = list(cursor.index)
         for watcher in watchers:
             self.remove(watcher)
         return watchers
 
 
-def _tell(sinks: list[Sink], cancelled: list[Watcher], compact_revision: int) -> None:
-    """Let sinks act: they may add and remove watchers now."""
+def _notify(sinks: list[Sink], cancelled: list[Watcher], compact_revision: int) -> None:
+    """Flush sinks and report compactions. This runs last, as sinks may add and remove watchers."""
     for sink in sinks:
         sink.flush()
     for watcher in cancelled:

@@ -1,4 +1,4 @@
-"""What a gateway serves from its watch hub: Watch, and Lock and Election, which wait by it."""
+"""The services that are built on the watch hub: Watch, Lock and Election."""
 
 from __future__ import annotations
 
@@ -50,11 +50,11 @@ class WatchServices:
         self._shared.unread_revision = revision
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the gRPC methods of the three services, by path."""
         return self._watch.methods() | self._lock.methods() | self._election.methods()
 
     def tick(self, now: float) -> None:
-        """Do what is due; what messages should have told of new revisions is on the board too."""
+        """Poll shared memory for new revisions, send due progress notifications, update metrics."""
         hub = self.hub
         if self._status.revision > hub.revision:
             hub.notice()

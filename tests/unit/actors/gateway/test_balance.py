@@ -8,9 +8,9 @@ import pytest
 
 from tests.support.actors.boards import make_shm
 from trouped.actors.gateway.balance import (
-    LIVING_SECONDS,
-    PATIENCE_SECONDS,
+    HEARTBEAT_TIMEOUT_SECONDS,
     SLACK_CONNECTIONS,
+    STARTUP_GRACE_SECONDS,
     TOGETHER_CONNECTIONS,
     Balance,
 )
@@ -19,7 +19,7 @@ from trouped.transport.shm.table import Cell, SharedTable, State
 
 OTHER = "gateway-1"
 TURNS = GatewayState.turns.cell
-STEP = LIVING_SECONDS / 5
+STEP = HEARTBEAT_TIMEOUT_SECONDS / 5
 
 
 class Desk:
@@ -153,7 +153,7 @@ class Pair:
     @property
     def pages(self) -> tuple[bool, bool]:
         """Whether they take connections to addresses that serve pages alone."""
-        return self.gateway.may_take_pages(), self.standby.may_take_pages()
+        return self.gateway.may_accept_http(), self.standby.may_accept_http()
 
 
 @pytest.fixture
@@ -203,7 +203,7 @@ def test_nobody_waits_for_a_standby_that_does_not_serve(
 
 
 def test_nobody_waits_for_a_frozen_standby(sharing: Pair) -> None:
-    sharing.pass_time(2 * LIVING_SECONDS, "gateway-0")
+    sharing.pass_time(2 * HEARTBEAT_TIMEOUT_SECONDS, "gateway-0")
 
     assert sharing.gateway.may_accept(1000)
 
@@ -224,7 +224,7 @@ def test_clients_are_the_gateways_and_pages_the_standbys(pair: Pair) -> None:
 
 def test_a_standby_needs_no_published_member_to_see_that_the_gateway_lives(pair: Pair) -> None:
     pair.shm.set("gateway-0", GatewayState.ready.cell, 0)
-    pair.pass_time(2 * PATIENCE_SECONDS, "gateway-0", OTHER)
+    pair.pass_time(2 * STARTUP_GRACE_SECONDS, "gateway-0", OTHER)
 
     assert pair.clients == (True, False)
 
@@ -232,7 +232,7 @@ def test_a_standby_needs_no_published_member_to_see_that_the_gateway_lives(pair:
 def test_the_standby_takes_clients_while_the_gateway_stands_still(pair: Pair) -> None:
     pair.pass_time(1.0, "gateway-0", OTHER)
 
-    pair.pass_time(2 * LIVING_SECONDS, OTHER)
+    pair.pass_time(2 * HEARTBEAT_TIMEOUT_SECONDS, OTHER)
     assert pair.clients == (True, True)
     pair.pass_time(STEP, "gateway-0", OTHER)
     assert pair.clients == (True, False)
@@ -252,13 +252,13 @@ def test_the_gateway_takes_pages_while_the_standby_does_not_live(pair: Pair) -> 
     pair.pass_time(1.0, "gateway-0", OTHER)
     assert pair.pages == (False, True)
 
-    pair.pass_time(2 * LIVING_SECONDS, "gateway-0")
+    pair.pass_time(2 * HEARTBEAT_TIMEOUT_SECONDS, "gateway-0")
 
     assert pair.pages == (True, True)
 
 
 def test_a_standby_that_starts_with_the_member_waits_for_the_gateway(pair: Pair) -> None:
-    pair.pass_time(PATIENCE_SECONDS - STEP, OTHER)
+    pair.pass_time(STARTUP_GRACE_SECONDS - STEP, OTHER)
     assert pair.clients == (True, False)
 
     pair.pass_time(2 * STEP, OTHER)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from trouped.actors.gateway.admin.cluster_version import (
-    LOOK_SECONDS,
+    POLL_SECONDS,
     SILENCE_SECONDS,
     ClusterVersion,
 )
@@ -103,11 +103,11 @@ def test_a_downgrade_lowers_it_until_it_is_cancelled(stage: Stage) -> None:
 
     lowered = stage.poll(0.0)
     stage.apply()
-    kept = stage.poll(2 * LOOK_SECONDS)
+    kept = stage.poll(2 * POLL_SECONDS)
     stage.target = ""
 
     assert (lowered, kept) == (["3.6.0"], [])
-    assert stage.poll(4 * LOOK_SECONDS) == [CLUSTER_VERSION]
+    assert stage.poll(4 * POLL_SECONDS) == [CLUSTER_VERSION]
 
 
 def test_only_a_leader_proposes(stage: Stage) -> None:
@@ -124,9 +124,9 @@ def test_a_silent_member_is_waited_for_and_then_the_oldest_version_is_set_and_ra
 
     late = stage.poll(SILENCE_SECONDS)
     stage.apply()
-    still_silent = stage.poll(SILENCE_SECONDS + LOOK_SECONDS)
+    still_silent = stage.poll(SILENCE_SECONDS + POLL_SECONDS)
     stage.lowest = packed("3.7.1")
-    raised = stage.poll(SILENCE_SECONDS + 3 * LOOK_SECONDS)
+    raised = stage.poll(SILENCE_SECONDS + 3 * POLL_SECONDS)
 
     assert not any(early)
     assert late == [MIN_CLUSTER_VERSION]
@@ -170,9 +170,9 @@ def test_what_all_members_can_do_is_told_when_all_were_heard() -> None:
 
     assert stage.poll(0.0) == []  # one is unknown
     stage.lowest_release = 1
-    assert stage.poll(LOOK_SECONDS) == []  # one is older
+    assert stage.poll(POLL_SECONDS) == []  # one is older
     stage.lowest_release = 2
-    assert stage.poll(2 * LOOK_SECONDS) == ["release 1"]
+    assert stage.poll(2 * POLL_SECONDS) == ["release 1"]
 
 
 def test_an_older_member_takes_it_back() -> None:

@@ -12,7 +12,7 @@ import bcrypt
 import pytest
 
 from trouped.actors.gateway.admin import passwords as module
-from trouped.actors.gateway.admin.password_hasher import worked
+from trouped.actors.gateway.admin.password_hasher import run_job
 from trouped.actors.gateway.admin.passwords import Passwords
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, TIMEOUT, Status
 from trouped.pytest_trouped.member import freeze_all
@@ -88,7 +88,7 @@ def test_a_crowd_with_one_password_waits_and_is_not_hashed_one_by_one() -> None:
         passwords._send = lambda job: (sent.append(job), send(job))  # type: ignore[assignment]
 
         assert all(await asyncio.gather(*(check(passwords, "right") for _ in range(3000))))
-        assert len(sent) == module.UNDER_WAY_MAX
+        assert len(sent) == module.IN_FLIGHT_MAX
 
     with_passwords(scene)
 
@@ -110,7 +110,7 @@ def test_what_a_killed_process_owes_another_does() -> None:
 
 def test_only_so_many_wait_and_none_that_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "WAITING_MAX", 3)
-    monkeypatch.setattr(module, "UNDER_WAY_MAX", 1)
+    monkeypatch.setattr(module, "IN_FLIGHT_MAX", 1)
 
     async def scene(passwords: Passwords) -> None:
         told: list[Any] = []
@@ -166,5 +166,5 @@ def test_a_hash_that_is_too_long_does_not_run_into_the_password(
 
     Passwords(4, loop, log).check("password", RIGHT + b"x" * 256, print, Asker())
 
-    assert worked(jobs[0]) == b"\0"
+    assert run_job(jobs[0]) == b"\0"
     assert compared == [(b"password", (RIGHT + b"x" * 256)[:255])]

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.actors.boards import make_shm
-from trouped.actors.gateway.http.endpoints import MemberPages
+from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.metrics.collector import MemberCollector
 from trouped.actors.metrics.health_counts import CheckCounts
 from trouped.actors.shared.layout import GatewayMetric
@@ -71,7 +71,7 @@ class Site:
         collector = MemberCollector(self.shm, status, dict)
         reader: Any = self.database
         self.status = status
-        self.routes = MemberPages(
+        self.routes = MemberEndpoints(
             self._read,
             reader,
             status,

@@ -143,7 +143,7 @@ def test_a_lessor_that_is_not_primary_is_asked_again_until_the_timeout(desk: Des
     for turn in range(1, 80):
         desk.calls.answered(desk.sent[-1].ids, [AGAIN])
         desk.ring(turn / 10)
-        desk.calls.late(turn / 10)
+        desk.calls.retry_overdue(turn / 10)
 
     assert desk.asker.answers == [("lease 5", TIMEOUT)]
     assert len(desk.calls) == 0
@@ -172,7 +172,7 @@ def test_without_an_answer_it_is_asked_again_and_given_up_in_the_end(
     desk.leader = leader
     desk.ask(5)
     for turn in range(80):
-        desk.calls.late(turn / 10)
+        desk.calls.retry_overdue(turn / 10)
 
     assert len(desk.sent) == 14  # every half second of seven
     assert desk.asker.answers == [("lease 5", status)]
@@ -194,7 +194,7 @@ def test_what_nobody_waits_for_is_forgotten(desk: Desk) -> None:
 
     desk.calls.answered([first], [AGAIN])
     desk.calls.answered([second], [UNKNOWN])
-    desk.calls.late(1.0)
+    desk.calls.retry_overdue(1.0)
     desk.read(View(6))
 
     assert len(desk.calls) == 0

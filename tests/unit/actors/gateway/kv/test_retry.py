@@ -8,7 +8,7 @@ from tests.support.actors.boards import make_shm
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.kv.proposals import Proposals
-from trouped.actors.gateway.kv.retry import WORK_SECONDS, applier_is_at_work, retry_late
+from trouped.actors.gateway.kv.retry import BUSY_SECONDS, applier_is_busy, retry_late
 from trouped.actors.shared.process_state import ProcessState
 from trouped.kv.batch import Op
 from trouped.transport.shm.table import Cell
@@ -20,10 +20,10 @@ def test_an_applier_is_at_work_that_is_in_one_message_for_a_while(tmp_path: Path
     shm = make_shm(tmp_path)
     shm.set("applier", Cell.SINCE_NS, 10 * 10**9)
 
-    idle = applier_is_at_work(ProcessState(shm, "applier"), 20.0)
+    idle = applier_is_busy(ProcessState(shm, "applier"), 20.0)
     shm.set("applier", Cell.TAG, 1)
-    soon = applier_is_at_work(ProcessState(shm, "applier"), 10.0 + WORK_SECONDS / 2)
-    later = applier_is_at_work(ProcessState(shm, "applier"), 10.0 + WORK_SECONDS)
+    soon = applier_is_busy(ProcessState(shm, "applier"), 10.0 + BUSY_SECONDS / 2)
+    later = applier_is_busy(ProcessState(shm, "applier"), 10.0 + BUSY_SECONDS)
 
     assert (idle, soon, later) == (False, False, True)
 
@@ -40,9 +40,9 @@ def test_a_late_batch_is_proposed_again_unless_the_applier_is_at_something(tmp_p
     def found(first_id: int, count: int) -> None:
         seen.append((first_id, count))
 
-    held = retry_late(driver.reader, proposals, LATE, found, at_work=True)
-    early = retry_late(driver.reader, proposals, LATE + 0.1, found, at_work=False)
-    again = retry_late(driver.reader, proposals, LATE + 1.0, found, at_work=False)
+    held = retry_late(driver.reader, proposals, LATE, found, applier_busy=True)
+    early = retry_late(driver.reader, proposals, LATE + 0.1, found, applier_busy=False)
+    again = retry_late(driver.reader, proposals, LATE + 1.0, found, applier_busy=False)
 
     assert (held, early, again) == (0, 0, 1)
     assert wire.sent == [wire.sent[0]] * 2

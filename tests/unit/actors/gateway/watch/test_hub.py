@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.support.actors.gateway_watch_bench import Bench, Client
-from trouped.actors.gateway.watch.history_scan import TURN_ROWS_MIN
-from trouped.actors.gateway.watch.hub import LIVE_STEPS, REST_SECONDS
+from trouped.actors.gateway.watch.history_scan import SLICE_ROWS_MIN
+from trouped.actors.gateway.watch.hub import LIVE_STEPS, PAUSE_SECONDS
 from trouped.kv.watch import NO_DELETE, NO_PUT, PREV_KV, Watcher
 
 
@@ -412,7 +412,7 @@ def test_the_hub_rests_while_nobody_watches_what_is_written(bench: Bench) -> Non
     bench.loop.run()
 
     assert rested == 0
-    assert bench.loop.now <= 4 * REST_SECONDS
+    assert bench.loop.now <= 4 * PAUSE_SECONDS
     assert bench.hub.revision == bench.history.revision_now
 
 
@@ -539,7 +539,7 @@ def test_a_slice_for_many_watchers_is_cut_after_what_a_turn_takes() -> None:
     once = read_at_once(bench, 300, bytes(100))
     bench.loop.run()
 
-    assert once == LIVE_STEPS * TURN_ROWS_MIN
+    assert once == LIVE_STEPS * SLICE_ROWS_MIN
     assert all(len(bench.client.seen(watcher)) == 300 for watcher in watchers[::100])
 
 
@@ -570,4 +570,4 @@ def test_after_a_cut_no_more_rows_are_read_than_a_turn_takes() -> None:
 
     bench.loop.turn()
 
-    assert bench.history.rows_read <= LIVE_STEPS * (TURN_ROWS_MIN + 1)
+    assert bench.history.rows_read <= LIVE_STEPS * (SLICE_ROWS_MIN + 1)
