@@ -61,10 +61,10 @@ def read_config_file(path: str) -> Settings:
     top = document.value if isinstance(document.value, dict) else {}
     peers = top.get("peer-transport-security")
     if peers is not None and peers.value is None:
-        place = f" (line {peers.line}: there is nothing below peer-transport-security)"
+        place = f" (line {peers.line}: peer-transport-security is empty)"
         raise ConfigError(f"invalid peer-transport-security{place}")
     if found.unquoted:
-        text = "numbers in the configuration file stand for text, which etcd wants in quotes"
+        text = "treating numbers in the configuration file as strings; etcd requires them in quotes"
         settings.warnings.append((text, {"path": path, "keys": sorted(found.unquoted)}))
     if found.unknown:
         text = "unknown keys in the configuration file change nothing"
@@ -130,7 +130,7 @@ def _explain_mismatch(error: MismatchError) -> str:
 
     node, value, key = error.node, error.node.value, error.key
     if not key:
-        what = "a key, a colon and a space are wanted"
+        what = "expected a key, a colon and a space"
         place = f"{_loggable(quote(value))}; {what}" if isinstance(value, str) else what
         return f" (line {node.line}: {place})"
     hint = ""
@@ -139,15 +139,15 @@ def _explain_mismatch(error: MismatchError) -> str:
     elif not isinstance(value, str):
         text = node.text
         if error.wanted == "string":
-            hint = f"; in quotes it is text: {quote(text)}"
+            hint = f"; quote it to make it a string: {quote(text)}"
     else:
         text = quote(value)
         if error.wanted == "[]string":
-            hint = f"; a list is wanted: [{text}]"
+            hint = f"; expected a list: [{text}]"
         elif error.wanted == "time.Duration":
-            hint = f"; nanoseconds are wanted{_in_nanoseconds(value)}"
+            hint = f"; expected nanoseconds{_in_nanoseconds(value)}"
         elif error.wanted in ("bool", "int", "int64", "uint", "uint32", "uint64"):
-            hint = "; it is wanted without quotes"
+            hint = "; remove the quotes"
     if key.casefold() in MEANT:
         hint = f"; the key is {MEANT[key.casefold()]}"
     shown = _loggable(f"{key}: {text}")

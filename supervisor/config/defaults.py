@@ -194,6 +194,6 @@ def _peer_warnings(config: Config) -> list[tuple[str, dict[str, object]]]:
             ignored = "--peer-client-cert-auth is enabled; ignoring client cert auth for this URL"
             found.append((f"{text} {ignored}", shown))
     if config.enable_faults:
-        text = "--enable-faults lets troupectl break this member; never use it in production"
+        text = "--enable-faults lets troupectl inject faults; never use it in production"
         found.append((text, {}))
     return found

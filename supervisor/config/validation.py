@@ -348,7 +348,7 @@ def _check_readable(config: Config) -> None:
         reason = f"error setting up initial cluster: {error}"
         name = config.name
         if ("," in name or "=" in name) and "initial-cluster" not in config.explicit:
-            reason += f" (it was made of the name: {quote(name)})"
+            reason += f" (it was derived from --name {quote(name)})"
         raise ConfigError.at_start(reason) from None
 
 

@@ -17,9 +17,9 @@ HOSTS = ("localhost", "127.0.0.1")
 
 
 class Authority:
-    """Issues what a test wants into a folder: `NAME.crt`, `NAME.key`; its own is `ca.crt`.
+    """A test CA that writes `NAME.crt` and `NAME.key` to a directory. Its own file is `ca.crt`.
 
-    Without one `above` it is a root.
+    It is an intermediate CA if `above` is given, and a root CA otherwise.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Authority:
         days: float = 30,
         into: str = "",
     ) -> Pair:
-        """Issue a certificate, for `days` from now (it has run out where they are below 0)."""
+        """Issue a certificate that expires in `days`; if negative, it has already expired."""
         key = ec.generate_private_key(ec.SECP256R1())
         builder = self._builder(_named(name if common_name is None else common_name), key, days)
         builder = builder.add_extension(alternative_names(hosts), False)
@@ -83,7 +83,7 @@ class Authority:
         return pair
 
     def revoke(self, path: Path, *pairs: Pair, pem: bool = False) -> Path:
-        """Write a list of revoked certificates."""
+        """Write a CRL that revokes the given certificates."""
         now = datetime.datetime.now(datetime.UTC)
         builder = x509.CertificateRevocationListBuilder().issuer_name(self._name)
         builder = builder.last_update(now).next_update(now + datetime.timedelta(days=1))

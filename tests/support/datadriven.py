@@ -40,7 +40,7 @@ class Command:
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """A command with its place (line, from 1) and the output expected; or text to be kept."""
+    """A command with its line number (from 1) and expected output, or text to copy unchanged."""
 
     text: str
     line: int = 0
@@ -65,35 +65,35 @@ def parse(line: str, input_: str = "") -> Command:
 
 
 def blocks(text: str) -> Iterator[Block]:
-    """Cut a script into commands and the text between them."""
+    """Split a script into commands and the text between them."""
     lines = text.splitlines(keepends=True)
-    place = 0
-    while place < len(lines):
-        start = place
-        if not lines[place].strip() or lines[place].startswith("#"):
-            place += 1
+    index = 0
+    while index < len(lines):
+        start = index
+        if not lines[index].strip() or lines[index].startswith("#"):
+            index += 1
             yield Block(lines[start])
             continue
-        while place < len(lines) and lines[place].rstrip() != _SEPARATOR:
-            place += 1
-        assert place < len(lines), f"line {start + 1}: no {_SEPARATOR} after the command"
-        input_ = "".join(lines[start + 1 : place])
-        directive = "".join(lines[start : place + 1])
-        expected, place = _expected(lines, place + 1)
+        while index < len(lines) and lines[index].rstrip() != _SEPARATOR:
+            index += 1
+        assert index < len(lines), f"line {start + 1}: no {_SEPARATOR} after the command"
+        input_ = "".join(lines[start + 1 : index])
+        directive = "".join(lines[start : index + 1])
+        expected, index = _expected(lines, index + 1)
         yield Block(directive, start + 1, parse(lines[start], input_), expected)
 
 
-def _expected(lines: list[str], place: int) -> tuple[str, int]:
-    start = place
-    if place < len(lines) and lines[place].rstrip() == _SEPARATOR:
-        place += 1
-        while [line.rstrip() for line in lines[place : place + 2]] != [_SEPARATOR] * 2:
-            assert place < len(lines), f"line {start + 1}: output is not ended"
-            place += 1
-        return "".join(lines[start + 1 : place]), place + 2
-    while place < len(lines) and lines[place].strip():
-        place += 1
-    return "".join(lines[start:place]), place
+def _expected(lines: list[str], index: int) -> tuple[str, int]:
+    start = index
+    if index < len(lines) and lines[index].rstrip() == _SEPARATOR:
+        index += 1
+        while [line.rstrip() for line in lines[index : index + 2]] != [_SEPARATOR] * 2:
+            assert index < len(lines), f"line {start + 1}: output is not ended"
+            index += 1
+        return "".join(lines[start + 1 : index]), index + 2
+    while index < len(lines) and lines[index].strip():
+        index += 1
+    return "".join(lines[start:index]), index
 
 
 def run(path: Path, handle: Callable[[Command], str], *, rewrite: bool = False) -> None:
@@ -117,5 +117,5 @@ def run(path: Path, handle: Callable[[Command], str], *, rewrite: bool = False) 
 
 
 def scripts(folder: Path) -> list[Path]:
-    """Return the scripts of a folder in a stable order; none if there is no such folder."""
+    """Return a directory's scripts in a stable order, or [] if it does not exist."""
     return sorted(folder.glob("*.txt"))

@@ -1,4 +1,4 @@
-"""A process that has run out of file descriptors."""
+"""Makes the test process run out of file descriptors."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
-"""A private network of namespaces for the members of a cluster, and faults in it.
+"""A private network of namespaces for the members of a cluster, with injectable partitions.
 
-Every member lives in a network namespace of its own, joined by a bridge; the test itself, as the
-clients, is on that bridge too. The bridge has a namespace of its own as well: in the machine's own
-one a firewall (docker's, say) may drop what crosses a bridge.
+Each member runs in its own network namespace. A bridge connects them and the test process, which
+acts as the clients. The bridge also has its own namespace, because a firewall in the host's
+namespace (docker's, for example) may drop bridged packets.
 
-What is cut is cut by iptables in the INPUT chain of the receiving namespace, so a cut can be
-one-way and the clients are never cut off. Needs root, `ip` and `iptables`; `unavailable()` says
-what is missing. Nothing of it leaves the machine.
+Links are cut with iptables in the INPUT chain of the receiving namespace, so a cut can be one-way
+and never affects the clients. This needs root, `ip` and `iptables`; `unavailable()` reports what is
+missing. No traffic leaves the machine.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ _TRIES: Final = 10
 
 
 class NetworkError(Exception):
-    """A command that sets the network up or breaks it failed; the text is the command's own."""
+    """An `ip` or `iptables` command failed. The text includes its output."""
 
 
 def unavailable() -> str | None:
-    """Return why there can be no such network here, None if there can."""
+    """Return why network namespaces cannot be used here, or None if they can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     for program in _NEEDED:
@@ -48,9 +48,9 @@ def unavailable() -> str | None:
 
 
 class Network:
-    """`size` namespaces on one bridge. A context manager; its end takes everything down.
+    """`size` namespaces on one bridge. A context manager that removes them on exit.
 
-    Namespaces are counted from 0; `address(n)` is what the others reach namespace n by.
+    Namespaces are numbered from 0, and `address(n)` is the IP address of namespace n.
     """
 
     def __init__(self, size: int) -> None:
@@ -80,11 +80,11 @@ class Network:
         return f"{self._subnet}.{number + 11}"
 
     def inside(self, number: int) -> list[str]:
-        """Return what goes before a command to run it in a namespace, in the same process."""
+        """Return the command prefix that runs a program in a namespace, without forking."""
         return [_program("ip") or "ip", "netns", "exec", self._namespaces[number]]
 
     def drop(self, receiver: int, sender: int, probability: float = 1.0) -> None:
-        """Let a namespace lose what another sends it: all, or at random."""
+        """Drop packets from `sender` to `receiver` with the given probability."""
         rule = ["-s", self.address(sender)]
         if probability < 1.0:
             rule += ["-m", "statistic", "--mode", "random", "--probability", str(probability)]
@@ -104,14 +104,14 @@ class Network:
                         self.cut(one, other)
 
     def lose(self, probability: float) -> None:
-        """Let every namespace lose packets of all others at random."""
+        """Drop packets at random between all pairs of namespaces."""
         for receiver in range(self.size):
             for sender in range(self.size):
                 if sender != receiver:
                     self.drop(receiver, sender, probability)
 
     def heal(self) -> None:
-        """Take every fault back."""
+        """Remove all injected faults."""
         for number in range(self.size):
             self._iptables(number, "-F", "INPUT")
 
@@ -151,7 +151,7 @@ class Network:
             _run(*within, "ip", "link", "set", "eth0", "up")
 
     def _link(self, outer: str, namespace: str, name: str) -> None:
-        """Make a pair of ends: `outer` out here, `name` in a namespace."""
+        """Create a veth pair with `outer` in the host's namespace and `name` in `namespace`."""
         inner = f"{self._prefix}i"
         _run("ip", "link", "add", outer, "type", "veth", "peer", "name", inner)
         _run("ip", "link", "set", inner, "netns", namespace, "name", name)
@@ -162,7 +162,7 @@ class Network:
 
     @property
     def _outer(self) -> str:
-        """The clients' end, the only one in the machine's own namespace."""
+        """The clients' interface, the only one in the host's namespace."""
         return f"{self._prefix}o"
 
     def _take_down(self) -> None:

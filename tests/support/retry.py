@@ -1,8 +1,8 @@
 """Retries a test that failed a timing check while its processes were starved of CPU.
 
-Both must hold: the failure is a timing error (tests/support/timing.py), and a thread of the members or of
-the test waited for a CPU for STARVED_SECONDS during the attempt. Every other failure ends the test
-at once. Each retry is listed in pytest's summary (tests/support/retry_report.py).
+Both conditions must hold: the failure is a timing error (timing.py), and a thread of the members or
+of the test waited STARVED_SECONDS for a CPU during the attempt. Any other failure ends the test at
+once. Each retry is listed in pytest's summary (retry_report.py).
 """
 
 from __future__ import annotations

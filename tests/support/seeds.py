@@ -1,4 +1,4 @@
-"""Examples by number: a few belong to every run, all of them to CI's."""
+"""Splits seeded test cases between the default run and the long CI run."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ import pytest
 
 
 def some(seeds: Sequence[int], count: int) -> list[Any]:
-    """Return parameters of which only the first `count` belong to the default run."""
+    """Return the seeds as pytest parameters, with all but the first `count` marked `long`."""
     rest = [pytest.param(seed, marks=pytest.mark.long) for seed in seeds[count:]]
     return [*seeds[:count], *rest]

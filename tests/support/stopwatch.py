@@ -1,4 +1,4 @@
-"""Times that mean something on a busy machine: what was waited for a CPU is no part of them."""
+"""Time measurements that stay meaningful on a busy machine, by excluding waits for a CPU."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from trouped.pytest_trouped.member import Member
 
 STOLEN: Final = 8
-"""The field of /proc/stat that tells for how long the host had the CPU."""
-LOOK_SECONDS: Final = 0.01
+"""The index of the steal time in a /proc/stat line."""
+POLL_SECONDS: Final = 0.01
 
 
 class Stopwatch:
-    """The time since it was made, less what this process and some others waited for a CPU.
+    """Measures elapsed time minus the time that this process and `others` waited for a CPU.
 
-    Who stands still, is stopped or waits for somebody else has no such excuse.
+    Time spent sleeping, stopped or blocked on another process still counts.
     """
 
     def __init__(self, others: Callable[[], Iterable[int]] = tuple) -> None:
@@ -38,42 +38,43 @@ class Stopwatch:
 
     @classmethod
     def of(cls, view: MemberView) -> Stopwatch:
-        """Return one for what a member's actors do."""
+        """Return a stopwatch that covers a member's actors."""
         return cls(lambda: [view.shm.get(name, Cell.PID) for name in view.shm.names])
 
     @classmethod
     def over(cls, *members: Member) -> Stopwatch:
-        """Return one for what members do, with all of their processes."""
+        """Return a stopwatch that covers all processes of the given members."""
         return cls(lambda: [pid for member in members for pid in member.pids()])
 
     @property
     def waited(self) -> float:
-        """How long that thread waited for a CPU which waited longest: so much may all take longer.
+        """The longest time that any one thread waited for a CPU, plus steal time.
 
-        Of a few seconds with many threads the sum would excuse anything.
+        This bounds the delay that load can explain. The sum over many threads would excuse anything
+        after a few seconds.
         """
-        return max(self._waits(), default=0.0) + self._without_a_host()
+        return max(self._waits(), default=0.0) + self._steal_seconds()
 
     @property
     def seconds(self) -> float:
-        """The time of one answer that has nothing to do with the machine."""
+        """The elapsed time minus all threads' CPU waits and steal time; for timing one request."""
         passed = time.monotonic() - self.began
-        return max(0.0, passed - sum(self._waits()) - self._without_a_host())
+        return max(0.0, passed - sum(self._waits()) - self._steal_seconds())
 
     def until_end(self, process: Popen[Any], timeout: float = 60.0) -> float:
-        """Wait until a process has ended; return `seconds`. Raises TimeoutExpired."""
+        """Wait until a process exits, and return `seconds`. Raises TimeoutExpired."""
         while process.poll() is None:
             if time.monotonic() > self.began + timeout:
                 raise TimeoutExpired(process.args, timeout)
-            time.sleep(LOOK_SECONDS)
-            self._look()  # nothing is left to read of who has ended
+            time.sleep(POLL_SECONDS)
+            self._sample()  # its statistics disappear when it exits
         return self.seconds
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         self._last |= self._threads()
 
     def _waits(self) -> list[float]:
-        self._look()
+        self._sample()
         nothing = Thread("S", 0.0, 0.0)
         return [
             thread.waited - self._before.get(name, nothing).waited
@@ -84,17 +85,17 @@ class Stopwatch:
         pids = {os.getpid(), *self._others()} - {0}
         return {(pid, name): thread for pid in pids for name, thread in threads(pid).items()}
 
-    def _without_a_host(self) -> float:
-        """For how long a CPU of this virtual machine stood still: nobody in it waited for that."""
+    def _steal_seconds(self) -> float:
+        """Return the largest steal time of any CPU, which threads' wait times do not include."""
         pairs = zip(self._stolen, _stolen(), strict=False)
         return max((now - before for before, now in pairs), default=0.0)
 
 
 @contextmanager
 def quick_folder() -> Iterator[Path]:
-    """Make a folder in memory, if there can be one, for the data of a member that is timed.
+    """Yield a temporary directory, in memory if possible, for a member whose latency is measured.
 
-    A disk that others use too may hold up one sync for a second.
+    On a shared disk, a single sync may take a second.
     """
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
     with TemporaryDirectory(dir=memory) as folder:
@@ -102,7 +103,7 @@ def quick_folder() -> Iterator[Path]:
 
 
 def _stolen() -> list[float]:
-    """Return what the host has taken of each CPU, in seconds."""
+    """Return each CPU's steal time in seconds."""
     ticks = os.sysconf("SC_CLK_TCK")
     lines = [line.split() for line in Path("/proc/stat").read_text().splitlines()]
     return [

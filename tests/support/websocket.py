@@ -1,4 +1,4 @@
-"""A WebSocket client for tests: text messages to and from a server, line by line."""
+"""A blocking WebSocket client for tests that exchanges text messages."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from wsproto.events import (
 
 
 class WebSocketClient:
-    """One connection. `status` is what the server answered to the offer."""
+    """One WebSocket connection. `status` is the HTTP status of the upgrade response."""
 
     def __init__(
         self, endpoint: str, path: str, headers: Sequence[tuple[str, str]] = (), *bearer: str
@@ -45,7 +45,7 @@ class WebSocketClient:
         self.socket.close()
 
     def send_event(self, event: Event) -> None:
-        """Send anything."""
+        """Send any wsproto event."""
         self.socket.sendall(self._frames.send(event))
 
     def send(self, text: str) -> None:
@@ -53,7 +53,7 @@ class WebSocketClient:
         self.send_event(TextMessage(text))
 
     def next(self) -> Event:
-        """Return the next thing the server says; the end of the connection is a Close frame."""
+        """Return the next event from the server. A closed connection gives CloseConnection."""
         while not self._events:
             data = self.socket.recv(1 << 16)
             self._frames.receive_data(data or None)
@@ -73,12 +73,12 @@ class WebSocketClient:
                 return text
 
     def is_alive(self) -> bool:
-        """Ping."""
+        """Return whether the server answers a ping."""
         self.send_event(Ping(b"there?"))
         return self.next() == Pong(b"there?")
 
     def messages(self) -> list[Any]:
-        """Return all that is left."""
+        """Return all remaining messages, up to the close of the connection."""
         found = []
         while isinstance(message := self.message(), str):
             found.append(message)

@@ -1,4 +1,4 @@
-"""Several gateways on one listening socket share its clients, and count for the whole member."""
+"""Gateways on one listening socket share its clients, and their metrics are summed per member."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from trouped.transport.shm.table import Cell, SharedTable
 pytestmark = pytest.mark.e2e
 
 CONNECTIONS = 100
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 SERVED_SECONDS_MAX = 5.0
 
 
@@ -39,7 +39,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 
 
 def eventually(condition: Callable[[], bool], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         assert time.monotonic() < deadline, what
         time.sleep(0.01)
@@ -50,13 +50,13 @@ def shm_of(member: Member) -> SharedTable:
 
 
 def connections(member: Member) -> list[int]:
-    """Return what each gateway says of its clients."""
+    """Return each gateway's connection count."""
     shm = shm_of(member)
     return [shm.get(f"gateway-{slot}", Cell.CONNECTIONS) for slot in range(2)]
 
 
 def serving(member: Member) -> bool:
-    """Tell whether every gateway serves; a member answers as soon as one of them does."""
+    """Return whether every gateway is ready; a member answers as soon as one of them is."""
     shm = shm_of(member)
     ready = GatewayState.ready.cell
     return all(shm.get(f"gateway-{slot}", ready) for slot in range(2))
@@ -68,7 +68,7 @@ def connect(member: Member, count: int) -> list[socket.socket]:
 
 def metric(member: Member, name: str, label: str = "") -> float:
     """Return the sum of all samples of a name (with a label), from whichever gateway answers."""
-    with urllib.request.urlopen(f"{member.url}/metrics", timeout=PATIENCE_SECONDS) as page:
+    with urllib.request.urlopen(f"{member.url}/metrics", timeout=TIMEOUT_SECONDS) as page:
         text = page.read().decode()
     found = re.findall(rf"^{name}(?:{{.*{label}.*}})? (\S+)$", text, re.M)
     return sum(map(float, found))
@@ -82,8 +82,8 @@ def test_a_hundred_connections_are_shared_by_both_gateways(member: Member) -> No
     eventually(lambda: serving(member), "both gateways serve")
 
     def attempt() -> None:
-        eventually(lambda: sum(connections(member)) == 0, "nobody is connected yet")
-        time.sleep(0.2)  # each has seen the other on the board
+        eventually(lambda: sum(connections(member)) == 0, "no client is connected yet")
+        time.sleep(0.2)  # until each gateway has seen the other in shared memory
 
         clients = connect(member, CONNECTIONS)
         eventually(lambda: sum(connections(member)) == CONNECTIONS, "all are accepted")
@@ -98,19 +98,23 @@ def test_a_hundred_connections_are_shared_by_both_gateways(member: Member) -> No
     eventually(lambda: sum(connections(member)) == 0, "all have gone")
 
 
-def test_whichever_gateway_is_asked_the_counters_are_the_members(member: Member) -> None:
+def test_every_gateway_reports_the_counters_of_the_whole_member(member: Member) -> None:
     for number in range(20):
         with Client(member.endpoint) as client:  # each on a connection of its own
             client.put(b"key", b"%d" % number)
-    eventually(lambda: puts_handled(member) == 20, "all have told the board")
+    eventually(lambda: puts_handled(member) == 20, "all gateways have published their counts")
 
     assert [puts_handled(member) for _ in range(10)] == [20] * 10
     eventually(lambda: metric(member, "etcd_mvcc_put_total") == 20, "the applier has, too")
     received = "etcd_network_client_grpc_received_bytes_total"
-    eventually(lambda: metric(member, received) > 20 * 20, "all have told their bytes")
+    eventually(
+        lambda: metric(member, received) > 20 * 20, "all gateways have published their bytes"
+    )
 
 
-def test_nobody_waits_long_for_a_killed_gateway_that_had_fewer_clients(member: Member) -> None:
+def test_clients_do_not_wait_for_a_killed_gateway_that_had_fewer_connections(
+    member: Member,
+) -> None:
     held = connect(member, 20)
     eventually(lambda: sum(connections(member)) >= 20, "all are accepted")
     fuller = max(range(2), key=lambda slot: connections(member)[slot])

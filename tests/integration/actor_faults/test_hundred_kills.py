@@ -1,7 +1,7 @@
-"""Each child is killed a hundred times under load: nobody sees an error, nothing is applied twice.
+"""Kills each child 100 times under load: no client sees an error, and no write is applied twice.
 
-The clients are all on one gateway, which alone is spared, and retry nothing. Children take turns,
-so that none exceeds what its supervisor allows. TROUPED_KILL_ROUNDS sets the rounds.
+All clients use one gateway, which is never killed, and they never retry. The children are killed in
+rotation, so that none exceeds its restart limit. TROUPED_KILL_ROUNDS sets the number of rounds.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ GATEWAYS = 2
 OWN = "gateway-0"
 KILLED = tuple(spec.name for spec in (*children(GATEWAYS), ZYGOTE) if spec.name != OWN)
 ROUNDS = int(os.environ.get("TROUPED_KILL_ROUNDS", "100"))
-TURN_SECONDS = 1.8  # more than 30 s / 20, the supervisor's allowance
+ROUND_SECONDS = 1.8  # more than 30 s / 20, the restart limit
 ADDED_SECONDS_MAX = 1.0
 PERCENTILE = 0.99
 COUNTERS = 3
@@ -39,20 +39,20 @@ def p99(seconds: list[float]) -> float:
     return sorted(seconds)[int(PERCENTILE * (len(seconds) - 1))]
 
 
-def nobody_is_at(member: Member, gateway: str) -> bool:
+def has_no_clients(member: Member, gateway: str) -> bool:
     return not member.view.shm.get(gateway, Cell.CONNECTIONS)
 
 
 @contextmanager
 def loaded(member: Member) -> Iterator[tuple[Load, Counters]]:
-    """Connect every client to one gateway: the other ones are frozen meanwhile."""
+    """Run the load with every client on one gateway, by freezing the others while they connect."""
     shm = member.view.shm
     others = [f"gateway-{slot}" for slot in range(GATEWAYS) if f"gateway-{slot}" != OWN]
     for other in others:
-        # Whoever asked it whether the member is ready may not have hung up yet.
-        eventually(partial(nobody_is_at, member, other), "nobody is there")
+        # The readiness check's connection may still be open.
+        eventually(partial(has_no_clients, member, other), "the gateway has no clients")
         member.faults.freeze(other, 3.0)
-    time.sleep(0.5)  # until it is no longer taken for alive
+    time.sleep(0.5)  # until the other gateways consider it dead
     with Load(member.endpoint) as load, Counters(member.endpoint, COUNTERS) as counters:
         eventually(lambda: counters.counted > COUNTERS, "all count")
         for other in others:
@@ -76,7 +76,7 @@ def test_no_client_sees_an_error_and_no_write_is_doubled(tmp_path: Path) -> None
                 found = [load.added(subject, moment) for subject in ALL]
                 added[name].append(max(seconds for seconds, _ in found))
                 errors[name] |= {error for _, some in found for error in some}
-                left = moment + TURN_SECONDS / len(KILLED) - time.monotonic()
+                left = moment + ROUND_SECONDS / len(KILLED) - time.monotonic()
                 time.sleep(max(0.0, left))
         wrong = load.data_error()
         counters.__exit__()

@@ -1,4 +1,4 @@
-"""A fault stays in its room: each actor of a member under load is killed or frozen."""
+"""Fault isolation: each actor of a member under load is killed or frozen."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ACTORS = (
 )  # fmt: skip
 WRITERS = 8
 SERVING_SECONDS = 1.0
-HEALED_SECONDS = 60.0  # far above what it takes, for machines with other things to do
+HEALED_SECONDS = 60.0  # generous, for busy machines
 FROZEN_SECONDS = 1.0
 IN_FLIGHT = 200
 EDGES = ("gateway-0 -> raft-node", "applier -> gateway-0")
@@ -40,7 +40,7 @@ EDGES = ("gateway-0 -> raft-node", "applier -> gateway-0")
 
 @pytest.fixture(scope="module")
 def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
-    """A member whose frozen actors are left alone."""
+    """A member that does not kill its frozen actors."""
     flags = ["--stuck-detection=false", "--gateways=1", LONG_REQUEST_TIMEOUT]
     with Member(tmp_path_factory.mktemp("m"), flags=flags) as running:
         if not running.is_trouped:
@@ -65,8 +65,8 @@ def frozen(pid: int) -> Iterator[None]:
         signal_all([pid], signal.SIGCONT)
 
 
-def test_killed_actors_come_back_and_nobody_else_notices(member: Member) -> None:
-    """The gateway's turn is the last: its own clients lose their connections."""
+def test_killed_actors_restart_without_affecting_the_others(member: Member) -> None:
+    """The gateway is killed last, because its clients lose their connections."""
     assert member.actors().keys() >= set(ACTORS)
     assert ACTORS[-1] == "gateway-0"
     prefixes = (b"kill/%d/" % number for number in count())
@@ -97,13 +97,13 @@ def kill(member: Member, load: Writers, actor: str) -> float:
     watch = Stopwatch.over(member)
     moment = time.monotonic()
     os.kill(before[actor], signal.SIGKILL)
-    wait_until(lambda: has_heir(member, before, actor), "no heir")
-    heir = time.monotonic()
+    wait_until(lambda: was_restarted(member, before, actor), "the actor was not restarted")
+    restarted_at = time.monotonic()
     load.wait_for(5 * WRITERS)
 
     after = member.actors()
     print(  # noqa: T201
-        f"{actor}: running again after {(heir - moment) * 1e3:.0f} ms, next put after "
+        f"{actor}: running again after {(restarted_at - moment) * 1e3:.0f} ms, next put after "
         f"{load.first_after(moment) * 1e3:.0f} ms, longest pause "
         f"{load.longest_gap_after(moment) * 1e3:.0f} ms, errors {load.errors or 'none'}"
     )
@@ -113,8 +113,8 @@ def kill(member: Member, load: Writers, actor: str) -> float:
     return load.longest_gap_after(moment) - watch.waited
 
 
-def has_heir(member: Member, before: dict[str, int], actor: str) -> bool:
-    """Whether a killed actor has a successor."""
+def was_restarted(member: Member, before: dict[str, int], actor: str) -> bool:
+    """Return whether a killed actor has been restarted."""
     return member.actors().get(actor, before[actor]) != before[actor]
 
 
@@ -123,9 +123,7 @@ def serializable(client: Client) -> Answer:
 
 
 @pytest.mark.parametrize("actor", ["raft-node", "applier"])
-def test_while_it_is_frozen_puts_wait_and_serializable_gets_go_on(
-    member: Member, actor: str
-) -> None:
+def test_frozen_actor_blocks_puts_but_not_serializable_gets(member: Member, actor: str) -> None:
     with Client(member.endpoint) as client, Client(member.endpoint) as reader:
         client.put(b"still", b"here")
 
@@ -143,7 +141,7 @@ def test_while_it_is_frozen_puts_wait_and_serializable_gets_go_on(
 
 
 @pytest.mark.parametrize("actor", ["raft-node", "applier"])
-def test_while_it_is_frozen_no_get_is_stale(member: Member, actor: str) -> None:
+def test_frozen_actor_causes_no_stale_get(member: Member, actor: str) -> None:
     with Client(member.endpoint) as client:
         for number in range(20):
             value = b"%d" % number
@@ -152,7 +150,7 @@ def test_while_it_is_frozen_no_get_is_stale(member: Member, actor: str) -> None:
             with frozen(member.actors()[actor]):
                 answer = client.answer(pb.RangeRequest(key=b"fresh"), FROZEN_SECONDS / 10)
 
-            # The only voter may answer from its own store; whoever has to ask others has to wait.
+            # A sole voter may answer from its own store; a member that needs ReadIndex must wait.
             if isinstance(answer.message, pb.RangeResponse):
                 assert answer.message.kvs[0].value == value
             else:
@@ -160,7 +158,9 @@ def test_while_it_is_frozen_no_get_is_stale(member: Member, actor: str) -> None:
 
 
 @pytest.mark.parametrize("actor", ["lessor", "compactor", "snapshotter", "transport", "zygote"])
-def test_nobody_notices_a_frozen_bystander(member: Member, actor: str) -> None:
+def test_frozen_actor_off_the_request_path_does_not_affect_clients(
+    member: Member, actor: str
+) -> None:
     with frozen(member.actors()[actor]), Client(member.endpoint) as client:
         for number in range(20):
             client.put(b"meanwhile", b"%d" % number)
@@ -183,7 +183,7 @@ def test_messages_between_actors_carry_many_requests_each(member: Member) -> Non
 
 
 def sampled(member: Member, command: list[str]) -> dict[str, float | None]:
-    """Return how many requests each edge had in a message, under load."""
+    """Return the mean number of requests per message on each edge, under load."""
     pending: deque[Callable[[], Answer]] = deque()
     with Client(member.endpoint) as client:
         sample = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)

@@ -1,4 +1,4 @@
-"""The isolation matrix: its quick form is as declared, and what is not would be seen."""
+"""The fault matrix: measured effects match the declared ones, and deviations are detected."""
 
 from __future__ import annotations
 
@@ -18,12 +18,19 @@ from tests.support.actor_faults.declared import (
     FSYNC_FAIL,
     FSYNC_SLOW,
     NOT_APPLICABLE,
-    OF_THE_ZYGOTE,
     STORM,
+    ZYGOTE_FAULTS,
     declared,
     exit_code_declared,
 )
-from tests.support.actor_faults.matrix import RUNS, SHORT, cells, measure_all, spokesman, tell
+from tests.support.actor_faults.matrix import (
+    RUNS,
+    SHORT,
+    cells,
+    measure_all,
+    print_run,
+    representative_run,
+)
 from tests.support.actor_faults.matrix_cell import Cell
 from tests.support.actor_faults.matrix_table import summary, table
 from tests.support.retry import retry_if_starved
@@ -53,7 +60,7 @@ def changed(**fields: object) -> Cell:
 @pytest.mark.e2e
 @retry_if_starved
 def test_the_quick_form_is_as_declared(tmp_path: Path) -> None:
-    found = measure_all(tmp_path, SHORT, RUNS, lambda _: None, believing=True)
+    found = measure_all(tmp_path, SHORT, RUNS, lambda _: None, accept_first_good=True)
 
     assert len(found) == len(SHORT)
     assert [one for one in found if one.is_wrong_at_any_speed()] == []
@@ -64,7 +71,7 @@ def test_the_quick_form_is_as_declared(tmp_path: Path) -> None:
 @pytest.mark.e2e
 @pytest.mark.slow
 def test_every_cell_is_as_declared(tmp_path: Path) -> None:
-    found = measure_all(tmp_path, cells(), RUNS, tell)
+    found = measure_all(tmp_path, cells(), RUNS, print_run)
 
     assert {(one.actor, one.fault): one.wrong() for one in found if one.wrong()} == {}
 
@@ -72,7 +79,7 @@ def test_every_cell_is_as_declared(tmp_path: Path) -> None:
 def test_every_actor_and_every_fault_has_a_row() -> None:
     rows = cells()
 
-    many = len(ACTORS) * len(FAULTS) + len(OF_THE_ZYGOTE) + len(DISK) + len(SYNCING) + len(ENDING)
+    many = len(ACTORS) * len(FAULTS) + len(ZYGOTE_FAULTS) + len(DISK) + len(SYNCING) + len(ENDING)
     assert len(rows) == len(set(rows)) == many
     assert {actor for actor, fault in rows if fault == STORM} == {
         spec.name for spec in (*children(1), ZYGOTE)
@@ -84,7 +91,7 @@ def test_every_actor_and_every_fault_has_a_row() -> None:
     assert set(SHORT) <= set(rows)
 
 
-def test_each_actor_that_cannot_start_is_told_by_its_own_exit_code() -> None:
+def test_each_actor_that_cannot_start_has_its_own_exit_code() -> None:
     codes = [exit_code_declared(actor, fault) for actor, fault in ENDING if fault == STORM]
 
     assert len(codes) == len(set(codes))
@@ -120,11 +127,11 @@ def test_a_cell_is_one_class_unless_a_reason_is_given() -> None:
         (changed(exit_code=74), "exit code 74"),
     ],
 )
-def test_what_is_worse_or_better_than_declared_is_told(found: Cell, said: str) -> None:
+def test_effect_that_differs_from_the_declared_one_is_reported(found: Cell, said: str) -> None:
     assert any(said in wrong for wrong in found.wrong()), found.wrong()
 
 
-def test_what_is_as_declared_is_not() -> None:
+def test_effect_that_matches_the_declared_one_is_not_reported() -> None:
     ended = changed(fault=STORM, elections=1, exit_code=82)
 
     assert ended.wrong() == []
@@ -144,49 +151,51 @@ def test_two_of_three_runs_decide(
     runs: Sequence[Cell], verdict: Cell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     left = list(runs)
-    monkeypatch.setattr(matrix, "Member", Nobody)
-    monkeypatch.setattr(matrix, "Load", Nobody)
+    monkeypatch.setattr(matrix, "Member", FakeMember)
+    monkeypatch.setattr(matrix, "Load", FakeMember)
     monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
 
     assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None) == [verdict]
     assert left == []
-    assert spokesman(runs) is verdict
+    assert representative_run(runs) is verdict
 
 
-def test_the_quick_form_believes_a_good_run(
+def test_the_quick_form_accepts_the_first_good_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     left = [GOOD, BAD]
-    monkeypatch.setattr(matrix, "Member", Nobody)
-    monkeypatch.setattr(matrix, "Load", Nobody)
+    monkeypatch.setattr(matrix, "Member", FakeMember)
+    monkeypatch.setattr(matrix, "Load", FakeMember)
     monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
 
-    assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None, believing=True) == [GOOD]
+    assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None, accept_first_good=True) == [GOOD]
 
 
-@pytest.mark.parametrize("believing", [False, True])
+@pytest.mark.parametrize("accept_first_good", [False, True])
 @pytest.mark.parametrize(
     "wrong", [changed(data="a write is lost"), changed(exit_code=1), cell(error="INTERNAL")]
 )
 def test_a_wrong_answer_is_not_outvoted_by_good_runs(
-    wrong: Cell, believing: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    wrong: Cell, accept_first_good: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    left = [BAD, wrong, GOOD] if believing else [GOOD, wrong, GOOD]
-    monkeypatch.setattr(matrix, "Member", Nobody)
-    monkeypatch.setattr(matrix, "Load", Nobody)
+    left = [BAD, wrong, GOOD] if accept_first_good else [GOOD, wrong, GOOD]
+    monkeypatch.setattr(matrix, "Member", FakeMember)
+    monkeypatch.setattr(matrix, "Load", FakeMember)
     monkeypatch.setattr(matrix, "measure", lambda *_: left.pop(0))
 
-    assert measure_all(tmp_path, [DURABLE], RUNS, lambda _: None, believing=believing) == [wrong]
+    assert measure_all(
+        tmp_path, [DURABLE], RUNS, lambda _: None, accept_first_good=accept_first_good
+    ) == [wrong]
 
 
-class Nobody:
-    """Stands for a member and its clients where nothing is measured."""
+class FakeMember:
+    """A stand-in for Member and Load in tests that measure nothing."""
 
     endpoint = ""
 
     def __init__(self, *_: object, **__: object) -> None: ...
 
-    def __enter__(self) -> Nobody:
+    def __enter__(self) -> FakeMember:
         return self
 
     def __exit__(self, *_: object) -> None: ...
@@ -210,8 +219,8 @@ def test_the_table_shows_the_declared_beside_the_measured() -> None:
     assert "| applier | crash at every start, exit code 82 | ended | ended |" in text
 
 
-def test_the_guide_tells_what_is_declared() -> None:
-    """If not: put what `summary()` returns between the two marks."""
+def test_the_guide_contains_the_declared_effects() -> None:
+    """If this fails, paste the output of `summary()` between the two markers."""
     guide = (Path(__file__).parents[3] / "docs" / "fault-injection.md").read_text()
 
     assert f"<!-- declared -->\n{summary()}<!-- /declared -->\n" in guide

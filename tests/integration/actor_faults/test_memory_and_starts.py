@@ -1,4 +1,4 @@
-"""Two faults that need no cooperation: an actor that hogs memory, and one that cannot start."""
+"""Two injected faults: an actor that hogs memory, and an actor that cannot start."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ def resident(pid: int | str = "self") -> int:
 
 
 def test_a_hog_touches_its_memory_and_gives_it_back() -> None:
-    let_go, before = threading.Event(), resident()
-    hog = threading.Thread(target=hold_memory, args=(64 * MEBIBYTE, time.monotonic() + 60, let_go))
+    release, before = threading.Event(), resident()
+    hog = threading.Thread(target=hold_memory, args=(64 * MEBIBYTE, time.monotonic() + 60, release))
     hog.start()
 
     eventually(lambda: resident() - before > 60 * MEBIBYTE, "it is touched")
-    let_go.set()
+    release.set()
     hog.join()
 
     assert resident() - before < 30 * MEBIBYTE
@@ -53,7 +53,7 @@ def test_a_hog_ends_when_its_time_is_over() -> None:
 
 
 class Victim:
-    """An actor on paper."""
+    """A fake actor to inject faults into."""
 
     troubled = False
     links: Any = None
@@ -62,7 +62,7 @@ class Victim:
         raise AssertionError(f"{message!r} is not for the actor's own thread")
 
     def note_progress(self) -> None:
-        raise AssertionError("nobody waits")
+        raise AssertionError("note_progress must not be called")
 
 
 def test_heal_ends_a_hog() -> None:
@@ -82,13 +82,13 @@ def test_heal_ends_a_hog() -> None:
 
 
 @pytest.mark.parametrize("size", [0, -1, HOG_BYTES_MAX + 1])
-def test_a_hog_of_no_size_or_of_any_is_refused(size: int) -> None:
+def test_hog_size_out_of_range_is_refused(size: int) -> None:
     faults = ActorFaults(Victim(), enabled=True)
 
     assert "a hog takes between" in faults.order({"verb": "hog", "bytes": size})["error"]
 
 
-def test_an_order_to_crash_at_every_start_ends_by_itself_and_by_heal(tmp_path: Path) -> None:
+def test_crash_at_start_fault_ends_on_expiry_or_heal(tmp_path: Path) -> None:
     faults = RootFaults(tmp_path, {"applier": 0, "lessor": 0}.__getitem__, enabled=True)
     order = {"verb": "crash", "at_start": True}
 
@@ -104,21 +104,23 @@ def test_an_order_to_crash_at_every_start_ends_by_itself_and_by_heal(tmp_path: P
 
 
 @contextmanager
-def healed_before_root_gives_up(member: Member) -> Iterator[None]:
-    """Raise TimingError if root reached its restart limit before the block healed the fault."""
+def healed_before_restart_limit(member: Member) -> Iterator[None]:
+    """Raise TimingError if the restart limit was reached before the block healed the fault."""
     try:
         yield
     except (CallError, MemberError, ObserveError) as error:
         assert member.process is not None
         if member.process.wait(60) == exit_code_declared("applier", STORM):
-            raise TimingError("root gave up on the applier before it was healed") from error
+            raise TimingError(
+                "the supervisor gave up on the applier before it was healed"
+            ) from error
         raise
 
 
 @pytest.mark.long
 @pytest.mark.e2e
 @retry_if_starved
-def test_memory_is_taken_in_the_actor_that_was_named_and_a_start_may_fail_for_a_while(
+def test_hog_affects_the_named_actor_and_failed_starts_are_retried(
     tmp_path: Path,
 ) -> None:
     with Member(tmp_path, flags=["--enable-faults"]) as member, detect_starvation([member]):
@@ -131,7 +133,7 @@ def test_memory_is_taken_in_the_actor_that_was_named_and_a_start_may_fail_for_a_
             inject(member.view, "hog", "zygote")
 
         incarnation = member.faults.incarnation("applier")
-        with healed_before_root_gives_up(member):
+        with healed_before_restart_limit(member):
             member.faults.crash_at_start("applier")
             eventually(lambda: member.faults.incarnation("applier") > incarnation + 2, "it tries")
             member.faults.heal()

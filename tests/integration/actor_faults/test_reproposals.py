@@ -1,4 +1,4 @@
-"""Proposals asked for again while the first copies are in the log: the leader drops the copies."""
+"""The leader drops repeated proposals whose first copies are already in the Raft log."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.e2e
 
 PUTS = 20
 OTHERS = 10
-"""Entries that are nobody's put: an election, a session's opening, marks, a lease."""
+"""Allowance for entries that are not puts: an election, session start, low-water marks, a lease."""
 
 
 def last_index(member: Member) -> int:
@@ -27,11 +27,11 @@ def last_index(member: Member) -> int:
 
 
 def raft_node(member: Member) -> dict[str, Any]:
-    """Return what the raft node says of itself; nothing while it does not answer."""
+    """Return the raft node's statistics, or {} while it does not answer."""
     return ask_actor(member.view, "raft-node", "stats", 30.0) or {}
 
 
-def test_copies_of_what_waits_for_the_applier_are_not_logged_again(tmp_path: Path) -> None:
+def test_reproposals_of_unapplied_entries_are_not_appended_again(tmp_path: Path) -> None:
     with (
         Member(tmp_path, flags=["--enable-faults", LONG_REQUEST_TIMEOUT]) as member,
         Client(member.endpoint) as client,
@@ -46,7 +46,7 @@ def test_copies_of_what_waits_for_the_applier_are_not_logged_again(tmp_path: Pat
             eventually(logged, "it has an entry of its own")
         incarnation = member.faults.incarnation("raft-node")
 
-        member.faults.kill("raft-node")  # its gateway looks, and proposes all of them again
+        member.faults.kill("raft-node")  # the gateway then proposes all of them again
         member.faults.wait_restarted("raft-node", incarnation)
         eventually(lambda: raft_node(member).get("copies_dropped", 0) >= PUTS, "copies are dropped")
         member.faults.resume("applier")

@@ -1,4 +1,4 @@
-"""An actor that cannot live takes the member down with its own exit code, not in a hot loop."""
+"""An actor that keeps failing stops the member with its own exit code, without a hot loop."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from trouped.supervisor.root import ZYGOTE
 from trouped.supervisor.tree import CORE_ACTORS
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-PATIENCE_SECONDS = 90.0
+TIMEOUT_SECONDS = 90.0
 SPECS = (*CORE_ACTORS, ZYGOTE)
 
 
-def end_of(member: Member) -> int:
-    """Wait until the member has ended by itself; return its exit code."""
+def wait_for_exit(member: Member) -> int:
+    """Wait until the member exits by itself, and return its exit code."""
     assert member.process is not None
-    return member.process.wait(PATIENCE_SECONDS)
+    return member.process.wait(TIMEOUT_SECONDS)
 
 
 @pytest.mark.parametrize("name", [spec.name for spec in SPECS])
-def test_an_actor_that_is_killed_again_and_again_ends_the_member(name: str, tmp_path: Path) -> None:
+def test_repeatedly_killed_actor_stops_the_member(name: str, tmp_path: Path) -> None:
     spec = next(spec for spec in SPECS if spec.name == name)
     with Member(tmp_path, flags=["--gateways=1"]) as member:
         began, killed = time.monotonic(), set()
@@ -34,13 +34,13 @@ def test_an_actor_that_is_killed_again_and_again_ends_the_member(name: str, tmp_
             if pid is not None and pid not in killed:
                 killed.add(pid)
                 os.kill(pid, signal.SIGKILL)
-            assert time.monotonic() - began < PATIENCE_SECONDS, f"{len(killed)} kills"
+            assert time.monotonic() - began < TIMEOUT_SECONDS, f"{len(killed)} kills"
             time.sleep(0.001)
 
-        code, log = end_of(member), member.log
+        code, log = wait_for_exit(member), member.log
 
     assert code == spec.exit_code
-    # The zygote's title is also that of what it forks, for a moment.
+    # A newly forked child briefly has the zygote's process title, so it may be killed too.
     spare = 10 if name == "zygote" else 0
     assert spec.restarts < len(killed) <= spec.restarts + 1 + spare
     said = [line for line in log.splitlines() if "ended too often, stopping the member" in line]
@@ -55,7 +55,7 @@ def test_an_applier_that_panics_on_every_entry_is_no_hot_loop(tmp_path: Path) ->
     began = time.monotonic()
     member.spawn()
     try:
-        code = end_of(member)
+        code = wait_for_exit(member)
         took = time.monotonic() - began
         log = member.log
     finally:
@@ -63,5 +63,5 @@ def test_an_applier_that_panics_on_every_entry_is_no_hot_loop(tmp_path: Path) ->
 
     spec = next(spec for spec in SPECS if spec.name == "applier")
     assert code == spec.exit_code
-    assert took > 1.0  # the pauses before restarts double
+    assert took > 1.0  # the restart backoff doubles
     assert log.count("failpoint panic: afterStartDBTxn") <= 2 * (spec.restarts + 1)

@@ -1,4 +1,4 @@
-"""With authentication on, actors die under load: nobody sees an error, and nobody else gets in."""
+"""With auth enabled, killing actors under load causes no errors and grants no undue access."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ DENIED = "etcdserver: permission denied"
 
 
 class User:
-    """A connection whose calls bring a token."""
+    """A connection that sends an auth token with each call."""
 
     def __init__(self, endpoint: str, name: str = "", password: str = "") -> None:
         self._channel = grpc.insecure_channel(endpoint, options=OPTIONS)
@@ -57,25 +57,25 @@ class User:
         self._channel.close()
 
 
-def let_in(endpoint: str) -> None:
-    """Add root, who may do everything, and anna, who may do it under a/; turn it on."""
-    nobody = User(endpoint)
+def enable_auth(endpoint: str) -> None:
+    """Add the users root (full access) and anna (access to a/), and enable authentication."""
+    anonymous = User(endpoint)
     for name in ("root", "anna"):
-        nobody.call(
+        anonymous.call(
             "Auth/UserAdd", pb.AuthUserAddRequest(name=name, password=name), pb.AuthUserAddResponse
         )
-        nobody.call("Auth/RoleAdd", pb.AuthRoleAddRequest(name=name), pb.AuthRoleAddResponse)
+        anonymous.call("Auth/RoleAdd", pb.AuthRoleAddRequest(name=name), pb.AuthRoleAddResponse)
         grant = pb.AuthUserGrantRoleRequest(user=name, role=name)
-        nobody.call("Auth/UserGrantRole", grant, pb.AuthUserGrantRoleResponse)
+        anonymous.call("Auth/UserGrantRole", grant, pb.AuthUserGrantRoleResponse)
     everything = Permission(permType=Permission.READWRITE, key=b"a/", range_end=b"a0")
     allow = pb.AuthRoleGrantPermissionRequest(name="anna", perm=everything)
-    nobody.call("Auth/RoleGrantPermission", allow, pb.AuthRoleGrantPermissionResponse)
-    nobody.call("Auth/AuthEnable", pb.AuthEnableRequest(), pb.AuthEnableResponse)
-    nobody.close()
+    anonymous.call("Auth/RoleGrantPermission", allow, pb.AuthRoleGrantPermissionResponse)
+    anonymous.call("Auth/AuthEnable", pb.AuthEnableRequest(), pb.AuthEnableResponse)
+    anonymous.close()
 
 
 @pytest.mark.long
-def test_users_notice_no_death_and_nobody_else_gets_in(tmp_path: Path) -> None:
+def test_killed_actors_cause_no_errors_and_no_undue_access(tmp_path: Path) -> None:
     seen: Counter[str] = Counter()
     over = threading.Event()
 
@@ -95,7 +95,7 @@ def test_users_notice_no_death_and_nobody_else_gets_in(tmp_path: Path) -> None:
 
     flags = ["--gateways=1", "--bcrypt-cost=4", LONG_REQUEST_TIMEOUT]
     with Member(tmp_path, flags=flags) as member:
-        let_in(member.endpoint)
+        enable_auth(member.endpoint)
         users = [User(member.endpoint, "anna", "anna") for _ in range(3)]
         threads = [
             threading.Thread(target=work, args=(users[0], b"a/0/")),
@@ -120,5 +120,5 @@ def test_users_notice_no_death_and_nobody_else_gets_in(tmp_path: Path) -> None:
             for thread in threads:
                 thread.join()
 
-        # A gateway takes its clients' connections along, which they see; their tokens outlive it.
+        # Killing a gateway closes its clients' connections, but their tokens stay valid.
         assert seen.keys() == {"a/0/ 1", "a/1/ 1", f"b/ {DENIED}"}

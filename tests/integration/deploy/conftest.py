@@ -1,4 +1,4 @@
-"""Three members for all who only read their metrics, and a Prometheus that scrapes them."""
+"""Fixtures: a shared cluster for tests that only read metrics, and a Prometheus that scrapes it."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import free_port
 
-FOLDER = Path(__file__).parents[3] / "deploy" / "prometheus"
-PATIENCE = 60.0
+DIRECTORY = Path(__file__).parents[3] / "deploy" / "prometheus"
+TIMEOUT_SECONDS = 60.0
 
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Each member has served a write and a read."""
+    """A cluster in which each member has served a write and a read."""
     with Cluster(tmp_path_factory.mktemp("deploy")) as running:
         for member in running.members:
             running.client(member).put(b"key", b"value")
@@ -31,13 +31,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="session")
 def prometheus(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
-    """With our configuration, but in a hurry; skips the test where there is none."""
+    """A Prometheus with our configuration and 1 s intervals. Skips if it is not installed."""
     binary = shutil.which("prometheus")
     if binary is None:
         pytest.skip("needs prometheus (apt install prometheus)")
     folder = tmp_path_factory.mktemp("prometheus")
-    shutil.copy(FOLDER / "alerts.yaml", folder)
-    config = yaml.safe_load((FOLDER / "prometheus.yaml").read_text())
+    shutil.copy(DIRECTORY / "alerts.yaml", folder)
+    config = yaml.safe_load((DIRECTORY / "prometheus.yaml").read_text())
     config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
     config["scrape_configs"][0]["static_configs"] = [{"targets": cluster.endpoints}]
     (folder / "prometheus.yaml").write_text(yaml.safe_dump(config))
@@ -50,19 +50,19 @@ def prometheus(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> It
     ]
     with (folder / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log)
-    asked = Prometheus(port)
+    server = Prometheus(port)
 
     def has_scraped() -> bool:
         assert process.poll() is None, (folder / "log").read_text()
         try:
-            found = asked.query("count_over_time(up[1m]) > 5")
+            found = server.query("count_over_time(up[1m]) > 5")
         except OSError:
             return False
         return len(found) == len(cluster.members)
 
     try:
-        eventually(has_scraped, "all members are scraped", PATIENCE)
-        yield asked
+        eventually(has_scraped, "all members are scraped", TIMEOUT_SECONDS)
+        yield server
     finally:
         process.kill()
         process.wait()

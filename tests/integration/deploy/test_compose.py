@@ -1,4 +1,4 @@
-"""The compose files, with and without TLS: what they start, as processes."""
+"""Runs the services of the compose files, with and without TLS, as plain processes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.integration.deploy.conftest import PATIENCE
+from tests.integration.deploy.conftest import TIMEOUT_SECONDS
 from tests.support.deploy.containers import Containers
 from tests.support.member.etcdctl import PATIENT as PATIENT_CLIENT
 from tests.support.netns import Network, unavailable
@@ -24,7 +24,7 @@ DOCKERFILE = (ROOT / "Dockerfile").read_text()
 
 
 def services(name: str) -> dict[str, dict[str, Any]]:
-    """Return those of a compose file."""
+    """Return the services of a compose file."""
     found: dict[str, dict[str, Any]] = yaml.safe_load((ROOT / name).read_text())["services"]
     return found
 
@@ -43,7 +43,7 @@ def test_the_files_differ_in_tls_alone() -> None:
 @pytest.mark.e2e
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["compose.yaml", "compose.tls.yaml"])
-def test_its_services_are_a_cluster(name: str, tmp_path: Path) -> None:
+def test_compose_services_form_a_cluster(name: str, tmp_path: Path) -> None:
     why_not = unavailable()
     etcdctl = distro_binary("etcdctl")
     if why_not or etcdctl is None:
@@ -79,10 +79,12 @@ def test_its_services_are_a_cluster(name: str, tmp_path: Path) -> None:
 
         for number, member in enumerate(found):
             wait = lambda number=number, member=member: is_healthy(number, member)  # noqa: E731
-            eventually(wait, f"{member} is healthy", PATIENCE)
+            eventually(wait, f"{member} is healthy", TIMEOUT_SECONDS)
         assert containers.run(0, [etcdctl, *PATIENT_CLIENT, *put]) == "OK\n"
         if makes:
-            stranger = [word for word in put if not re.search(r"client\.|--cert|--key", word)]
+            without_certificate = [
+                word for word in put if not re.search(r"client\.|--cert|--key", word)
+            ]
             with pytest.raises(AssertionError, match=r"certificate required|deadline exceeded"):
-                containers.run(0, [etcdctl, "--command-timeout=2s", *stranger])
+                containers.run(0, [etcdctl, "--command-timeout=2s", *without_certificate])
         assert [containers.stop(number) for number in range(len(found))] == [143] * len(found)

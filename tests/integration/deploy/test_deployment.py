@@ -1,4 +1,4 @@
-"""What the image and the compose file promise."""
+"""Static checks of the Dockerfile, the compose files and the systemd unit."""
 
 from __future__ import annotations
 
@@ -58,12 +58,12 @@ def test_the_image_is_built_without_anything_from_a_registry_but_its_base() -> N
     assert not any(rest.startswith("--mount") for name, rest in instructions() if name == "RUN")
 
 
-def test_the_image_runs_the_supervisor_as_process_1_and_as_no_root() -> None:
+def test_the_image_runs_the_supervisor_as_pid_1_and_not_as_root() -> None:
     assert json.loads(last("ENTRYPOINT")) == ["trouped"]
     assert int(last("USER").partition(":")[0]) > 0
 
 
-def test_the_image_knows_its_health_its_ports_and_its_data() -> None:
+def test_the_image_declares_its_health_check_ports_and_volume() -> None:
     assert json.loads(last("HEALTHCHECK").partition("CMD")[2]) == ["troupectl", "health"]
     assert set(last("EXPOSE").split()) == {"2379", "2380"}
     assert json.loads(last("VOLUME")) == ["/var/lib/trouped"]
@@ -105,23 +105,21 @@ def test_a_single_member_is_the_first_of_the_three_by_itself() -> None:
     assert found["extends"] == {"file": "compose.yaml", "service": "m1"}
 
 
-def test_a_member_that_was_stopped_is_started_again_and_a_removed_one_which_ends_with_0_not() -> (
-    None
-):
+def test_stopped_member_is_restarted_but_removed_member_is_not() -> None:
     for name in ("compose.yaml", "compose.single.yaml", "compose.tls.yaml"):
         for found in services(name).values():
             assert found.get("restart", "on-failure") == "on-failure"
             assert parse(found["command"], {}).stopped_exit_code == 143
 
 
-def test_members_have_a_read_only_root_room_for_sockets_and_time_to_stop() -> None:
+def test_members_have_a_read_only_root_a_tmpfs_for_sockets_and_a_grace_period() -> None:
     for found in services().values():
         assert found["read_only"] is True
         assert any(entry.startswith("/run/trouped:") for entry in found["tmpfs"])
         assert found["stop_grace_period"] == "10s"
 
 
-def test_the_systemd_unit_gives_a_private_run_directory_and_lets_the_root_stop_the_troupe() -> None:
+def test_the_systemd_unit_has_a_private_run_directory_and_an_orderly_stop() -> None:
     unit = configparser.ConfigParser(interpolation=None)
     unit.read(ROOT / "deploy" / "trouped.service")
     found = unit["Service"]  # keys in lower case
@@ -130,4 +128,4 @@ def test_the_systemd_unit_gives_a_private_run_directory_and_lets_the_root_stop_t
     assert found["killmode"] == "mixed"
     assert (found["type"], found["timeoutstartsec"]) == ("notify", "infinity")
     assert "environment" not in found
-    assert unit["Unit"]["startlimitintervalsec"] == "0"  # it is tried again, however often
+    assert unit["Unit"]["startlimitintervalsec"] == "0"  # restarts are unlimited

@@ -1,4 +1,4 @@
-"""The dashboard: Grafana's schema, and queries that parse and find something at members."""
+"""The Grafana dashboard matches Grafana's schema, and its queries parse and return data."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from tests.support.member.scrapes import scrape
 from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.cluster import Cluster
 
-BOARD: dict[str, Any] = json.loads(
+DASHBOARD: dict[str, Any] = json.loads(
     (Path(__file__).parents[3] / "deploy" / "grafana" / "trouped.json").read_text()
 )
-PANELS: list[dict[str, Any]] = BOARD["panels"]
+PANELS: list[dict[str, Any]] = DASHBOARD["panels"]
 QUIET = ("!= 2", "trouped_actor_restarts_total{job=")
-"""Parts of queries that find nothing at a healthy member: what does not run, and restarts."""
+"""Fragments of queries that return nothing for a healthy member: stopped actors, and restarts."""
 
 
 def expressions(job: str = "trouped") -> Iterator[str]:
@@ -34,7 +34,7 @@ def expressions(job: str = "trouped") -> Iterator[str]:
 
 
 def missing(ours: Any, schema: Any, path: str = "") -> Iterator[str]:
-    """Yield the fields of ours that the schema has not, or has otherwise."""
+    """Yield the dashboard fields that the schema lacks or has with another value."""
     if isinstance(ours, dict) and isinstance(schema, dict):
         for name, value in ours.items():
             yield from missing(value, schema.get(name, "nothing"), f"{path}.{name}")
@@ -52,12 +52,12 @@ def test_grafanas_own_types_know_every_field() -> None:
     from grafana_foundation_sdk.models.dashboard import Dashboard
 
     register_default_plugins()
-    known = json.loads(JSONEncoder().encode(Dashboard.from_json(BOARD)))
+    known = json.loads(JSONEncoder().encode(Dashboard.from_json(DASHBOARD)))
 
-    assert list(missing(BOARD, known)) == []
+    assert list(missing(DASHBOARD, known)) == []
 
 
-def test_panels_have_numbers_and_places_of_their_own() -> None:
+def test_panels_have_unique_ids_and_do_not_overlap() -> None:
     places = [
         (x, y)
         for panel in PANELS
@@ -71,10 +71,10 @@ def test_panels_have_numbers_and_places_of_their_own() -> None:
     assert max(x for x, _ in places) == 23
 
 
-def test_variables_that_are_used_are_asked_for() -> None:
+def test_used_variables_are_declared() -> None:
     used = set(re.findall(r"\$\{?([a-z]+)\b", json.dumps(PANELS)))
 
-    assert used == {variable["name"] for variable in BOARD["templating"]["list"]}
+    assert used == {variable["name"] for variable in DASHBOARD["templating"]["list"]}
 
 
 @pytest.mark.e2e
@@ -94,11 +94,13 @@ def test_every_query_parses(tmp_path: Path) -> None:
 
 
 @pytest.mark.e2e
-def test_every_metric_of_a_query_is_one_of_a_member(cluster: Cluster) -> None:
+def test_every_queried_metric_is_exported(cluster: Cluster) -> None:
     named = set().union(*map(metrics, expressions())) - {"up"}
     assert {"etcd_server_is_leader", "trouped_actor_mailbox_depth"} <= named
 
-    eventually(lambda: named <= samples(scrape(cluster.members[0])), "it tells all of them")
+    eventually(
+        lambda: named <= samples(scrape(cluster.members[0])), "the member exports all of them"
+    )
 
 
 @pytest.mark.e2e

@@ -1,4 +1,4 @@
-"""The manifests: valid for the API, and what they start is a cluster that can be backed up."""
+"""The Kubernetes manifests are valid, and their commands form a cluster that can be backed up."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.integration.deploy.conftest import PATIENCE
+from tests.integration.deploy.conftest import TIMEOUT_SECONDS
 from tests.support.deploy.containers import Containers
 from tests.support.netns import Network, unavailable
 from tests.support.supervisor.toys import eventually
@@ -23,10 +23,10 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 
-FOLDER = Path(__file__).parents[3] / "deploy" / "kubernetes"
+DIRECTORY = Path(__file__).parents[3] / "deploy" / "kubernetes"
 OBJECTS: list[dict[str, Any]] = [
     document
-    for path in sorted(FOLDER.glob("*.yaml"))
+    for path in sorted(DIRECTORY.glob("*.yaml"))
     for document in yaml.safe_load_all(path.read_text())
 ]
 VERSIONS = ("1.28", "1.37")
@@ -42,14 +42,14 @@ def find(kind: str, name: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_the_api_takes_them(version: str) -> None:
+def test_manifests_match_the_kubernetes_schema(version: str) -> None:
     library = pytest.importorskip("kubernetes_validate", reason="needs kubernetes-validate")
 
     for document in OBJECTS:
         assert library.validate(document, version, strict=True) == version
 
 
-def test_selectors_ports_and_volumes_lead_somewhere() -> None:
+def test_selectors_and_volumes_refer_to_existing_objects() -> None:
     stateful = find("StatefulSet", "trouped")
     labels = stateful["template"]["metadata"]["labels"]
     pods = {"trouped": stateful["template"]["spec"]}
@@ -70,12 +70,12 @@ def test_selectors_ports_and_volumes_lead_somewhere() -> None:
 
 
 def expanded(text: str, variables: Mapping[str, str]) -> str:
-    """Replace $(NAME) as Kubernetes does: what it does not know stays."""
+    """Expand $(NAME) as Kubernetes does, leaving unknown names unchanged."""
     return re.sub(r"\$\((.*?)\)", lambda match: variables.get(match[1], match[0]), text)
 
 
 class Pods:
-    """The StatefulSet's, as processes, with the probes of a kubelet."""
+    """Runs the StatefulSet's pods as plain processes, and probes them like a kubelet."""
 
     def __init__(self, network: Network, containers: Containers, folder: Path) -> None:
         self.network = network
@@ -84,7 +84,7 @@ class Pods:
         (self.container,) = find("StatefulSet", "trouped")["template"]["spec"]["containers"]
 
     def start(self, ordinal: int, *more: str) -> None:
-        """Start one as the manifest says, behind the image's entry point."""
+        """Start one pod with the image's entry point and the manifest's arguments."""
         fields = {"metadata.name": f"trouped-{ordinal}", "metadata.namespace": "default"}
         environ: dict[str, str] = {}
         for entry in self.container["env"]:
@@ -96,7 +96,7 @@ class Pods:
         self.containers.start(ordinal, ["trouped", *arguments, *more], environ, data)
 
     def passes(self, ordinal: int, probe: str) -> bool:
-        """Ask as a kubelet does."""
+        """Return whether a pod passes the named HTTP probe."""
         asked = self.container[probe]["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
         url = f"http://{self.network.address(ordinal)}:{ports[asked['port']]}{asked['path']}"
@@ -109,17 +109,17 @@ class Pods:
             return False
 
     def become_ready(self, *ordinals: int) -> None:
-        """Wait until clients are sent to them."""
+        """Wait until the pods pass their readiness probe."""
 
         def are_ready() -> bool:
             return all(self.passes(ordinal, "readinessProbe") for ordinal in ordinals)
 
-        eventually(are_ready, f"{ordinals} are ready", PATIENCE)
+        eventually(are_ready, f"{ordinals} are ready", TIMEOUT_SECONDS)
 
 
 @pytest.fixture
 def pods(tmp_path: Path) -> Iterator[Pods]:
-    """None runs yet. The last place on the network is for jobs."""
+    """Pods that are not started yet. The last network namespace is reserved for jobs."""
     why_not = unavailable()
     if why_not:
         pytest.skip(why_not)
@@ -133,10 +133,10 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
 
 @pytest.mark.e2e
 @pytest.mark.long
-def test_its_pods_become_a_cluster_whose_backup_restores(pods: Pods, tmp_path: Path) -> None:
+def test_pods_form_a_cluster_whose_backup_restores(pods: Pods, tmp_path: Path) -> None:
     pods.start(0)
-    eventually(lambda: pods.passes(0, "startupProbe"), "the first has started", PATIENCE)
-    eventually(lambda: pods.passes(0, "livenessProbe"), "it is alive", PATIENCE)
+    eventually(lambda: pods.passes(0, "startupProbe"), "the first has started", TIMEOUT_SECONDS)
+    eventually(lambda: pods.passes(0, "livenessProbe"), "it is alive", TIMEOUT_SECONDS)
     assert not pods.passes(0, "readinessProbe")
     for ordinal in (1, 2):
         pods.start(ordinal)
@@ -156,7 +156,7 @@ def test_its_pods_become_a_cluster_whose_backup_restores(pods: Pods, tmp_path: P
 
 
 def back_up(pods: Pods, folder: Path) -> Path:
-    """Run the job, at the last place of the network; return the file it has made."""
+    """Run the backup job in the last network namespace, and return the file it wrote."""
     template = find("CronJob", "trouped-backup")["jobTemplate"]["spec"]["template"]
     (job,) = template["spec"]["containers"]
     command = [expanded(text, {}) for text in job["command"] + job["args"]]
@@ -171,7 +171,7 @@ def back_up(pods: Pods, folder: Path) -> Path:
 @pytest.mark.e2e
 @pytest.mark.long
 def test_a_pod_that_has_lost_its_volume_is_replaced(pods: Pods) -> None:
-    """As docs/deployment.md says: removed, added, and started with `existing`."""
+    """Follows the documented procedure: remove, add, and start with `existing`."""
     for ordinal in range(SIZE):
         pods.start(ordinal)
     pods.become_ready(0, 1, 2)
@@ -179,14 +179,18 @@ def test_a_pod_that_has_lost_its_volume_is_replaced(pods: Pods) -> None:
     shutil.rmtree(pods.folder / "data-1")
 
     with Client(f"{pods.network.address(0)}:2379") as client:
-        asked = pb.MemberListRequest(linearizable=True)  # each has told its name
+        asked = pb.MemberListRequest(linearizable=True)  # so that all names are published
         listed = client.call(asked, pb.MemberListResponse).members
         (lost,) = [member for member in listed if member.name == "trouped-1"]
-        # Refused, as by etcd, until the others have noticed that it has gone.
+        # As in etcd, this is refused until the peers have noticed that the member is down.
         removed = pb.MemberRemoveRequest(ID=lost.ID)
-        eventually(lambda: client.answer(removed, PATIENCE).ok, "it is removed", PATIENCE)
+        eventually(
+            lambda: client.answer(removed, TIMEOUT_SECONDS).ok, "it is removed", TIMEOUT_SECONDS
+        )
         added = pb.MemberAddRequest(peerURLs=lost.peerURLs)
-        eventually(lambda: client.answer(added, PATIENCE).ok, "it is added again", PATIENCE)
+        eventually(
+            lambda: client.answer(added, TIMEOUT_SECONDS).ok, "it is added again", TIMEOUT_SECONDS
+        )
     pods.start(1, "--initial-cluster-state=existing")
 
     pods.become_ready(1)

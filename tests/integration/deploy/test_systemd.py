@@ -1,4 +1,4 @@
-"""The systemd unit: valid, and what it runs is a member with the page's configuration."""
+"""The systemd unit is valid, and its command runs a member with the documented configuration."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.deploy.conftest import PATIENCE
+from tests.integration.deploy.conftest import TIMEOUT_SECONDS
 from tests.support.deploy.containers import Containers
 from tests.support.netns import Network, unavailable
 from tests.support.supervisor.toys import eventually
@@ -33,7 +33,7 @@ def test_systemd_finds_nothing_wrong() -> None:
     assert (ended.returncode, ended.stdout) == (0, "")
 
 
-def test_its_command_serves_with_the_configuration_of_the_page(tmp_path: Path) -> None:
+def test_unit_command_serves_with_the_documented_configuration(tmp_path: Path) -> None:
     if why_not := unavailable():
         pytest.skip(why_not)
     page = (ROOT / "docs" / "deployment.md").read_text()
@@ -56,5 +56,5 @@ def test_its_command_serves_with_the_configuration_of_the_page(tmp_path: Path) -
             except AssertionError:
                 return False
 
-        eventually(is_healthy, "it serves", PATIENCE)
+        eventually(is_healthy, "it serves", TIMEOUT_SECONDS)
         assert containers.stop(0) == 0

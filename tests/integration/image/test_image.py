@@ -1,7 +1,7 @@
-"""`make image-test`: the image is built, and three members in real containers are broken.
+"""`make image-test`: builds the image and injects faults into three members in real containers.
 
-Skips where there is no engine or no base image. TROUPED_TEST_IMAGE names an image to take instead
-of building one.
+Skips if there is no container engine or base image. Set TROUPED_TEST_IMAGE to use an existing image
+instead of building one.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def containers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Containers]
 
 
 def leader(containers: Containers, among: list[str]) -> str:
-    """Return who leads, asking only some members."""
+    """Return the leader according to the members in `among`."""
     ids = {}
     named = set()
     for name in among:
@@ -75,7 +75,7 @@ def test_three_containers_are_one_cluster(containers: Containers) -> None:
         assert read == [b"%d" % number] * 3
 
 
-def test_the_rest_serves_when_the_leader_is_killed_and_it_comes_back(
+def test_cluster_fails_over_when_the_leader_is_killed_and_it_rejoins(
     containers: Containers,
 ) -> None:
     names = list(containers.services)
@@ -92,7 +92,7 @@ def test_the_rest_serves_when_the_leader_is_killed_and_it_comes_back(
     assert containers.client(killed).get(b"killed") == killed.encode()
 
 
-def test_the_rest_serves_when_the_leader_is_cut_off_and_it_catches_up(
+def test_cluster_fails_over_when_the_leader_is_partitioned_and_it_catches_up(
     containers: Containers,
 ) -> None:
     names = list(containers.services)
@@ -103,7 +103,7 @@ def test_the_rest_serves_when_the_leader_is_cut_off_and_it_catches_up(
     seconds = containers.wait_for(lambda: serves(containers, rest[0]), "the rest serves", 15.0)
     containers.client(rest[1]).put(b"cut", cut.encode())
     alone = containers.is_healthy(cut)
-    containers.mend(cut)
+    containers.reconnect(cut)
     containers.wait_for(lambda: containers.is_healthy(cut), "the cut one is healthy")
 
     sys.stderr.write(f"the rest served {seconds:.1f} s after the leader was cut off\n")

@@ -1,4 +1,4 @@
-"""trouped in environments of other people: one name in them, from any kind of source."""
+"""trouped installs from any kind of source and takes only one top-level name."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.packaging.environment import NO_PART, ROOT, Environment, environ, run
+from tests.support.packaging.environment import NOT_SOURCES, ROOT, Environment, environ, run
 from tests.support.plugin.examples import EXAMPLES
 from trouped import __version__
 from trouped.pytest_trouped.member import free_port
@@ -28,7 +28,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
 def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A copy of this tree, under git."""
     folder = tmp_path_factory.mktemp("source") / "trouped"
-    shutil.copytree(ROOT, folder, symlinks=True, ignore=shutil.ignore_patterns(*NO_PART))
+    shutil.copytree(ROOT, folder, symlinks=True, ignore=shutil.ignore_patterns(*NOT_SOURCES))
     git = ("git", "-c", "user.name=t", "-c", "user.email=t@localhost")
     run(folder, "git", "init", "-q")
     run(folder, "git", "add", "-A")
@@ -38,7 +38,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def built(source: Path) -> Path:
-    """A folder with a wheel and an sdist."""
+    """A directory with a wheel and an sdist."""
     folder = source.parent / "dist"
     run(source, sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", folder, source)
     backend = f"from setuptools import build_meta as b; b.build_sdist({str(folder)!r})"
@@ -109,10 +109,10 @@ def test_any_source_installs_every_file_and_starts_a_member(
     assert member.wait(30) == 0
 
 
-def test_a_users_packages_of_the_same_names_are_his(
+def test_users_packages_with_the_same_names_are_not_shadowed(
     environment: Environment, wheel: Path, tmp_path: Path
 ) -> None:
-    """The project of somebody who tests against trouped, with an `api` and a `storage`."""
+    """A user's project that tests against trouped and has its own `api` and `storage` packages."""
     for name in ("api", "storage"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "__init__.py").write_text(f"MINE = {name!r}\n")
@@ -136,7 +136,7 @@ def test_a_users_packages_of_the_same_names_are_his(
         assert "1 passed" in printed
 
 
-def test_it_lives_beside_the_process_manager_supervisor(
+def test_trouped_coexists_with_the_supervisor_package(
     environment: Environment, wheel: Path, tmp_path: Path
 ) -> None:
     environment.install("supervisor", needs=True)

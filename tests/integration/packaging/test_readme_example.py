@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.member.backup import tool
-from tests.support.packaging.environment import NO_PART, ROOT, run
+from tests.support.packaging.environment import NOT_SOURCES, ROOT, run
 from trouped.pytest_trouped.cluster import Cluster
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -24,7 +24,7 @@ def test_three_installed_members_serve_the_example(
     assert "pip install ." in README
     assert [line.strip() for line in example[:2]] == ["put greeting hello", "get greeting"]
     source, programs = tmp_path / "source", tmp_path / "venv" / "bin"
-    shutil.copytree(ROOT, source, symlinks=True, ignore=shutil.ignore_patterns(*NO_PART))
+    shutil.copytree(ROOT, source, symlinks=True, ignore=shutil.ignore_patterns(*NOT_SOURCES))
     run(tmp_path, sys.executable, "-m", "venv", programs.parent)
     run(source, programs / "pip", "install", ".")  # with only the run-time dependencies
     shutil.rmtree(source)

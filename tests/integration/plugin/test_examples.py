@@ -1,6 +1,6 @@
-"""The examples of the guide do what it says, in a folder that knows nothing of ours.
+"""The guide's pytest examples pass in a directory outside this repository.
 
-So do those of the first release, unchanged: whoever wrote tests after them keeps them.
+So do the unchanged examples of release 0.1, because users' tests may be based on them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ BIN = Path(sys.executable).parent
 
 
 def run_pytest(folder: Path, *arguments: str) -> tuple[int, str]:
-    """Run pytest in a folder as its owner would; return the exit code and what it printed."""
+    """Run pytest in a directory as a user would, and return its exit code and output."""
     environ = {k: v for k, v in os.environ.items() if not k.startswith(("PYTEST", "PYTHON"))}
     ended = subprocess.run(
         [str(BIN / "python"), "-m", "pytest", "-p", "no:cacheprovider", *arguments],
@@ -64,7 +64,7 @@ def test_the_examples_of_a_cluster_pass(guide: str, tmp_path: Path) -> None:
     assert code == 0, printed
 
 
-def test_the_guides_script_ends_with_what_the_applier_knew(tmp_path: Path) -> None:
+def test_the_guides_isolate_script_prints_the_appliers_state(tmp_path: Path) -> None:
     ((actor, text),) = SCRIPT.findall(GUIDES["today"].read_text())
     script = tmp_path / "script"
     script.write_text(text)
@@ -102,7 +102,7 @@ def test_a_test_that_fails_shows_what_the_actor_sent_and_its_log(tmp_path: Path)
     assert "log of applier-1" in printed
 
 
-def test_the_plugin_costs_other_tests_no_import_of_ours(tmp_path: Path) -> None:
+def test_the_plugin_imports_nothing_expensive_unless_used(tmp_path: Path) -> None:
     (tmp_path / "test_other.py").write_text(
         "import sys\n"
         "def test_it():\n"

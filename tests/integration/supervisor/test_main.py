@@ -1,4 +1,4 @@
-"""The console command: exit codes, refusals, a member from start to end."""
+"""The `trouped` command: exit codes, startup errors, and a member's whole lifecycle."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ TROUPED = (sys.executable, "-m", "trouped.cli.server")
 
 @pytest.fixture
 def run_dir() -> Iterator[Path]:
-    """A private folder with a short path."""
+    """A private directory with a short path."""
     with tempfile.TemporaryDirectory(prefix="tr-", dir="/tmp") as folder:
         yield Path(folder)
 
@@ -42,7 +42,7 @@ def environment() -> dict[str, str]:
 
 
 def trouped(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run the command to its end."""
+    """Run `trouped` until it exits."""
     return subprocess.run(
         [*TROUPED, *arguments],
         capture_output=True,
@@ -86,7 +86,7 @@ def test_a_flag_that_does_not_exist_is_exit_code_2() -> None:
     assert refused.stderr.startswith("flag provided but not defined: -no-such-flag")
 
 
-def test_a_configuration_that_makes_no_sense_is_exit_code_1_with_a_log_line(tmp_path: Path) -> None:
+def test_invalid_configuration_is_logged_and_exits_with_1(tmp_path: Path) -> None:
     refused = trouped("--data-dir", str(tmp_path), "--election-timeout", "100")
 
     assert refused.returncode == 1
@@ -109,7 +109,9 @@ def test_etcds_own_data_is_refused_and_left_as_it_is(tmp_path: Path, run_dir: Pa
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_a_member_that_is_in_no_cluster_does_not_go_on_alone(tmp_path: Path, run_dir: Path) -> None:
+def test_force_new_cluster_refuses_a_member_that_is_not_in_its_cluster(
+    tmp_path: Path, run_dir: Path
+) -> None:
     identity = msgpack.packb((0xA1, 0xC1))
     (tmp_path / "d" / "member").mkdir(parents=True)
     Wal.create(tmp_path / "d" / "member" / "wal", identity, OsFiles()).close()
@@ -175,7 +177,7 @@ def test_a_log_file_that_cannot_be_opened_is_refused(tmp_path: Path) -> None:
     assert not (tmp_path / "d").exists()
 
 
-def test_a_member_takes_over_says_where_it_listens_and_ends_with_0(
+def test_member_waits_for_the_lock_publishes_its_urls_and_exits_with_0(
     tmp_path: Path, run_dir: Path
 ) -> None:
     data_dir, log = tmp_path / "d", tmp_path / "log"
@@ -191,7 +193,7 @@ def test_a_member_takes_over_says_where_it_listens_and_ends_with_0(
         listen_metrics_urls: http://127.0.0.1:0
         """
     config_file.write_text(text.replace("\n", "\r\n"), "utf-8-sig")
-    held = lock_data_dir(data_dir)  # by a member that is about to go
+    held = lock_data_dir(data_dir)  # as if by a member that is shutting down
     with log.open("wb") as file:
         member = subprocess.Popen(
             [*TROUPED, f"--config-file={config_file}"],
@@ -233,7 +235,7 @@ def test_without_any_flag_a_working_member_starts_on_etcds_ports_in_default_etcd
         try:
             socket.create_server(("127.0.0.1", port)).close()
         except OSError:
-            pytest.skip(f"somebody else listens on port {port} of this machine")
+            pytest.skip(f"another process listens on port {port} of this machine")
     log = tmp_path / "log"
     with log.open("wb") as file:
         member = subprocess.Popen(TROUPED, stderr=file, env=environment(), cwd=tmp_path)
@@ -241,7 +243,7 @@ def test_without_any_flag_a_working_member_starts_on_etcds_ports_in_default_etcd
         ready, taken = "ready to serve client requests", "address already in use"
         eventually(lambda: any(one in log.read_text() for one in (ready, taken)), "ready")
         if taken in log.read_text():
-            pytest.skip("somebody else has begun to listen there")
+            pytest.skip("another process has taken the port")
         with Client("localhost:2379") as client:
             client.put(b"greeting", b"hello")
             kept = client.get(b"greeting")

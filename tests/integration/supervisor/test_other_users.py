@@ -17,7 +17,7 @@ import pytest
 from trouped.pytest_trouped.member import Member
 from trouped.transport.local import run_directory
 
-OWNER, STRANGER = 65534, 65533
+OWNER, OTHER_USER = 65534, 65533
 TROUPECTL = str(Path(sys.executable).parent / "troupectl")
 pytestmark = [
     pytest.mark.e2e,
@@ -38,7 +38,7 @@ class UnprivilegedMember(Member):
 
 @contextmanager
 def owned_folder() -> Iterator[Path]:
-    """Pytest's own temporary folders are closed to other users."""
+    """Yield a directory owned by OWNER. Other users cannot enter pytest's temporary directories."""
     with tempfile.TemporaryDirectory() as name:
         os.chown(name, OWNER, OWNER)
         yield Path(name)
@@ -107,7 +107,7 @@ def test_other_users_are_refused(foreign: Member, command: str) -> None:
 
     done = python(
         "import gettext, locale, shutil\n"
-        f"os.setgroups([]); os.setgid({STRANGER}); os.setuid({STRANGER})\n"
+        f"os.setgroups([]); os.setgid({OTHER_USER}); os.setuid({OTHER_USER})\n"
         f"sys.exit(troupectl.run({arguments!r}))"
     )
 

@@ -1,4 +1,4 @@
-"""What a process gets to live with: descriptors, and a root that is gone or has yet to adopt it."""
+"""Child process setup: the descriptor limit, and adoption by the supervisor."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ os._exit(5 if os.getppid() == root and time.monotonic() - began > 0.1 else 6)
 """
 
 
-def test_a_child_whose_root_died_before_it_was_adopted_leaves() -> None:
+def test_child_exits_if_the_supervisor_died_before_adopting_it() -> None:
     gone = subprocess.Popen([sys.executable, "-c", ""])
     gone.wait()
 
@@ -45,23 +45,23 @@ def test_a_child_whose_root_died_before_it_was_adopted_leaves() -> None:
     assert child.returncode == ORPHAN_EXIT_CODE
 
 
-def test_a_root_that_is_only_a_zombie_adopts_nobody() -> None:
+def test_child_exits_if_the_supervisor_is_a_zombie() -> None:
     with subprocess.Popen([sys.executable, "-c", ""], stdout=subprocess.PIPE) as gone:
         assert gone.stdout is not None
-        gone.stdout.read()  # it has ended, and nobody has waited for it
+        gone.stdout.read()  # it has exited but has not been reaped
         child = subprocess.run([sys.executable, "-c", DEAD, str(gone.pid)], check=False)
 
     assert child.returncode == ORPHAN_EXIT_CODE
 
 
-def test_a_child_waits_until_who_made_it_has_gone_however_long_that_takes() -> None:
+def test_child_waits_for_the_intermediate_process_to_exit() -> None:
     assert subprocess.run([sys.executable, "-c", ADOPTED], check=False).returncode == 5
 
 
-def test_a_limit_of_descriptors_that_cannot_be_raised_is_taken_as_it_is(
+def test_descriptor_limit_is_kept_if_it_cannot_be_raised(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As where a container may have more than fs.nr_open, which was lowered after its start."""
+    """This happens in a container if fs.nr_open was lowered after the container started."""
 
     def refuse(which: int, limits: tuple[int, int]) -> None:
         raise ValueError("not allowed to raise maximum limit")

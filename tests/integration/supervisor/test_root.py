@@ -1,4 +1,4 @@
-"""Root with real processes: who is started, restarted, given up, stopped."""
+"""The supervisor with real processes: starting, restarting, escalating and stopping."""
 
 from __future__ import annotations
 
@@ -34,27 +34,29 @@ CHILDREN: tuple[dict[str, Any], ...] = (
 
 
 @pytest.fixture(scope="module")
-def troupe() -> Iterator[ToyMember]:
-    """A member that tests look at and leave as it is."""
+def shared_member() -> Iterator[ToyMember]:
+    """A shared toy member that tests must leave unchanged."""
     with ToyMember(*CHILDREN) as member:
         member.until_up()
         yield member
 
 
-def test_children_are_children_of_root_and_bear_their_names(troupe: ToyMember) -> None:
-    told = troupe.told("gateway-0")
-    title = Path(f"/proc/{told['pid']}/cmdline").read_bytes().rstrip(b"\0").decode()
-    thread = Path(f"/proc/{told['pid']}/comm").read_text().strip()
+def test_children_are_adopted_by_the_supervisor_and_have_process_titles(
+    shared_member: ToyMember,
+) -> None:
+    report = shared_member.self_report("gateway-0")
+    title = Path(f"/proc/{report['pid']}/cmdline").read_bytes().rstrip(b"\0").decode()
+    thread = Path(f"/proc/{report['pid']}/comm").read_text().strip()
 
-    assert told["parent"] == told["root_pid"] == troupe.process.pid
-    assert told["pid"] == troupe.pid("gateway-0")
+    assert report["parent"] == report["root_pid"] == shared_member.process.pid
+    assert report["pid"] == shared_member.pid("gateway-0")
     assert title == "trouped: gateway-0 (toys)"
     assert thread == "gateway-0"
 
 
-def test_a_child_holds_only_the_descriptors_it_needs(troupe: ToyMember) -> None:
-    gateway, applier = troupe.told("gateway-0"), troupe.told("applier")
-    lock = str(troupe.run_dir / "lock")
+def test_a_child_holds_only_the_descriptors_it_needs(shared_member: ToyMember) -> None:
+    gateway, applier = shared_member.self_report("gateway-0"), shared_member.self_report("applier")
+    lock = str(shared_member.run_dir / "lock")
     (socket,) = gateway["sockets"]["client"]
     listener = gateway["descriptors"][str(socket)]
 
@@ -66,41 +68,51 @@ def test_a_child_holds_only_the_descriptors_it_needs(troupe: ToyMember) -> None:
     assert applier["descriptors"][str(applier["lock_fd"])] == lock
 
 
-def test_a_child_gets_its_priority_and_its_place_before_the_out_of_memory_killer(
-    troupe: ToyMember,
+def test_a_child_gets_its_nice_value_and_oom_score(
+    shared_member: ToyMember,
 ) -> None:
-    told, plain = troupe.told("snapshotter"), troupe.told("lessor")
+    report, plain = shared_member.self_report("snapshotter"), shared_member.self_report("lessor")
 
-    assert told["nice"] == plain["nice"] + 10
-    assert told["oom_score_adj"] == "300"
+    assert report["nice"] == plain["nice"] + 10
+    assert report["oom_score_adj"] == "300"
     assert plain["oom_score_adj"] != "300"
 
 
-def test_children_ignore_the_signals_of_the_terminal(troupe: ToyMember) -> None:
-    pid = troupe.pid("lessor")
+def test_children_ignore_the_signals_of_the_terminal(shared_member: ToyMember) -> None:
+    pid = shared_member.pid("lessor")
 
     os.kill(pid, signal.SIGINT)
     os.kill(pid, signal.SIGTERM)
-    loops = troupe.shm.get("lessor", Cell.LOOPS)
-    eventually(lambda: troupe.shm.get("lessor", Cell.LOOPS) > loops + 2, "it goes on")
+    loops = shared_member.shm.get("lessor", Cell.LOOPS)
+    eventually(lambda: shared_member.shm.get("lessor", Cell.LOOPS) > loops + 2, "it goes on")
 
-    assert troupe.pid("lessor") == pid
+    assert shared_member.pid("lessor") == pid
 
 
-def test_nobody_of_a_troupe_ends_by_a_signal_that_go_ignores(troupe: ToyMember) -> None:
-    """Log rotation sends the first two, to root or to all of its control group."""
-    pids = [troupe.process.pid, troupe.zygote(), *map(troupe.pid, troupe.names)]
+def test_signals_that_go_ignores_kill_no_process(shared_member: ToyMember) -> None:
+    """Log rotation tools send SIGUSR1 or SIGUSR2 to the supervisor or to its whole cgroup."""
+    pids = [
+        shared_member.process.pid,
+        shared_member.zygote(),
+        *map(shared_member.pid, shared_member.names),
+    ]
 
     for pid in pids:
         for number in IGNORED:
             os.kill(pid, number)
-    loops = {name: troupe.shm.get(name, Cell.LOOPS) for name in ("root", *troupe.names)}
+    loops = {
+        name: shared_member.shm.get(name, Cell.LOOPS) for name in ("root", *shared_member.names)
+    }
     eventually(
-        lambda: all(troupe.shm.get(name, Cell.LOOPS) > loops[name] + 1 for name in loops),
+        lambda: all(shared_member.shm.get(name, Cell.LOOPS) > loops[name] + 1 for name in loops),
         "all go on",
     )
 
-    assert pids == [troupe.process.pid, troupe.zygote(), *map(troupe.pid, troupe.names)]
+    assert pids == [
+        shared_member.process.pid,
+        shared_member.zygote(),
+        *map(shared_member.pid, shared_member.names),
+    ]
 
 
 def test_a_killed_child_is_restarted_at_once_with_the_next_incarnation() -> None:
@@ -114,7 +126,7 @@ def test_a_killed_child_is_restarted_at_once_with_the_next_incarnation() -> None
         (line,) = [line for line in member.lines() if line["msg"] == "actor ended, restarting"]
         assert (line["actor"], line["reason"]) == ("applier", "killed by SIGKILL")
         assert line["delay_ms"] == 0
-        assert member.told("applier")["incarnation"] == 2
+        assert member.self_report("applier")["incarnation"] == 2
         assert member.shm.get("applier", Cell.RESTARTS) == 1
         assert member.shm.get("applier", Cell.LAST_EXIT) == signal.SIGKILL
         assert member.pid("lessor") == other
@@ -134,7 +146,7 @@ def test_a_child_that_raises_leaves_its_traceback_in_the_log() -> None:
 
 
 @pytest.mark.parametrize("behaviour", ["crash", "return"])
-def test_past_a_childs_intensity_the_member_ends_with_the_childs_exit_code(behaviour: str) -> None:
+def test_exceeding_the_restart_limit_exits_with_the_childs_exit_code(behaviour: str) -> None:
     sick = {"name": "raft-node", "exit_code": 81, "restarts": 2, "backoff_max": 0.01}
     with ToyMember(sick, "lessor", behaviour={"raft-node": behaviour}) as member:
         code = member.process.wait(60)
@@ -149,7 +161,7 @@ def test_past_a_childs_intensity_the_member_ends_with_the_childs_exit_code(behav
         assert member.shm.get("lessor", Cell.STATE) == State.STOPPED
 
 
-def test_an_exit_code_that_ends_the_member_at_once_is_not_said_to_be_too_often() -> None:
+def test_final_exit_code_is_not_logged_as_too_many_restarts() -> None:
     sick = {"name": "raft-node", "final_exit_codes": [70]}
     with ToyMember(sick, behaviour={"raft-node": "crash"}) as member:
         code = member.process.wait(60)
@@ -161,7 +173,7 @@ def test_an_exit_code_that_ends_the_member_at_once_is_not_said_to_be_too_often()
         assert (line["actor"], line["reason"]) == ("raft-node", "exit code 70")
 
 
-def test_the_zygotes_death_stops_nobody_and_the_next_one_starts_children() -> None:
+def test_killed_zygote_is_replaced_without_affecting_children() -> None:
     with ToyMember("applier", "lessor") as member:
         member.until_up()
         pids = {name: member.pid(name) for name in member.names}
@@ -173,20 +185,20 @@ def test_the_zygotes_death_stops_nobody_and_the_next_one_starts_children() -> No
         def ends() -> list[dict[str, Any]]:
             return [one for one in member.ask("events")["events"] if one["actor"] == "zygote"]
 
-        eventually(lambda: len(ends()) == 1, "its end is told")
-        (event,), told = ends(), member.ask("tree")["zygote"]
+        eventually(lambda: len(ends()) == 1, "its exit is recorded")
+        (event,), report = ends(), member.ask("tree")["zygote"]
         assert (event["event"], event["pid"]) == ("exited", zygote)
         assert event["reason"] == "killed by SIGKILL"
-        assert (told["used"], told["allowed"], told["restarts"]) == (1, 20, 1)
+        assert (report["used"], report["allowed"], report["restarts"]) == (1, 20, 1)
         unharmed = {name: member.pid(name) for name in member.names}
         os.kill(pids["applier"], signal.SIGKILL)
         eventually(lambda: member.is_up("applier", 2), "the new zygote starts a child")
 
         assert unharmed == pids
-        assert member.told("applier")["parent"] == member.process.pid
+        assert member.self_report("applier")["parent"] == member.process.pid
 
 
-def test_children_ordered_while_there_is_no_zygote_are_started_once() -> None:
+def test_children_requested_while_there_is_no_zygote_are_started_once() -> None:
     with ToyMember("applier", "lessor") as member:
         member.until_up()
         zygote, root = member.zygote(), member.process.pid
@@ -202,8 +214,8 @@ def test_children_ordered_while_there_is_no_zygote_are_started_once() -> None:
         assert sorted(event["incarnation"] for event in starts) == [1, 1, 2, 2]
 
 
-def test_a_frozen_zygote_that_owes_a_child_is_replaced() -> None:
-    # More than a new one needs to start, or that would be replaced as well, and so on.
+def test_frozen_zygote_with_a_pending_request_is_replaced() -> None:
+    # Longer than a new zygote needs to start, or that one would be replaced too, and so on.
     with ToyMember("applier", "lessor", zygote_within=2.0) as member:
         member.until_up()
         lessor, zygote = member.pid("lessor"), member.zygote()
@@ -218,7 +230,7 @@ def test_a_frozen_zygote_that_owes_a_child_is_replaced() -> None:
         assert [event["actor"] for event in starts].count("applier") == 2
 
 
-def test_a_zygote_that_can_make_no_process_ends_and_says_so() -> None:
+def test_zygote_that_cannot_fork_exits_with_a_message() -> None:
     script = (
         "import os, socket\n"
         "from trouped.supervisor.spawn import zygote\n"
@@ -237,7 +249,7 @@ def test_a_zygote_that_can_make_no_process_ends_and_says_so() -> None:
     assert (done.returncode, done.stderr) == (1, "no process for applier\n")
 
 
-def test_sigkill_of_root_leaves_no_orphan() -> None:
+def test_sigkill_of_the_supervisor_leaves_no_orphan() -> None:
     with ToyMember("applier", "gateway-0") as member:
         member.until_up()
         pids = [member.zygote(), *(member.pid(name) for name in member.names)]
@@ -285,30 +297,34 @@ def test_without_stuck_detection_a_stuck_child_is_left_alone() -> None:
         member.until_up()
 
         loops = member.shm.get("root", Cell.LOOPS)
-        eventually(lambda: member.shm.get("root", Cell.LOOPS) > loops + 6, "root has looked")
+        eventually(
+            lambda: member.shm.get("root", Cell.LOOPS) > loops + 6, "the supervisor has polled"
+        )
 
         assert member.shm.get("lessor", Cell.INCARNATION) == 1
 
 
-def test_a_root_that_was_frozen_kills_nobody_when_it_goes_on() -> None:
-    run_with_retries(freeze_root_and_child)
+def test_supervisor_that_was_frozen_kills_no_child_when_it_resumes() -> None:
+    run_with_retries(freeze_supervisor_and_child)
 
 
-def freeze_root_and_child() -> None:
+def freeze_supervisor_and_child() -> None:
     with ToyMember({"name": "lessor", "stuck_after": 0.3}) as member:
         member.until_up()
         pids = [member.process.pid, member.pid("lessor")]
 
         freeze_all(pids)
-        time.sleep(1.3)  # the machine sleeps
+        time.sleep(1.3)  # as if the machine were suspended
         thawing = time.monotonic()
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
         thawed = time.monotonic()
         loops = member.shm.get("root", Cell.LOOPS)
-        eventually(lambda: member.shm.get("root", Cell.LOOPS) > loops + 5, "root has looked")
+        eventually(
+            lambda: member.shm.get("root", Cell.LOOPS) > loops + 5, "the supervisor has polled"
+        )
 
-        with timing_checks():  # a child that stays frozen much longer than root is stuck
+        with timing_checks():  # a child that stays frozen much longer than the supervisor is stuck
             assert thawed - thawing < 0.2
         assert member.shm.get("lessor", Cell.INCARNATION) == 1
 
@@ -347,7 +363,7 @@ def test_children_that_do_not_stop_are_killed_within_the_time_a_stop_may_take() 
         assert member.process.returncode == 0
 
 
-def test_a_gateway_has_time_for_answers_under_way_and_the_others_their_own_after_that() -> None:
+def test_responses_in_flight_extend_the_shutdown_deadline() -> None:
     drains = {"name": "gateway-0", "drains_first": True, "shutdown": 0.1}
     behaviour = {"gateway-0": "answers"}
     with ToyMember("applier", drains, behaviour=behaviour) as member:
@@ -375,14 +391,14 @@ def test_a_second_signal_ends_everything_at_once() -> None:
         assert not is_running(member.pid("applier") or 1 << 22)
 
 
-def test_a_second_signal_that_finds_a_child_gone_already_is_no_accident() -> None:
+def test_second_signal_tolerates_a_child_that_has_already_exited() -> None:
     with ToyMember("applier", "lessor", behaviour={"lessor": "deaf"}) as member:
         member.until_up()
         root = member.process.pid
 
         freeze_all([root])
         os.kill(member.pid("applier"), signal.SIGKILL)
-        eventually(lambda: not is_running(member.pid("applier")), "it is gone, root has not seen")
+        eventually(lambda: not is_running(member.pid("applier")), "it has exited, unreaped")
         os.kill(root, signal.SIGTERM)
         os.kill(root, signal.SIGINT)
         os.kill(root, signal.SIGCONT)
@@ -393,13 +409,15 @@ def test_a_second_signal_that_finds_a_child_gone_already_is_no_accident() -> Non
 def test_lines_of_all_children_arrive_whole() -> None:
     names = [f"chatty-{number}" for number in range(3)]
     with ToyMember(*names, behaviour=dict.fromkeys(names, "chatty")) as member:
-        # What each says last counts the lines it lost: there must be room for it in the pipe.
+        # Each child's last line reports its dropped lines, so the pipe must have space for it.
         eventually(lambda: all(member.shm.get(name, Cell.LOOPS) for name in names), "all said")
-        turns = member.shm.get("root", Cell.LOOPS)
-        eventually(lambda: member.shm.get("root", Cell.LOOPS) > turns + 1, "root has read it")
+        ticks = member.shm.get("root", Cell.LOOPS)
+        eventually(
+            lambda: member.shm.get("root", Cell.LOOPS) > ticks + 1, "the supervisor has read it"
+        )
         member.stop()
 
-        lines = member.lines()  # raises if two were mixed
+        lines = member.lines()  # raises if two lines were interleaved
         chat: dict[str, list[int]] = {name: [] for name in names}
         dropped = 0
         for line in lines:
@@ -411,7 +429,7 @@ def test_lines_of_all_children_arrive_whole() -> None:
         assert sum(map(len, chat.values())) + dropped == 3 * LINES
 
 
-def test_a_frozen_root_holds_up_no_child_that_logs() -> None:
+def test_frozen_supervisor_does_not_block_a_logging_child() -> None:
     quiet, chatty = {"name": "quiet"}, {"name": "chatty"}
     with ToyMember(quiet, chatty, behaviour={"chatty": "chatty"}) as member:
         eventually(lambda: member.is_up("quiet"), "it runs")
@@ -419,26 +437,26 @@ def test_a_frozen_root_holds_up_no_child_that_logs() -> None:
 
         freeze_all([member.process.pid])
         loops = member.shm.get("chatty", Cell.LOOPS)
-        eventually(lambda: member.shm.get("chatty", Cell.LOOPS) > loops + 3, "it turns")
+        eventually(lambda: member.shm.get("chatty", Cell.LOOPS) > loops + 3, "its loop runs")
         member.process.send_signal(signal.SIGCONT)
 
         assert member.stop()[1] < 1.5
 
 
-def test_a_reader_of_stderr_that_does_not_read_does_not_stop_root() -> None:
+def test_blocked_stderr_does_not_block_the_supervisor() -> None:
     read, write = os.pipe()
     with ToyMember("chatty", "lessor", behaviour={"chatty": "chatty"}, stderr=write) as member:
         os.close(write)
         member.until_up()
 
         os.kill(member.pid("lessor"), signal.SIGKILL)
-        eventually(lambda: member.is_up("lessor", 2), "root still restarts")
+        eventually(lambda: member.is_up("lessor", 2), "restarts still work")
 
         assert member.stop()[1] < 1.5
     os.close(read)
 
 
-def test_root_tells_of_the_tree_its_events_and_its_figures() -> None:
+def test_supervisor_reports_its_tree_events_and_stats() -> None:
     with ToyMember({"name": "applier", "restarts": 7, "period": 9.0}) as member:
         member.until_up()
         os.kill(member.pid("applier"), signal.SIGKILL)

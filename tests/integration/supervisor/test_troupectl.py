@@ -1,4 +1,4 @@
-"""troupectl over a toy member: it sees the living, the stuck and the dead."""
+"""troupectl against a toy member with running, frozen and dead actors."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.usefixtures("patient")]
 
 @pytest.fixture(scope="module")
 def member() -> Iterator[ToyMember]:
-    """Two toys and a root; tests put them back as they found them."""
+    """A supervisor with two toy actors. Tests must restore whatever they change."""
     with ToyMember("applier", "gateway-0", stuck_detection=False) as made:
         made.until_up()
         yield made
@@ -34,7 +34,7 @@ def member() -> Iterator[ToyMember]:
 
 @pytest.fixture
 def view(member: ToyMember) -> MemberView:
-    """What troupectl opens."""
+    """The member as troupectl sees it."""
     return MemberView(member.run_dir)
 
 
@@ -44,7 +44,7 @@ def ctl(capsys: pytest.CaptureFixture[str], member: ToyMember, *arguments: str) 
     return json.loads(capsys.readouterr().out)
 
 
-def test_tree_tells_state_pid_incarnation_and_restarts(
+def test_tree_shows_state_pid_incarnation_and_restarts(
     member: ToyMember, capsys: pytest.CaptureFixture[str]
 ) -> None:
     found = ctl(capsys, member, "tree")
@@ -70,7 +70,7 @@ def test_tree_tells_state_pid_incarnation_and_restarts(
     assert gateway["name"] == "gateway-0"
 
 
-def test_tree_is_shown_from_the_board_when_root_is_frozen(
+def test_tree_falls_back_to_shared_memory_when_the_supervisor_is_frozen(
     member: ToyMember, view: MemberView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tree, "TIMEOUT_SECONDS", 0.1)
@@ -116,7 +116,7 @@ def test_top_prints_one_table_when_asked_for_one(
     assert str(member.pid("applier")) in printed
 
 
-def test_top_goes_on_until_q(
+def test_top_runs_until_q_is_pressed(
     member: ToyMember,
     view: MemberView,
     monkeypatch: pytest.MonkeyPatch,
@@ -140,7 +140,7 @@ def test_top_goes_on_until_q(
     assert str(member.pid("gateway-0")) in printed
 
 
-def test_top_tells_in_which_message_an_actor_is(member: ToyMember, view: MemberView) -> None:
+def test_top_shows_the_message_being_handled(member: ToyMember, view: MemberView) -> None:
     shm = member.shm
     shm.set("applier", Cell.SINCE_NS, 1)
     shm.set("applier", Cell.TAG, 6)
@@ -154,7 +154,7 @@ def test_top_tells_in_which_message_an_actor_is(member: ToyMember, view: MemberV
     assert view.sample("applier").doing == ""
 
 
-def test_edges_tells_what_was_sent_dropped_and_lost(member: ToyMember, view: MemberView) -> None:
+def test_edges_shows_sent_dropped_and_lost_messages(member: ToyMember, view: MemberView) -> None:
     words, edge = member.shm.slots, member.shm.edge("applier", "gateway-0")
     words[edge + Edge.SENT_STREAM] = words[edge + Edge.HANDLED_STREAM] = 4
     words[edge + Edge.SENT] = 7
@@ -170,7 +170,7 @@ def test_edges_tells_what_was_sent_dropped_and_lost(member: ToyMember, view: Mem
     assert (row["dropped"], row["lost"], row["batch_mean"]) == (3, 2, None)
 
 
-def test_peek_at_a_frozen_actor_tells_what_waits_for_it(
+def test_peek_at_a_frozen_actor_shows_its_queued_messages(
     member: ToyMember, view: MemberView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peek, "TIMEOUT_SECONDS", 0.1)
@@ -196,7 +196,7 @@ def test_peek_asks_an_actor_that_answers(
     assert found["stats"]["fds"]
 
 
-def test_peek_at_nobody_names_who_is_there(
+def test_peek_at_an_unknown_actor_lists_the_actors(
     member: ToyMember, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["peek", "nobody", "--run-dir", str(member.run_dir)]) == 1
@@ -204,7 +204,7 @@ def test_peek_at_nobody_names_who_is_there(
     assert "applier, gateway-0" in capsys.readouterr().err
 
 
-def test_events_tell_what_root_has_done(
+def test_events_lists_the_supervisors_actions(
     member: ToyMember, capsys: pytest.CaptureFixture[str]
 ) -> None:
     found = ctl(capsys, member, "events")
@@ -227,7 +227,7 @@ def test_events_tell_what_root_has_done(
         ("crash list", "no actor has crashed"),
     ],
 )
-def test_every_command_prints_for_people_too(
+def test_every_command_has_human_readable_output(
     member: ToyMember, capsys: pytest.CaptureFixture[str], command: str, told: str
 ) -> None:
     assert run([*command.split(), "--run-dir", str(member.run_dir)]) == 0
@@ -246,7 +246,7 @@ def test_every_command_prints_for_people_too(
         ("fault freeze", "name an actor: applier, gateway-0"),
     ],
 )
-def test_a_wrong_name_is_told_with_the_right_ones(
+def test_wrong_name_error_lists_the_valid_names(
     member: ToyMember, capsys: pytest.CaptureFixture[str], command: str, complaint: str
 ) -> None:
     assert run([*command.split(), "--run-dir", str(member.run_dir)]) == 1
@@ -285,12 +285,12 @@ def test_no_member_is_exit_code_1_with_a_reason(
     assert "no member runs on" in capsys.readouterr().err
 
 
-def test_a_run_directory_without_a_board_is_an_error(tmp_path: Path) -> None:
+def test_a_run_directory_without_shared_memory_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(ObserveError, match="cannot read the member's state"):
         MemberView(tmp_path)
 
 
-def test_how_a_process_ended_is_told_in_words() -> None:
+def test_exit_status_is_described_in_words() -> None:
     assert exit_words(signal.SIGKILL) == "signal 9"
     assert exit_words(70 << 8) == "exit code 70"
 
@@ -299,7 +299,7 @@ def test_a_process_that_is_gone_has_no_memory() -> None:
     assert pss_bytes(0) == pss_bytes(1 << 22) == -1
 
 
-def test_a_dead_actor_is_seen_dead_while_it_may_not_come_back() -> None:
+def test_actor_in_backoff_is_shown_without_a_pid() -> None:
     sick = {"name": "applier", "backoff_min": 60.0, "backoff_max": 60.0}
     with ToyMember(sick, "lessor") as member:
         member.until_up()

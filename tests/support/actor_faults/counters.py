@@ -1,8 +1,8 @@
-"""Clients that count by read-modify-write transactions: together they prove exactly-once.
+"""Clients that increment a shared counter with transactions, to check exactly-once semantics.
 
-All share one key. Each reads it and writes one more if nobody wrote in between; who was told that
-it succeeded has counted. A transaction that was applied twice, or whose answer was that of a
-second copy, makes the key and the sum of those who succeeded differ.
+Each client reads the key and writes the value plus one, on condition that the key is unchanged. It
+counts every transaction that is reported as successful. If a transaction is applied twice, or is
+answered with the result of its duplicate, the key's value and the sum of the counts differ.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ REST_SECONDS: Final = 0.004
 
 
 class Counters:
-    """So many clients on connections of their own, without retries. A context manager."""
+    """Counting clients, each with its own connection and no retries. A context manager."""
 
     def __init__(self, endpoint: str, clients: int) -> None:
         self._endpoint = endpoint
@@ -44,11 +44,11 @@ class Counters:
 
     @property
     def counted(self) -> int:
-        """How many transactions were said to have succeeded."""
+        """The number of transactions that were reported as successful."""
         return sum(self._counted)
 
     def stored(self) -> int:
-        """Return what the key says."""
+        """Return the counter's stored value."""
         with Client(self._endpoint) as client:
             return int(client.get(KEY) or b"0")
 
@@ -70,7 +70,7 @@ class Counters:
 
 
 def one_more(pair: kv_pb2.KeyValue) -> pb.TxnRequest:
-    """Return the transaction that counts one on, if the key is still as it was read."""
+    """Return a transaction that increments the counter if it is unchanged since it was read."""
     same = pb.Compare(
         key=KEY,
         target=pb.Compare.MOD,

@@ -1,8 +1,9 @@
-"""What clients are promised to notice of each fault, before anybody measures it.
+"""The declared effect of each fault on clients, against which measurements are checked.
 
-Rows are (actor, fault); a subject that is not named notices nothing. A cell is one class, and fails
-if what was measured is another, worse or better. Where chance decides between two, both are named
-with the reason (`EITHER`).
+A row is (actor, fault), and a subject is one kind of client request. Subjects that are not listed
+are unaffected. Each cell declares one class of effect, and fails if the measured class differs,
+whether for better or worse. If chance decides between two classes, `EITHER` lists the second with
+the reason.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ from trouped.supervisor.tree import children
 
 
 class Effect(Enum):
-    """How much worse a subject was off, by its slowest call."""
+    """The effect of a fault on one subject, classified by its slowest call."""
 
     NONE = "none"
     SECOND = "≤ 1 s"
     FIVE = "≤ 5 s"
     LONG = "> 5 s"
     REFUSED = "refused"
-    """At once, with `mvcc: database space exceeded`: nothing was changed."""
+    """Rejected immediately with `mvcc: database space exceeded`; nothing was changed."""
     ERRORS = "errors"
     ENDED = "ended"
     """Unavailable until the member is started again."""
@@ -32,8 +33,8 @@ class Effect(Enum):
 
 NONE_SECONDS: Final = 0.3
 ALL: Final = ("put", "get", "serializable get", "watch", "keep-alive")
-ASKED: Final = ("put", "get", "serializable get", "keep-alive")
-"""A frozen gateway delays an event no more than the answer to its put: the watch sees nothing."""
+REQUEST_SUBJECTS: Final = ("put", "get", "serializable get", "keep-alive")
+"""Every subject but the watch. A paused gateway delays an event no more than the put's response."""
 ACTORS: Final = (
     "gateway-0", "raft-node", "applier", "lessor", "compactor", "snapshotter", "transport",
 )  # fmt: skip
@@ -41,10 +42,10 @@ FAULTS: Final = (
     "kill", "crash", "slow", "hog", "flood", "suspend", "freeze",
     "drop", "duplicate", "delay", "reorder",
 )  # fmt: skip
-OF_THE_ZYGOTE: Final = ("kill", "freeze")
-"""It has no mailbox and runs nothing between two forks."""
+ZYGOTE_FAULTS: Final = ("kill", "freeze")
+"""The faults that apply to the zygote, which has no mailbox and is idle between forks."""
 DISK: Final = ("fsync-slow", "disk-full")
-"""Of the whole member."""
+"""Disk faults that apply to the whole member."""
 FSYNC_SLOW: Final = "fsync-slow"
 FSYNC_FAIL: Final = "fsync-fail"
 STORM: Final = "crash-loop"
@@ -52,9 +53,9 @@ ENDING: Final = (
     *((actor, STORM) for actor in (*ACTORS, "zygote")),
     *((actor, FSYNC_FAIL) for actor in SYNCING),
 )
-"""What the member does not outlive."""
+"""The rows in which the member exits."""
 SMALL_FILES: Final = (("applier", FSYNC_SLOW), ("applier", FSYNC_FAIL))
-"""Measured on a member whose files are small: it syncs once in 256 MiB of the database's log."""
+"""Rows measured with scaled-down files: normally the applier syncs once per 256 MiB of WAL."""
 NOT_APPLICABLE: Final = (
     *(
         (actor, "syncs are slow or fail", "it syncs no file")
@@ -64,20 +65,20 @@ NOT_APPLICABLE: Final = (
     ("zygote", "syncs are slow or fail", "it syncs no file"),
     ("zygote", "slow, hog, flood, and what else an actor is ordered", "it has no mailbox"),
 )
-"""(actor, faults, why they can't be ordered)."""
+"""(actor, faults, the reason why they cannot be injected)."""
 LOST: Final = ("drop", "duplicate", "reorder")
-"""An edge delivers in order or not at all: each of these stops it for as long as it lasts."""
+"""An edge delivers in order or not at all, so each of these faults blocks it while it lasts."""
 LOOKED_UP: Final = ("drop", "reorder")
-"""Results that are lost are found in the database after half a second; a copy does no harm."""
+"""Lost apply results are looked up in the database after 0.5 s. Duplicates are harmless."""
 
 
 def all_rows() -> list[tuple[str, str]]:
-    """Return all rows: (actor, fault), those that end the member last.
+    """Return all (actor, fault) rows, with those that stop the member last.
 
-    An actor's next turn comes when all others had theirs: restarts in a row wait for each other.
+    The rows rotate through the actors, because consecutive restarts of one actor would back off.
     """
     rows = [(actor, fault) for fault in FAULTS for actor in ACTORS]
-    rows += [("zygote", fault) for fault in OF_THE_ZYGOTE]
+    rows += [("zygote", fault) for fault in ZYGOTE_FAULTS]
     rows += [("disk", fault) for fault in DISK]
     rows += [(actor, FSYNC_SLOW) for actor in SYNCING]
     rows += ENDING
@@ -85,7 +86,7 @@ def all_rows() -> list[tuple[str, str]]:
 
 
 def declared(actor: str, fault: str, subject: str) -> frozenset[Effect]:
-    """Return the effects that are as promised."""
+    """Return the acceptable effects for one cell."""
     if (actor, fault) in ENDING:
         return frozenset({Effect.ENDED})
     effect = _DECLARED.get((actor, fault), {}).get(subject, Effect.NONE)
@@ -94,22 +95,22 @@ def declared(actor: str, fault: str, subject: str) -> frozenset[Effect]:
 
 
 def exit_code_declared(actor: str, fault: str) -> int | None:
-    """Return the exit code of the member, None if it lives on."""
+    """Return the member's expected exit code, or None if it keeps running."""
     if fault == FSYNC_FAIL:
         return STORAGE_EXIT_CODE
     return _EXIT_CODES[actor] if fault == STORM else None
 
 
 def elections_declared(actor: str, fault: str) -> int:
-    """Return how many elections a fault costs a member on its own: one for each start of raft."""
+    """Return the expected elections in a single member: one per restart of the raft node."""
     ends = (actor, fault) in ENDING
     return int(ends or (actor == "raft-node" and fault in ("kill", "crash", "freeze")))
 
 
 def _rows() -> dict[tuple[str, str], dict[str, Effect]]:
     rows: dict[tuple[str, str], dict[str, Effect]] = {}
-    # Who ends is back within NONE_SECONDS; only a gateway takes its clients' connections along.
-    # A frozen one is found stuck after 4 s and ends then.
+    # An actor that exits is back within NONE_SECONDS; only a gateway loses client connections. A
+    # frozen actor is found stuck after 4 s and is then killed.
     for fault in ("kill", "crash", "freeze"):
         rows["gateway-0", fault] = dict.fromkeys(ALL, Effect.ERRORS)
     for fault in ("freeze", "suspend", *LOST):
@@ -119,7 +120,7 @@ def _rows() -> dict[tuple[str, str], dict[str, Effect]]:
         rows["applier", fault] = {"put": Effect.FIVE}
     for fault in LOOKED_UP:
         rows["applier", fault] = {"put": Effect.SECOND}
-    rows["gateway-0", "suspend"] = dict.fromkeys(ASKED, Effect.FIVE)
+    rows["gateway-0", "suspend"] = dict.fromkeys(REQUEST_SUBJECTS, Effect.FIVE)
     for fault in LOST:
         rows["gateway-0", fault] = {"put": Effect.FIVE, "keep-alive": Effect.FIVE}
     rows["gateway-0", "delay"] = {"put": Effect.SECOND, "keep-alive": Effect.SECOND}
@@ -137,12 +138,12 @@ def _rows() -> dict[tuple[str, str], dict[str, Effect]]:
 
 _DECLARED: Final = _rows()
 _EXIT_CODES: Final = {spec.name: spec.exit_code for spec in (*children(1), ZYGOTE)}
-UNDER_WAY: Final = "an error only for a call that is under way"
+IN_FLIGHT: Final = "an error only for a call that is in flight"
 EITHER: Final = {
     **{
-        ("gateway-0", fault, subject): (Effect.NONE, UNDER_WAY)
+        ("gateway-0", fault, subject): (Effect.NONE, IN_FLIGHT)
         for fault in ("kill", "crash")
         for subject in ("put", "get", "serializable get")
     },
 }
-"""(actor, fault, subject) -> the second class, and why there are two."""
+"""(actor, fault, subject) -> (the alternative effect, the reason for it)."""

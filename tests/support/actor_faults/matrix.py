@@ -1,11 +1,11 @@
-"""The isolation matrix: every actor and every fault, and what clients of a member notice.
+"""The fault matrix: injects every fault into every actor and measures the effect on clients.
 
     python -m tests.support.actor_faults.matrix [--only applier] [--faults kill,hog] [--short]
 
-Runs on a member of its own and prints a line for each run of a cell, then the table: the class of
-the slowest call of clients that retry nothing, and how much slower it was than usual. Exit code 1
-if a cell is not what tests.support.actor_faults.declared says, in two of three runs. docs/fault-injection.md has what
-is declared, in short.
+It starts its own member and prints a line per run, then a table. Each cell shows the effect on the
+slowest call of clients that never retry, and how much slower than usual that call was. The exit
+code is 1 if, in two of three runs, a cell differs from declared.py. docs/fault-injection.md
+summarises the declared effects.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.support.actor_faults.declared import (
     SMALL_FILES,
     all_rows,
 )
-from tests.support.actor_faults.matrix_cell import ORDERS, Cell
+from tests.support.actor_faults.matrix_cell import INJECTIONS, Cell
 from tests.support.actor_faults.matrix_load import Load
 from tests.support.actor_faults.matrix_table import table
 from trouped.etcdpb import rpc_pb2 as pb
@@ -36,7 +36,7 @@ RUNS: Final = 3
 CALM_SECONDS: Final = 0.3
 SETTLE_SECONDS: Final = 0.2
 SCALE: Final = "128"
-"""Where files are small: the database's log begins anew after 2 MiB, not 256."""
+"""Scales file sizes down, so that the SQLite WAL is reset at 2 MiB instead of 256 MiB."""
 END_SECONDS: Final = 60.0
 SHORT: Final = (
     *((actor, "kill") for actor in ("gateway-0", "raft-node", "applier", "lessor")),
@@ -46,21 +46,21 @@ SHORT: Final = (
 
 
 def cells(only: str = "", faults: str = "") -> list[tuple[str, str]]:
-    """Return the rows of an actor and of faults, or all; see all_rows."""
+    """Return the rows for one actor and a comma-separated list of faults; "" selects all."""
     chosen = faults.split(",") if faults else ()
     return [row for row in all_rows() if only in ("", row[0]) and (not chosen or row[1] in chosen)]
 
 
 def measure(member: Member, load: Load, actor: str, fault: str) -> Cell:
-    """Break one actor and look at what the clients notice until all is well again."""
+    """Inject one fault, and measure its effect on clients until they have recovered."""
     cell = Cell(actor, fault)
-    order = ORDERS[fault]
+    order = INJECTIONS[fault]
     faults = member.faults
     load.wait_healthy(time.monotonic())
     time.sleep(CALM_SECONDS)
     term = _term(member)
     moment = time.monotonic()
-    order.give(faults, actor)
+    order.inject(faults, actor)
     if (actor, fault) in ENDING:
         assert member.process is not None
         cell.exit_code = member.process.wait(END_SECONDS)
@@ -85,15 +85,15 @@ def measure_all(
     folder: Path,
     rows: Sequence[tuple[str, str]],
     runs: int,
-    told: Callable[[Cell], None],
+    on_result: Callable[[Cell], None],
     *,
-    believing: bool = False,
+    accept_first_good: bool = False,
 ) -> list[Cell]:
-    """Measure rows, all of them once, then all whose runs do not decide yet.
+    """Measure every row once, then repeat the rows whose result is still undecided.
 
-    On one member, and what needs small files on another after it. More than half of `runs` must
-    agree; whoever is `believing` takes the first good run for an answer. Only timing is voted on:
-    one run with a wrong answer decides its row. Returns of each row the run that speaks for it.
+    All rows run on one member, except SMALL_FILES, which run on a second one afterwards. More than
+    half of `runs` must agree, unless `accept_first_good` is set. Only timing is
+    voted on: one run with a wrong answer decides its row. Returns one representative run per row.
     """
     tried: dict[tuple[str, str], list[Cell]] = {row: [] for row in rows}
     for name, environ, own in (
@@ -105,25 +105,29 @@ def measure_all(
         flags = ["--enable-faults", "--gateways=1"]
         made = Member(folder / name, flags=flags, environ=environ)
         with made as member, Load(member.endpoint) as load:
-            while open_rows := [row for row in own if not _decided(tried[row], runs, believing)]:
+            while open_rows := [
+                row for row in own if not _decided(tried[row], runs, accept_first_good)
+            ]:
                 for actor, fault in open_rows:
                     cell = measure(member, load, actor, fault)
                     tried[actor, fault].append(cell)
-                    told(cell)
-    return [spokesman(tried[row][-1:] if believing else tried[row]) for row in rows]
+                    on_result(cell)
+    return [
+        representative_run(tried[row][-1:] if accept_first_good else tried[row]) for row in rows
+    ]
 
 
-def _decided(tried: Sequence[Cell], runs: int, believing: bool) -> bool:
+def _decided(tried: Sequence[Cell], runs: int, accept_first_good: bool) -> bool:
     if any(cell.is_wrong_at_any_speed() for cell in tried):
         return True
     good = sum(not cell.wrong() for cell in tried)
-    if believing:
+    if accept_first_good:
         return good > 0 or len(tried) == runs
     return len(tried) == runs or max(good, len(tried) - good) > runs // 2
 
 
-def spokesman(tried: Sequence[Cell]) -> Cell:
-    """Return the last of the runs that most of the others are like, unless it is a wrong answer."""
+def representative_run(tried: Sequence[Cell]) -> Cell:
+    """Return the last run of the majority, or the last run if it shows a wrong answer."""
     if tried[-1].is_wrong_at_any_speed():
         return tried[-1]
     good = [cell for cell in tried if not cell.wrong()]
@@ -132,7 +136,7 @@ def spokesman(tried: Sequence[Cell]) -> Cell:
 
 
 def main(argv: Sequence[str]) -> int:
-    """Measure and print."""
+    """Run the matrix and print the table. Return 1 if any cell is not as declared."""
     parser = argparse.ArgumentParser(prog="python -m tests.support.actor_faults.matrix")
     parser.add_argument("--runs", type=int, default=RUNS, help="more than half of them decide")
     parser.add_argument("--only", default="", metavar="ACTOR")
@@ -144,13 +148,15 @@ def main(argv: Sequence[str]) -> int:
         rows = [row for row in SHORT if row in rows]
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="trouped-matrix-") as folder:
-        found = measure_all(Path(folder), rows, arguments.runs, tell, believing=arguments.short)
+        found = measure_all(
+            Path(folder), rows, arguments.runs, print_run, accept_first_good=arguments.short
+        )
     print(f"\n{table(found)}\n{time.monotonic() - began:.0f} s")  # noqa: T201
     return int(any(cell.wrong() for cell in found))
 
 
-def tell(cell: Cell) -> None:
-    """Print what one run of a cell has found."""
+def print_run(cell: Cell) -> None:
+    """Print the result of one run."""
     shown = "  ".join(
         "errors" if cell.errors[subject] else f"{cell.added[subject]:6.2f}" for subject in ALL
     )

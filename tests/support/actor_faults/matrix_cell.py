@@ -1,4 +1,4 @@
-"""The rows of the isolation matrix: how each fault is ordered, and what was noticed of it."""
+"""The rows of the fault matrix: how each fault is injected, and its measured effects."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from tests.support.actor_faults.declared import (
 FLOODED: Final = 5000
 HOG_BYTES: Final = 512 << 20
 FAIL_SECONDS: Final = 60.0
-"""Until the actor syncs: the database's log begins anew when no reader is in the way."""
+"""Long enough for the actor to sync: the SQLite WAL is reset only when no reader blocks it."""
 NO_SPACE: Final = "RESOURCE_EXHAUSTED"
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
-    """How a fault is ordered and how long it lasts."""
+class Injection:
+    """A fault's duration, the function that injects it, and its label in tables."""
 
     seconds: float
-    give: Callable[[Any, str], None]
+    inject: Callable[[Any, str], None]
     words: str = ""
 
 
@@ -39,58 +39,60 @@ def _fsync_slow(faults: Any, actor: str) -> None:
     faults.fsync_slow(400.0, 2.0, actor="" if actor == "disk" else actor)
 
 
-def _orders() -> dict[str, Order]:
+def _orders() -> dict[str, Injection]:
     return {
-        "kill": Order(0.0, lambda faults, actor: faults.kill(actor)),
-        "crash": Order(0.05, lambda faults, actor: faults.crash(actor)),
-        "slow": Order(
+        "kill": Injection(0.0, lambda faults, actor: faults.kill(actor)),
+        "crash": Injection(0.05, lambda faults, actor: faults.crash(actor)),
+        "slow": Injection(
             2.0, lambda faults, actor: faults.slow(actor, 100.0, 2.0), "slow, 100 ms a message, 2 s"
         ),
-        "hog": Order(
+        "hog": Injection(
             1.0,
             lambda faults, actor: faults.hog(actor, HOG_BYTES, 1.0),
             "hog 512 MiB of memory, 1 s",
         ),
-        "flood": Order(0.0, _flood, f"flood with {FLOODED} messages"),
-        "suspend": Order(3.0, lambda faults, actor: faults.suspend(actor, 3.0), "suspend 3 s"),
-        "freeze": Order(5.0, lambda faults, actor: faults.freeze(actor, 5.0), "freeze 5 s"),
-        "drop": Order(
+        "flood": Injection(0.0, _flood, f"flood with {FLOODED} messages"),
+        "suspend": Injection(3.0, lambda faults, actor: faults.suspend(actor, 3.0), "suspend 3 s"),
+        "freeze": Injection(5.0, lambda faults, actor: faults.freeze(actor, 5.0), "freeze 5 s"),
+        "drop": Injection(
             3.0, lambda faults, actor: faults.drop(actor, seconds=3.0), "drop what it sends, 3 s"
         ),
-        "duplicate": Order(
+        "duplicate": Injection(
             3.0,
             lambda faults, actor: faults.duplicate(actor, seconds=3.0),
             "duplicate what it sends, 3 s",
         ),
-        "delay": Order(
+        "delay": Injection(
             2.0,
             lambda faults, actor: faults.delay(actor, ms=400.0, seconds=2.0),
             "delay what it sends by 400 ms, 2 s",
         ),
-        "reorder": Order(
+        "reorder": Injection(
             3.0,
             lambda faults, actor: faults.reorder(actor, seconds=3.0),
             "reorder what it sends, 3 s",
         ),
-        "fsync-slow": Order(2.0, _fsync_slow, "syncs take 400 ms longer, 2 s"),
-        "disk-full": Order(2.0, lambda faults, _: faults.disk_full(2.0), "no file may grow, 2 s"),
-        "fsync-fail": Order(
+        "fsync-slow": Injection(2.0, _fsync_slow, "syncs take 400 ms longer, 2 s"),
+        "disk-full": Injection(
+            2.0, lambda faults, _: faults.disk_full(2.0), "no file may grow, 2 s"
+        ),
+        "fsync-fail": Injection(
             0.0,
             lambda faults, actor: faults.fsync_fail(FAIL_SECONDS, actor=actor),
             "its syncs fail",
         ),
-        "crash-loop": Order(
+        "crash-loop": Injection(
             0.0, lambda faults, actor: faults.crash_at_start(actor), "crash at every start"
         ),
     }
 
 
-ORDERS: Final = _orders()
+INJECTIONS: Final = _orders()
 
 
 @dataclass
 class Cell:
-    """One row: what each subject noticed of one fault of one actor."""
+    """One measured row: the effect of one fault in one actor on each subject."""
 
     actor: str
     fault: str
@@ -101,7 +103,7 @@ class Cell:
     exit_code: int | None = None
 
     def effect(self, subject: str) -> Effect:
-        """Return the class of what a subject noticed."""
+        """Classify the measured effect on one subject."""
         added = self.added[subject]
         if self.exit_code is not None:
             return Effect.ENDED
@@ -126,7 +128,7 @@ class Cell:
         )
 
     def wrong(self) -> list[str]:
-        """Return what is not as declared, in words."""
+        """Describe each way in which this run differs from the declaration."""
         found = []
         for subject in ALL:
             wanted = declared(self.actor, self.fault, subject)

@@ -1,7 +1,8 @@
-"""Clients of every kind on one member, and how long each of them had to wait since a moment.
+"""The client load of the fault matrix, which records the latency and errors of every call.
 
-None retries. Each subject is a closed loop on a connection of its own: an answer, a short rest, the
-next call. What is looked at after a fault is the calls that were under way or begun since then.
+Each subject (a kind of request) is a closed loop on its own connection, with a short pause between
+calls and no retries. The calls that count for a fault are those in flight when it was injected and
+those started later.
 """
 
 from __future__ import annotations
@@ -32,18 +33,18 @@ SUBJECTS: Final = ("put", "get", "serializable get", "watch", "keep-alive")
 
 @dataclass
 class Calls:
-    """What one subject saw: (begun, ended, error or "") of each call, CLOCK_MONOTONIC."""
+    """One subject's calls, each as (start, end, error or ""), in CLOCK_MONOTONIC seconds."""
 
     spans: list[tuple[float, float, str]] = field(default_factory=list)
-    under_way: float = 0.0
+    in_flight_since: float = 0.0
 
     def since(self, moment: float) -> list[tuple[float, float, str]]:
-        """Return the calls that had not ended at a moment."""
+        """Return the calls that ended at or after `moment`."""
         return [span for span in list(self.spans) if span[1] >= moment]
 
 
 class Load:
-    """All subjects at once. A context manager; `calls` are by subject."""
+    """Runs all subjects concurrently. A context manager; `calls` is keyed by subject."""
 
     def __init__(self, endpoint: str) -> None:
         self._endpoint = endpoint
@@ -52,7 +53,7 @@ class Load:
         self.acknowledged = 0
         self.unknown = 0
         self._acknowledged_at: dict[int, float] = {}
-        self._asked = 0
+        self._attempts = 0
         self._values: set[bytes] = set()
         self._doubled: set[bytes] = set()
         with Client(endpoint) as client:
@@ -94,20 +95,21 @@ class Load:
         calls = self.calls[subject]
         with Client(self._endpoint) as client:
             while not self._ending.is_set():
-                began = calls.under_way = time.monotonic()
+                began = calls.in_flight_since = time.monotonic()
                 error = ""
                 try:
                     call(client)
                 except CallError as failed:
                     error = failed.answer.code
                 calls.spans.append((began, time.monotonic(), error))
-                calls.under_way = 0.0
+                calls.in_flight_since = 0.0
                 self._ending.wait(RECONNECT_SECONDS if error else REST_SECONDS)
 
     def _put(self, client: Client) -> None:
-        self._asked += 1  # every attempt has a value of its own: twice in the history is doubled
+        # Each attempt writes a unique value, so a repeated value reveals a duplicate apply.
+        self._attempts += 1
         try:
-            revision = client.put(KEY, b"%d" % self._asked, timeout=CALL_SECONDS)
+            revision = client.put(KEY, b"%d" % self._attempts, timeout=CALL_SECONDS)
         except CallError:
             self.unknown += 1
             raise
@@ -115,7 +117,7 @@ class Load:
         self._acknowledged_at[revision] = time.monotonic()
 
     def _watch(self) -> None:
-        """From a put's answer to its event; a stream that ends is an error, and opened again."""
+        """Measure the delay from a put's response to its event. A broken stream is an error."""
         calls, revision = self.calls["watch"], 0
         while not self._ending.is_set():
             with Watches(self._endpoint) as watches:
@@ -152,32 +154,32 @@ class Load:
             except grpc.RpcError as error:
                 code: Any = error
                 now = time.monotonic()
-                calls.spans.append((calls.under_way or now, now, code.code().name))
+                calls.spans.append((calls.in_flight_since or now, now, code.code().name))
                 self._ending.wait(RECONNECT_SECONDS)
             finally:
                 channel.close()
 
     def _renew(self, channel: Any, calls: Calls) -> None:
-        asked: queue.SimpleQueue[pb.LeaseKeepAliveRequest | None] = queue.SimpleQueue()
+        requests: queue.SimpleQueue[pb.LeaseKeepAliveRequest | None] = queue.SimpleQueue()
         stub = channel.stream_stream(
             "/etcdserverpb.Lease/LeaseKeepAlive",
             request_serializer=pb.LeaseKeepAliveRequest.SerializeToString,
             response_deserializer=pb.LeaseKeepAliveResponse.FromString,
         )
-        answers: Iterator[pb.LeaseKeepAliveResponse] = stub(iter(asked.get, None))
+        answers: Iterator[pb.LeaseKeepAliveResponse] = stub(iter(requests.get, None))
         while not self._ending.is_set():
-            calls.under_way = began = time.monotonic()
-            asked.put(pb.LeaseKeepAliveRequest(ID=self._lease))
+            calls.in_flight_since = began = time.monotonic()
+            requests.put(pb.LeaseKeepAliveRequest(ID=self._lease))
             answer = next(answers)
             calls.spans.append((began, time.monotonic(), "" if answer.TTL > 0 else "TTL 0"))
-            calls.under_way = 0.0
+            calls.in_flight_since = 0.0
             self._ending.wait(5 * REST_SECONDS)
-        asked.put(None)
+        requests.put(None)
 
-    # --- looking ----------------------------------------------------------------------------------
+    # --- results ----------------------------------------------------------------------------------
 
     def wait_healthy(self, moment: float) -> bool:
-        """Wait until every subject has had a good answer to a call begun since a moment."""
+        """Wait until every subject has had a successful call that started after `moment`."""
         until = time.monotonic() + HEALTHY_SECONDS
         while time.monotonic() < until:
             if all(
@@ -189,25 +191,25 @@ class Load:
         return False
 
     def added(self, subject: str, moment: float) -> tuple[float, set[str]]:
-        """Return the seconds by which the slowest call since a moment was slower, and errors."""
+        """Return the worst latency above the median since `moment`, and the errors."""
         calls = self.calls[subject]
         spans = list(calls.spans)
         usual = statistics.median([e - b for b, e, bad in spans if not bad][:200] or [0.0])
         since = [span for span in spans if span[1] >= moment]
         worst = max((ended - began for began, ended, _ in since), default=0.0)
-        if calls.under_way:
-            worst = max(worst, time.monotonic() - calls.under_way)
+        if calls.in_flight_since:
+            worst = max(worst, time.monotonic() - calls.in_flight_since)
         return max(0.0, worst - usual), {error for _, _, error in since if error}
 
     def data_error(self) -> str:
-        """Return what is wrong with the counter: "" if every put was applied once."""
+        """Describe lost or duplicated puts, or return "" if each was applied exactly once."""
         acknowledged = self.acknowledged
         with Client(self._endpoint) as client:
             found = client.range(pb.RangeRequest(key=KEY), timeout=CALL_SECONDS).kvs
         version = (found[0].version if found else 0) - self.version_before
         if version < acknowledged:
             return f"lost: {acknowledged} acknowledged, {version} applied"
-        acknowledged = self.acknowledged + self.unknown + 1  # one may be under way
+        acknowledged = self.acknowledged + self.unknown + 1  # one more may be in flight
         if version > acknowledged:
             return f"doubled: {acknowledged} asked for, {version} applied"
         if self._doubled:

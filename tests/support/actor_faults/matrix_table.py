@@ -1,4 +1,4 @@
-"""The isolation matrix as tables: what was measured, and in short what is declared."""
+"""Formats the fault matrix as Markdown: the measured table, and a summary of declared effects."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from tests.support.actor_faults.declared import (
     declared,
     elections_declared,
 )
-from tests.support.actor_faults.matrix_cell import ORDERS, Cell
+from tests.support.actor_faults.matrix_cell import INJECTIONS, Cell
 
 COLUMNS: Final = len(ALL) + 4
 NAMED: Final = (Effect.NONE, Effect.REFUSED, Effect.ERRORS, Effect.ENDED)
-"""Classes that say all there is to say."""
+"""Effects that are shown by name instead of as a latency."""
 
 
 def words(actor: str, fault: str) -> str:
-    """Return what a fault of an actor is called in the table."""
-    said = ORDERS[fault].words or fault
+    """Return a fault's label in the table."""
+    said = INJECTIONS[fault].words or fault
     return f"{said} (small files)" if (actor, fault) in SMALL_FILES else said
 
 
@@ -60,9 +60,9 @@ def _shown(cell: Cell, subject: str) -> str:
 
 
 def summary() -> str:
-    """Return as Markdown what clients are promised to notice, rows that say the same as one.
+    """Return the declared effects as a Markdown table, merging identical rows.
 
-    Whatever nobody notices is left out, faults and actors.
+    Faults and actors that have no effect on clients are omitted.
     """
     cells = {
         fault: [_promised(actor, fault) for actor in ACTORS] for fault in (*FAULTS, FSYNC_SLOW)
@@ -70,22 +70,22 @@ def summary() -> str:
     rows: dict[tuple[str, ...], list[str]] = {}
     for fault, row in cells.items():
         if any(row):
-            rows.setdefault(tuple(row), []).append(ORDERS[fault].words or fault)
-    told = [place for place in range(len(ACTORS)) if any(row[place] for row in rows)]
+            rows.setdefault(tuple(row), []).append(INJECTIONS[fault].words or fault)
+    columns = [column for column in range(len(ACTORS)) if any(row[column] for row in rows)]
     lines = [
-        f"| | {' | '.join(ACTORS[place] for place in told)} |",
-        f"|{'---|' * (len(told) + 1)}",
+        f"| | {' | '.join(ACTORS[column] for column in columns)} |",
+        f"|{'---|' * (len(columns) + 1)}",
     ]
     for row, faults in rows.items():
-        lines.append(f"| {'; '.join(faults)} | {' | '.join(row[place] for place in told)} |")
+        lines.append(f"| {'; '.join(faults)} | {' | '.join(row[column] for column in columns)} |")
     return "\n".join(lines) + "\n"
 
 
 def _promised(actor: str, fault: str) -> str:
-    """Return what is noticed of a fault: "≤ 5 s: put, keep-alive"."""
+    """Describe a fault's declared effects, like "≤ 5 s: put, keep-alive"."""
     noticed: dict[Effect, list[str]] = {}
     for subject in ALL:
-        if (actor, fault, subject) in EITHER:  # errors or nothing: as it was under way or not
+        if (actor, fault, subject) in EITHER:  # an error only for calls in flight
             noticed[Effect.ERRORS] = ["calls under way"]
             continue
         (effect,) = declared(actor, fault, subject)

@@ -1,8 +1,7 @@
-"""Containers without an engine: processes with an address, names of others and folders.
+"""Simulates containers without an engine: processes with their own address, hosts and volumes.
 
-What a manifest says of command, environment and volumes is taken as it is, but for the paths of
-volumes, which are replaced by folders of the test. Users, limits and the image itself are for
-tests/integration/image.
+A manifest's command and environment are used as they are, except that volume paths are replaced by
+test directories. Users, resource limits and the image itself are tested in tests/integration/image.
 """
 
 from __future__ import annotations
@@ -20,13 +19,13 @@ from tests.support.netns import Network
 
 STOP_SECONDS: Final = 10.0
 _WITH_NAMES: Final = 'mount --bind "$0" /etc/hosts && exec "$@"'
-"""For `ip netns exec`, which gives a command mounts of its own."""
+"""Bind-mounts our hosts file; `ip netns exec` gives the command its own mount namespace."""
 
 
 class Containers:
-    """Processes on a network, each at its number there. A context manager.
+    """Runs processes in the numbered namespaces of a Network. A context manager.
 
-    `names` are those of DNS: what they stand for is a number.
+    `names` maps DNS names to namespace numbers.
     """
 
     def __init__(self, network: Network, folder: Path, names: Mapping[str, int]) -> None:
@@ -64,7 +63,7 @@ class Containers:
         environ: Mapping[str, str] | None = None,
         volumes: Mapping[str, Path] | None = None,
     ) -> None:
-        """Run a command at a number; `volumes` are folders by the path they are mounted at."""
+        """Start a command in namespace `number`. `volumes` maps mount paths to directories."""
         for folder in (volumes or {}).values():
             folder.mkdir(parents=True, exist_ok=True)
         with (self._folder / f"{number}.log").open("ab") as log:
@@ -81,7 +80,7 @@ class Containers:
     def run(
         self, number: int, command: Sequence[str], volumes: Mapping[str, Path] | None = None
     ) -> str:
-        """Run another command at a number, to its end; return what it printed."""
+        """Run a command in namespace `number` until it exits, and return its output."""
         ended = subprocess.run(
             self._placed(number, command, volumes or {}),
             stdout=subprocess.PIPE,
@@ -97,7 +96,7 @@ class Containers:
     def _placed(
         self, number: int, command: Sequence[str], volumes: Mapping[str, Path]
     ) -> list[str]:
-        """Return the command line that runs a command at a number."""
+        """Return the command line that runs `command` in namespace `number`."""
         placed = [*self._network.inside(number), "sh", "-c", _WITH_NAMES, str(self._hosts)]
         for word in command:
             for path, folder in volumes.items():
@@ -106,7 +105,7 @@ class Containers:
         return placed
 
     def stop(self, number: int, grace: float = STOP_SECONDS) -> int:
-        """SIGTERM, as engines do; return the exit code. It must end within `grace` seconds."""
+        """Send SIGTERM, as engines do, and return the exit code. Waits at most `grace` seconds."""
         self._running[number].terminate()
         return self._running[number].wait(grace)
 

@@ -1,4 +1,4 @@
-"""Which metrics a PromQL expression asks for, and a Prometheus to ask."""
+"""Extracts metric names from PromQL expressions, and queries a running Prometheus."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ def samples(exposition: str) -> set[str]:
 
 
 class Prometheus:
-    """The HTTP API of a running one."""
+    """A client for the HTTP API of a running Prometheus."""
 
     def __init__(self, port: int) -> None:
         self.url = f"http://127.0.0.1:{port}"
 
     def get(self, path: str, **arguments: str) -> Any:
-        """Return what a path of the API answers."""
+        """GET an API path and return the response's data."""
         query = urllib.parse.urlencode(arguments)
         with urllib.request.urlopen(f"{self.url}/api/v1/{path}?{query}", timeout=30) as response:
             return json.load(response)["data"]
 
     def query(self, expression: str) -> list[Any]:
-        """Return the samples that an expression has now."""
+        """Run an instant query and return its samples."""
         found: list[Any] = self.get("query", query=expression)["result"]
         return found

@@ -1,7 +1,7 @@
-"""A container engine, and the members of compose.yaml as containers on a private network.
+"""Runs the members of compose.yaml as real containers on a private network.
 
-Plain `docker` commands, so that no plugin is needed; DOCKER_HOST says which engine. Nothing is
-published on the host: clients reach containers by their addresses. Everything made is named after
+It uses plain `docker` commands, so no plugin is needed; DOCKER_HOST selects the engine. No port is
+published on the host: clients use the containers' addresses. Everything it creates is named after
 this process and removed at the end.
 """
 
@@ -29,7 +29,7 @@ READY_SECONDS: Final = 60.0
 
 
 class EngineError(Exception):
-    """A docker command failed; holds what it printed."""
+    """A docker command failed. The text includes its output."""
 
 
 def docker(*arguments: str, timeout: float = 120.0) -> str:
@@ -43,7 +43,7 @@ def docker(*arguments: str, timeout: float = 120.0) -> str:
 
 
 def why_not(image: str) -> str:
-    """Say why containers can't be had from an image here; empty when they can."""
+    """Return why containers cannot be run from `image` here, or "" if they can."""
     if shutil.which("docker") is None:
         return "no docker command"
     try:
@@ -61,7 +61,7 @@ def why_not(image: str) -> str:
 
 
 def build(folder: Path, tag: str) -> None:
-    """Build the image from a copy of the sources, with wheels made here if there are none yet."""
+    """Build the image from a copy of the sources, first building a wheelhouse if there is none."""
     for name in SOURCES:
         shutil.copy(ROOT / name, folder / name)
     shutil.copy(ROOT / "LICENSE", folder / "LICENSE")
@@ -138,7 +138,7 @@ class Containers:
                 subprocess.run(["docker", *arguments], capture_output=True, timeout=60, check=False)
         docker("network", "rm", self.network)
 
-    # --- looking ----------------------------------------------------------------------------------
+    # --- inspection -------------------------------------------------------------------------------
 
     def state(self, name: str) -> dict[str, Any]:
         """Return the engine's own view of a container."""
@@ -173,7 +173,7 @@ class Containers:
     def wait_for(
         self, holds: Callable[[], bool], what: str, seconds: float = READY_SECONDS
     ) -> float:
-        """Wait until something holds; return how long it took. Raises EngineError."""
+        """Wait until a condition holds, and return the seconds it took. Raises EngineError."""
         began = time.monotonic()
         while not holds():
             if time.monotonic() - began > seconds:
@@ -181,12 +181,12 @@ class Containers:
             time.sleep(0.1)
         return time.monotonic() - began
 
-    # --- hurting ----------------------------------------------------------------------------------
+    # --- faults -----------------------------------------------------------------------------------
 
     def cut(self, name: str) -> None:
         """Take a container off the network."""
         docker("network", "disconnect", self.network, self.container(name))
 
-    def mend(self, name: str) -> None:
-        """Put it on again, perhaps at another address."""
+    def reconnect(self, name: str) -> None:
+        """Reconnect a container to the network, possibly with a new address."""
         docker("network", "connect", f"--alias={name}", self.network, self.container(name))

@@ -1,4 +1,4 @@
-"""A throw-away environment that has what trouped needs, but not trouped."""
+"""A temporary virtual environment that has trouped's dependencies but not trouped itself."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 TIMEOUT_SECONDS = 300
-NO_PART = (".*", "__pycache__", "*.egg-info", "build", "dist")
+NOT_SOURCES = (".*", "__pycache__", "*.egg-info", "build", "dist")
 
 
 def environ() -> dict[str, str]:
-    """The environment without anything that is about this process's Python."""
+    """Return os.environ without the variables that configure Python or pytest."""
     return {k: v for k, v in os.environ.items() if not k.startswith(("PYTEST", "PYTHON"))}
 
 
 def run(folder: Path, *command: str | Path) -> str:
-    """Run a command in a folder; return what it printed."""
+    """Run a command in a directory, and return its output."""
     ended = subprocess.run(
         [str(word) for word in command],
         cwd=folder,
@@ -36,9 +36,10 @@ def run(folder: Path, *command: str | Path) -> str:
 
 
 class Environment:
-    """A virtual environment. The packages of this process's are seen through a path file.
+    """A virtual environment that also sees this process's site-packages, through a .pth file.
 
-    What is installed here comes first; an editable trouped there is no package, so it isn't seen.
+    Packages installed in it take precedence. The outer environment's editable trouped is not
+    visible, because it is not a package directory in site-packages.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -49,11 +50,11 @@ class Environment:
         Path(here, "zz_needed.pth").write_text("\n".join(others))
 
     def bin(self, name: str) -> Path:
-        """A program of the environment."""
+        """Return the path of a program in the environment."""
         return self.folder / "bin" / name
 
     def install(self, *what: str | Path, needs: bool = False) -> None:
-        """Install with pip; without `needs` nothing that it depends on."""
+        """Install with pip. Dependencies are installed only if `needs` is set."""
         options = ["-q", "--disable-pip-version-check", *([] if needs else ["--no-deps"])]
         pip = (sys.executable, "-m", "pip", f"--python={self.bin('python')}", "install")
         run(self.folder, *pip, *options, "--force-reinstall", *what)

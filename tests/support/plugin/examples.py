@@ -1,4 +1,4 @@
-"""Shared by the tests of examples and other test modules."""
+"""The Python examples from the current fault-injection guide and from that of release 0.1."""
 
 from __future__ import annotations
 

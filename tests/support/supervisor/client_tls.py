@@ -1,4 +1,4 @@
-"""Shared by the tests of client tls and other test modules."""
+"""A fake LogSink for the tests of TLS startup checks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 
 class Sink:
-    """Keeps what is logged."""
+    """Records log entries in a list."""
 
     def __init__(self) -> None:
         self.lines: list[tuple[str, str, dict[str, Any]]] = []

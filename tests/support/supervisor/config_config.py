@@ -1,4 +1,4 @@
-"""Shared by the tests of config and other test modules."""
+"""A helper that returns the ConfigError raised for a command line and environment."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shared by the tests of settings as etcd and other test modules."""
+"""Loads etcd's recorded responses to flags, variables and configuration files."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ DATA: Final = Path(__file__).parents[2] / "testdata" / "settings"
 
 
 def cases(name: str) -> Iterator[dict[str, Any]]:
-    """Yield the cases of a file: what was given, and etcd's answer."""
+    """Yield the cases in a JSONL file, each with an input and etcd's response."""
     for line in (DATA / name).read_text().splitlines():
         yield json.loads(line)

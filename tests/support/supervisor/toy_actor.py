@@ -1,9 +1,16 @@
-"""A child with no work: shows the life cycle, misbehaves as its configuration tells it to.
+"""A toy actor for supervisor tests. It does no work, and misbehaves as configured.
 
-Its entry in `behaviour.json` is one of: "" (turns its loop), "crash" (raises at once),
-"crash-once" (raises in incarnation 1), "return" (ends at once), "stuck" (turns no loop in
-incarnation 1), "long" (one message for ever in incarnation 1), "chatty" (logs LINES lines),
-"deaf" (does not stop when asked), "answers" (stops ANSWER_NS after it was, and says so).
+Its entry in `behaviour.json` is one of:
+
+- "": runs its loop normally.
+- "crash": raises at once.
+- "crash-once": raises in incarnation 1.
+- "return": exits at once.
+- "stuck": makes no progress in incarnation 1.
+- "long": handles one message forever in incarnation 1.
+- "chatty": logs LINES lines.
+- "deaf": ignores the stop command.
+- "answers": reports responses in flight and stops ANSWER_NS after the stop command.
 """
 
 from __future__ import annotations
@@ -31,7 +38,7 @@ class ToyError(Exception):
 
 
 def main(context: ActorContext) -> None:
-    """Turn until asked to stop."""
+    """Run the loop until asked to stop."""
     behaviour = json.loads((context.run_dir / "behaviour.json").read_text()).get(context.name, "")
     first = context.incarnation == 1
     if behaviour == "crash" or (behaviour == "crash-once" and first):
@@ -39,10 +46,10 @@ def main(context: ActorContext) -> None:
     if behaviour == "return":
         return
     shm = SharedTable(context.run_dir / "board")
-    asked = threading.Event()
+    stop_requested = threading.Event()
 
     def stop(_: dict[str, object]) -> dict[str, object]:
-        asked.set()
+        stop_requested.set()
         return {}
 
     control = ControlServer(
@@ -50,14 +57,14 @@ def main(context: ActorContext) -> None:
         {"stop": stop, "stats": lambda _: {"fds": _descriptors()}},
     )
     control.start()
-    tell_of(context)
+    write_self_report(context)
     log = Logger(context.log_fd, context.name)
     shm.set(context.name, Cell.STATE, State.RUNNING)
     if behaviour == "chatty":
         for number in range(LINES):
             log.info("chat", number=number, text=LINE_TEXT)
     block = shm.block(context.name)
-    while behaviour == "deaf" or not asked.wait(0.01):
+    while behaviour == "deaf" or not stop_requested.wait(0.01):
         if behaviour == "long" and first:
             shm.slots[block + Cell.SINCE_NS] = shm.slots[block + Cell.SINCE_NS] or (
                 time.monotonic_ns()
@@ -74,9 +81,9 @@ def main(context: ActorContext) -> None:
     log.info("stopping as asked")
 
 
-def tell_of(context: ActorContext) -> None:
-    """Write down what this incarnation is, for tests to read."""
-    told = {
+def write_self_report(context: ActorContext) -> None:
+    """Write this process's attributes to a file for tests to read."""
+    report = {
         "pid": os.getpid(),
         "parent": os.getppid(),
         "incarnation": context.incarnation,
@@ -87,18 +94,18 @@ def tell_of(context: ActorContext) -> None:
         "descriptors": _descriptors(),
         "root_pid": context.root_pid,
     }
-    path = context.run_dir / f"{context.name}.told"
+    path = context.run_dir / f"{context.name}.report"
     partial = path.with_suffix(".new")
-    partial.write_text(json.dumps(told))
+    partial.write_text(json.dumps(report))
     partial.rename(path)
 
 
 def _descriptors() -> dict[str, str]:
-    """Return what every open descriptor is."""
+    """Return the target of every open descriptor."""
     found = {}
     for name in os.listdir("/proc/self/fd"):
         try:
             found[name] = os.readlink(f"/proc/self/fd/{name}")
         except FileNotFoundError:
-            continue  # the one the listing used
+            continue  # listdir's own descriptor
     return found

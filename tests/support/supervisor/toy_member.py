@@ -1,4 +1,4 @@
-"""A root over toy actors, as a process of its own: `python -m tests.support.supervisor.toy_member JSON`.
+"""Runs a supervisor over toy actors: `python -m tests.support.supervisor.toy_member JSON`.
 
 JSON: {"run_dir", "children": [fields of ChildSpec], "behaviour": {name: behaviour},
 "stuck_detection": bool, "zygote_within": seconds}.
@@ -25,17 +25,17 @@ from trouped.transport.shm.table import SharedTable
 
 
 def spec_of(fields: dict[str, Any]) -> ChildSpec:
-    """Return the spec of a toy; tags come as text from JSON."""
+    """Return a toy's ChildSpec. JSON has the `allowances` tags as strings."""
     allowances = {int(tag): seconds for tag, seconds in fields.pop("allowances", {}).items()}
-    told = {"exit_code": 77, "allowances": allowances, **fields}
-    return ChildSpec(module="tests.support.supervisor.toy_actor", reason="a toy", **told)
+    options = {"exit_code": 77, "allowances": allowances, **fields}
+    return ChildSpec(module="tests.support.supervisor.toy_actor", reason="a toy", **options)
 
 
 def main() -> None:
-    """Be root."""
-    told = json.loads(sys.argv[1])
-    run_dir = Path(told["run_dir"])
-    specs = [spec_of(fields) for fields in told["children"]]
+    """Run the supervisor."""
+    options = json.loads(sys.argv[1])
+    run_dir = Path(options["run_dir"])
+    specs = [spec_of(fields) for fields in options["children"]]
     shm = SharedTable(run_dir / "board", create=["root", *(spec.name for spec in specs)])
     sink = LogSink(level="info", log_format="json", outputs=("stderr",))
     become_subreaper()
@@ -46,9 +46,9 @@ def main() -> None:
     os.set_blocking(log_write_fd, False)
     url = f"http://127.0.0.1:{listener.getsockname()[1]}"
     write_info(run_dir, specs, name="toys", data_dir=run_dir, urls={"client": [url]})
-    (run_dir / "behaviour.json").write_text(json.dumps(told.get("behaviour", {})))
+    (run_dir / "behaviour.json").write_text(json.dumps(options.get("behaviour", {})))
     (run_dir / "root.json").write_text("{}")
-    around = SupervisorEnvironment(
+    environment = SupervisorEnvironment(
         run_dir=run_dir,
         data_dir=run_dir,
         member_name="toys",
@@ -57,10 +57,10 @@ def main() -> None:
         lock_fd=lock_fd,
         log_read_fd=log_read_fd,
         log_write_fd=log_write_fd,
-        stuck_detection=told.get("stuck_detection", True),
-        zygote_within=told.get("zygote_within", 15.0),
+        stuck_detection=options.get("stuck_detection", True),
+        zygote_within=options.get("zygote_within", 15.0),
     )
-    root = RootActor(specs, around, shm, sink)
+    root = RootActor(specs, environment, shm, sink)
     root.serve()
     if root.failure is not None:
         raise root.failure

@@ -1,4 +1,4 @@
-"""Starts a toy member for a test and looks at it; what it left behind is killed by pid."""
+"""Starts and inspects a toy member for a test, and kills its leftover processes by pid."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ROOT_OF_SOURCES = Path(__file__).parents[3]
 
 
 def eventually(holds: Callable[[], bool], what: str, seconds: float = PATIENCE_SECONDS) -> float:
-    """Wait until something holds; return how long it took, to a tenth."""
+    """Wait until a condition holds, and return the seconds it took, to within 10 %."""
     began = time.monotonic()
     while not holds():
         passed = time.monotonic() - began
@@ -32,12 +32,12 @@ def eventually(holds: Callable[[], bool], what: str, seconds: float = PATIENCE_S
             raise AssertionError(f"not within {seconds} s: {what}")
         time.sleep(
             min(max(0.001, passed / 10), 0.02)
-        )  # who looks all the time slows what it waits for
+        )  # Back off, because constant polling would slow down the process being waited for.
     return time.monotonic() - began
 
 
 def is_running(pid: int) -> bool:
-    """Whether a process exists and is no zombie."""
+    """Return whether a process exists and is not a zombie."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -59,7 +59,7 @@ class ToyMember:
         self.run_dir = Path(tempfile.mkdtemp(prefix="tr-", dir="/tmp"))
         fields = [{"name": child} if isinstance(child, str) else child for child in children]
         self.names = [child["name"] for child in fields]
-        told = {
+        options = {
             "run_dir": str(self.run_dir),
             "children": fields,
             "behaviour": behaviour or {},
@@ -68,7 +68,7 @@ class ToyMember:
         }
         self._log = (self.run_dir / "log").open("wb")
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "tests.support.supervisor.toy_member", json.dumps(told)],
+            [sys.executable, "-m", "tests.support.supervisor.toy_member", json.dumps(options)],
             stderr=self._log if stderr is None else stderr,
             cwd=ROOT_OF_SOURCES,
             env={**os.environ, "PYTHONPATH": str(ROOT_OF_SOURCES)},
@@ -87,7 +87,7 @@ class ToyMember:
     ) -> None:
         if error is not None:
             sys.stderr.write((self.run_dir / "log").read_text())
-        self.see()
+        self.record_pids()
         self.process.kill()
         self.process.wait()
         for pid in self._pids:
@@ -98,20 +98,20 @@ class ToyMember:
 
     @property
     def shm(self) -> SharedTable:
-        """The member's board, once there is one."""
+        """The member's shared memory. Waits until it exists."""
         if self._shm is None:
-            eventually((self.run_dir / "board").exists, "there is a board")
+            eventually((self.run_dir / "board").exists, "the shared memory exists")
             self._shm = SharedTable(self.run_dir / "board")
         return self._shm
 
-    def see(self) -> None:
-        """Note the pids there are now, to kill what is left at the end."""
+    def record_pids(self) -> None:
+        """Record the current pids, so that leftover processes can be killed at the end."""
         if (self.run_dir / "board").exists():
             self._pids |= {self.shm.get(name, Cell.PID) for name in self.names} - {0}
 
     def pid(self, name: str) -> int:
         """Return an actor's process id, 0 if it has none."""
-        self.see()
+        self.record_pids()
         return self.shm.get(name, Cell.PID)
 
     def is_up(self, name: str, incarnation: int = 1) -> bool:
@@ -129,9 +129,9 @@ class ToyMember:
             lambda: all(self.is_up(name, incarnation) for name in self.names), "all run"
         )
 
-    def told(self, name: str) -> dict[str, Any]:
-        """Return what an actor's living incarnation wrote down about itself."""
-        found: dict[str, Any] = json.loads((self.run_dir / f"{name}.told").read_text())
+    def self_report(self, name: str) -> dict[str, Any]:
+        """Return the attributes that an actor's current incarnation wrote about itself."""
+        found: dict[str, Any] = json.loads((self.run_dir / f"{name}.report").read_text())
         return found
 
     def zygote(self) -> int:
@@ -141,7 +141,7 @@ class ToyMember:
         return pid
 
     def ask(self, cmd: str, name: str = "root") -> dict[str, Any]:
-        """Ask an actor's control mailbox."""
+        """Send a control command to an actor and return its reply."""
         client = ControlClient(self.run_dir / f"{name}.ctl")
         try:
             return client.ask(cmd, timeout=PATIENCE_SECONDS)
@@ -158,11 +158,11 @@ class ToyMember:
         return [line["msg"] for line in self.lines()]
 
     def stop(self, number: int = signal.SIGTERM) -> tuple[float, float]:
-        """Send a signal to root, wait for its end.
+        """Send the supervisor a signal and wait for it to exit.
 
-        Returns the seconds, and what is left of them without those that all waited for a CPU.
+        Returns the elapsed seconds, and those seconds minus the time spent waiting for a CPU.
         """
-        self.see()
+        self.record_pids()
         watch = Stopwatch(lambda: [self.process.pid, *self._pids])
         self.process.send_signal(number)
         own = watch.until_end(self.process, PATIENCE_SECONDS)

@@ -1,4 +1,4 @@
-"""A child may end before root has heard of its start."""
+"""A child may exit before the supervisor has learned its pid."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from trouped.supervisor.root import RootActor
 from trouped.supervisor.root_inbox import ChildExited, ChildForked
 
 
-def test_the_end_of_a_child_is_not_forgotten_for_another_ones_start(
+def test_early_exit_is_kept_while_another_childs_start_is_handled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     ended: list[tuple[str, int]] = []
@@ -31,7 +31,7 @@ def test_the_end_of_a_child_is_not_forgotten_for_another_ones_start(
     )
 
     root.on_receive(ChildExited(12, 9))
-    root._zygote_client.awaits_answers = False  # both answers were read at once
+    root._zygote_client.awaits_answers = False  # both replies were read at once
     root.on_receive(ChildForked("applier", 1, 11))
     root.on_receive(ChildForked("lessor", 1, 12))
 

@@ -1,4 +1,4 @@
-"""Root's mailbox on real descriptors."""
+"""The supervisor's inbox, with real descriptors."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ ENOUGH = HIGH + 100
 SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
 
 
-class FakeNursery:
-    """A zygote that has just made one child."""
+class FakeZygoteClient:
+    """A zygote client that reports one new child."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -37,7 +37,7 @@ class FakeNursery:
 
 @contextmanager
 def _high_pipe() -> Iterator[tuple[int, int]]:
-    """Yield a pipe whose reading end has a number that select() refuses."""
+    """Yield a pipe whose read end has a number too high for select()."""
     read, write = os.pipe2(os.O_NONBLOCK)
     high = fcntl.fcntl(read, fcntl.F_DUPFD_CLOEXEC, HIGH)
     os.close(read)
@@ -65,9 +65,9 @@ def many_descriptors() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("many_descriptors")
-def test_root_goes_on_with_more_descriptors_than_select_knows() -> None:
+def test_inbox_handles_descriptors_beyond_the_select_limit() -> None:
     with _high_pipe() as (log, log_end), _high_pipe() as (zygote, zygote_end):
-        inbox = RootInbox(cast(ZygoteClient, FakeNursery(zygote)), log)
+        inbox = RootInbox(cast(ZygoteClient, FakeZygoteClient(zygote)), log)
         inbox.wake_at(0.0)
         assert isinstance(inbox.get().message, Tick)
         os.write(log_end, b"a line\n")

@@ -1,4 +1,4 @@
-"""Whether a process had the time it was given, by what Linux tells of its threads."""
+"""Runnable time, measured from the scheduler statistics of real and fake threads."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ IDLE = "import time; time.sleep(60)"
 
 @contextmanager
 def process(program: str, cpu: int | None = None) -> Iterator[int]:
-    """A process that ends with the block, on one processor if that is named."""
+    """Run a Python program during the block, optionally pinned to one CPU."""
     started = subprocess.Popen([sys.executable, "-S", "-c", program])
     try:
         if cpu is not None:
@@ -31,8 +31,8 @@ def process(program: str, cpu: int | None = None) -> Iterator[int]:
         started.wait()
 
 
-def own(pid: int, seconds: float) -> tuple[float, float]:
-    """Return how much of some seconds a process could have used, and the seconds."""
+def measure(pid: int, seconds: float) -> tuple[float, float]:
+    """Measure a process for `seconds`, and return its runnable time and the elapsed time."""
     began = time.monotonic()
     clock = RunnableClock(pid, began)
     while time.monotonic() < began + seconds:
@@ -43,12 +43,12 @@ def own(pid: int, seconds: float) -> tuple[float, float]:
 
 @pytest.mark.e2e
 @pytest.mark.alone
-def test_who_sleeps_or_is_stopped_has_all_the_time_there_is() -> None:
+def test_time_spent_sleeping_or_stopped_counts_in_full() -> None:
     with process(IDLE) as pid:
         time.sleep(0.3)  # it has started
-        asleep, passed = own(pid, 0.5)
+        asleep, passed = measure(pid, 0.5)
         freeze_all([pid])
-        stopped, after = own(pid, 0.5)
+        stopped, after = measure(pid, 0.5)
         clock = RunnableClock(pid, 0.0)
 
         assert asleep > 0.7 * passed
@@ -58,17 +58,17 @@ def test_who_sleeps_or_is_stopped_has_all_the_time_there_is() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.alone
-def test_who_shares_a_processor_with_three_others_has_a_quarter() -> None:
+def test_time_spent_waiting_for_a_shared_cpu_does_not_count() -> None:
     cpu = min(os.sched_getaffinity(0))
     with process(BUSY, cpu), process(BUSY, cpu), process(BUSY, cpu), process(BUSY, cpu) as pid:
-        seconds, passed = own(pid, 1.0)
+        seconds, passed = measure(pid, 1.0)
 
     assert 0.0 < seconds < 0.6 * passed
 
 
 @pytest.mark.e2e
 @pytest.mark.alone
-def test_what_it_waits_now_counts_as_well_though_no_figure_has_it_yet() -> None:
+def test_wait_in_progress_is_excluded_before_schedstat_shows_it() -> None:
     figures = {"1": Thread("R", 1.0, 0.0)}
     clock = RunnableClock(1, 0.0, lambda _: figures)
 
@@ -77,6 +77,6 @@ def test_what_it_waits_now_counts_as_well_though_no_figure_has_it_yet() -> None:
     assert clock.update(10.5) == pytest.approx(0.5)
 
 
-def test_of_nobody_a_clock_tells_all() -> None:
+def test_clock_of_a_missing_process_counts_wall_time() -> None:
     assert threads(0) == {}
     assert RunnableClock(0, 1.0).update(3.0) == 2.0

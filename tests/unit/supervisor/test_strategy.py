@@ -1,4 +1,4 @@
-"""Restarts as a pure function: of the spec, the past and a number."""
+"""Restart decisions as a pure function of the spec, the exit history and a random number."""
 
 from __future__ import annotations
 

@@ -54,7 +54,7 @@ def test_only_the_writers_keep_the_lock_of_the_data_directory() -> None:
     assert [spec.name for spec in children(1) if spec.keeps_lock] == ["applier", "raft-node"]
 
 
-def test_the_out_of_memory_killer_takes_gateways_before_those_who_hold_the_data() -> None:
+def test_oom_killer_takes_gateways_before_the_actors_that_write_data() -> None:
     scores = {spec.name: spec.oom_score_adj for spec in children(1)}
 
     assert scores["gateway-0"] > scores["snapshotter"] > scores["lessor"] > scores["applier"]
@@ -66,12 +66,12 @@ def test_every_module_has_a_main() -> None:
         assert callable(importlib.import_module(spec.module).main)
 
 
-def test_a_whole_stop_fits_into_its_time() -> None:
+def test_shutdown_timeouts_fit_the_total_budget() -> None:
     for spec in children(1):
         assert spec.shutdown <= (0.9 if spec.drains_first else 0.4)
 
 
-def test_what_waits_for_a_disk_has_the_time_for_it() -> None:
+def test_disk_bound_messages_have_long_allowances() -> None:
     specs = {spec.name: spec.allowances for spec in children(1)}
 
     assert specs["applier"][codec.tags[InstallSnapshot]] >= 300

@@ -1,4 +1,4 @@
-"""Stuck or busy: judged by the board alone, at given times."""
+"""The watchdog distinguishes stuck from busy actors, using shared memory and simulated time."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ SPEC = ChildSpec(
     start_within=60.0,
     allowances={TAG: 15.0},
 )
-Look = Callable[[float], Stuck | None]
+PollUntil = Callable[[float], Stuck | None]
 
 
 @pytest.fixture
 def shm(tmp_path: Path) -> SharedTable:
-    """A board with one child that runs."""
+    """Shared memory with one running child."""
     made = SharedTable(tmp_path / "board", create=["root", "applier"])
     made.set("applier", Cell.STATE, State.RUNNING)
     return made
 
 
 @pytest.fixture
-def look(shm: SharedTable) -> Look:
-    """Look at the child four times a second up to a moment; return the last verdict."""
+def poll_until(shm: SharedTable) -> PollUntil:
+    """A function that polls the child four times a second until a time; returns the last result."""
     detector = StuckDetector(shm)
     detector.started("applier", 100.0)
     at = [100.0]
@@ -51,52 +51,52 @@ def look(shm: SharedTable) -> Look:
     return until
 
 
-def test_a_child_whose_loop_turns_is_never_stuck(shm: SharedTable, look: Look) -> None:
+def test_child_whose_loop_iterates_is_never_stuck(shm: SharedTable, poll_until: PollUntil) -> None:
     for second in range(101, 120):
         shm.slots[shm.block("applier") + Cell.LOOPS] += 1
-        assert look(second) is None
+        assert poll_until(second) is None
 
 
-def test_a_child_without_a_turn_is_stuck_after_its_time(look: Look) -> None:
-    assert look(105.0) is None
-    assert look(105.25) == Stuck(5.25, 0)
+def test_child_without_progress_is_stuck_after_its_timeout(poll_until: PollUntil) -> None:
+    assert poll_until(105.0) is None
+    assert poll_until(105.25) == Stuck(5.25, 0)
 
 
-def test_one_more_turn_gives_it_its_time_again(shm: SharedTable, look: Look) -> None:
-    look(104.0)
+def test_progress_resets_the_timeout(shm: SharedTable, poll_until: PollUntil) -> None:
+    poll_until(104.0)
     shm.slots[shm.block("applier") + Cell.LOOPS] += 1
 
-    assert look(109.0) is None
-    assert look(109.75) is not None
+    assert poll_until(109.0) is None
+    assert poll_until(109.75) is not None
 
 
-def test_a_message_has_the_time_its_type_is_allowed(shm: SharedTable, look: Look) -> None:
+def test_message_gets_the_allowance_of_its_type(shm: SharedTable, poll_until: PollUntil) -> None:
     shm.set("applier", Cell.SINCE_NS, 101 * NANOSECONDS)
     shm.set("applier", Cell.TAG, TAG)
 
-    assert look(116.0) is None
-    assert look(116.25) == Stuck(15.25, TAG)
+    assert poll_until(116.0) is None
+    assert poll_until(116.25) == Stuck(15.25, TAG)
 
 
-def test_a_message_that_is_not_in_the_table_has_the_childs_time(
-    shm: SharedTable, look: Look
+def test_message_without_an_allowance_gets_the_default_timeout(
+    shm: SharedTable, poll_until: PollUntil
 ) -> None:
     shm.set("applier", Cell.SINCE_NS, 101 * NANOSECONDS)
     shm.set("applier", Cell.TAG, TAG + 1)
 
-    assert look(106.0) is None
-    assert look(106.25) == Stuck(5.25, TAG + 1)
+    assert poll_until(106.0) is None
+    assert poll_until(106.25) == Stuck(5.25, TAG + 1)
 
 
-def test_a_child_that_is_still_starting_has_longer(shm: SharedTable, look: Look) -> None:
+def test_starting_child_has_a_longer_timeout(shm: SharedTable, poll_until: PollUntil) -> None:
     shm.set("applier", Cell.STATE, State.STARTING)
 
-    assert look(160.0) is None
-    assert look(160.25) is not None
+    assert poll_until(160.0) is None
+    assert poll_until(160.25) is not None
 
 
 class Processes:
-    """What Linux would tell of the child: a thread that gets `share` of a processor, or sleeps."""
+    """Fake scheduler statistics: one thread that gets `share` of a CPU, or sleeps."""
 
     def __init__(self) -> None:
         self.state, self.share = "S", 0.0
@@ -112,7 +112,7 @@ class Processes:
 
 
 def watched(shm: SharedTable, until: float, **given: object) -> float | None:
-    """Look ten times a second at a child that shows nothing; return when it was found stuck."""
+    """Poll a child without progress ten times a second, and return when it was found stuck."""
     child = Processes()
     child.__dict__.update(given)
     detector = StuckDetector(shm, child)
@@ -125,7 +125,7 @@ def watched(shm: SharedTable, until: float, **given: object) -> float | None:
     return None
 
 
-def test_a_child_that_waits_for_a_processor_has_its_time_all_the_same(shm: SharedTable) -> None:
+def test_waiting_for_a_cpu_does_not_count_toward_the_timeout(shm: SharedTable) -> None:
     blocked = watched(shm, 60.0)
     busy = watched(shm, 60.0, state="R", share=1.0)
     slowed = watched(shm, 60.0, state="R", share=0.1)
@@ -136,7 +136,7 @@ def test_a_child_that_waits_for_a_processor_has_its_time_all_the_same(shm: Share
     assert starved is None
 
 
-def test_a_stopped_process_is_found_after_the_childs_time_whatever_it_was_doing(
+def test_stopped_process_is_stuck_after_the_default_timeout_despite_allowances(
     shm: SharedTable,
 ) -> None:
     shm.set("applier", Cell.SINCE_NS, NANOSECONDS // 10)
@@ -146,12 +146,12 @@ def test_a_stopped_process_is_found_after_the_childs_time_whatever_it_was_doing(
     assert watched(shm, 60.0, state="S") == pytest.approx(15.0, abs=0.3)
 
 
-def test_when_root_itself_stood_still_everybodys_time_starts_again(shm: SharedTable) -> None:
+def test_timeouts_restart_after_the_supervisor_was_paused(shm: SharedTable) -> None:
     detector = StuckDetector(shm)
     detector.started("applier", 100.0)
     detector.begin_round(100.0)
     detector.check(SPEC, 100.0)
 
-    detector.begin_round(500.0)  # the machine slept
+    detector.begin_round(500.0)  # the machine was suspended
 
     assert detector.check(SPEC, 500.0) is None

@@ -1,4 +1,4 @@
-"""Whether a new member's flags fit a cluster; every text is what etcd 3.7.1 said to the same."""
+"""Checks of a joining member's flags. Every expected text was recorded from etcd 3.7.1."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def validating(*shown: str, reason: str) -> str:
     return f"error validating peerURLs {cluster}: {reason}"
 
 
-def test_who_was_added_is_found_by_its_urls() -> None:
+def test_added_member_is_identified_by_its_urls() -> None:
     given = config(f"m1={M1},m2={M2}")
 
     assert identify(given, heard(FIRST, ADDED), no_names) == ADDED
@@ -83,7 +83,7 @@ def test_a_member_that_is_down_needs_no_address() -> None:
     assert own == ADDED
 
 
-def test_who_was_not_added_is_refused() -> None:
+def test_member_that_was_not_added_is_refused() -> None:
     text = refusal(config(f"m1={M1},m2={M2}"), heard(FIRST))
 
     assert text == validating(SHOWN[1], reason="member count is unequal")
@@ -156,7 +156,7 @@ def test_more_learners_than_this_member_allows_are_refused() -> None:
         ),
     ],
 )
-def test_lists_of_urls_are_compared_by_where_they_lead(
+def test_url_lists_are_compared_by_resolved_address(
     one: list[str], two: list[str], found: str
 ) -> None:
     assert difference(one, two, lambda host: "" if host == "no" else "7.7.7.7") == found

@@ -1,4 +1,4 @@
-"""What becomes of a first start, by what the cluster has answered."""
+"""The outcome of a member's first start, for each possible answer from the cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FIRST = PeerMember(1, "m1", (M1,), bootstrapped=True)
 
 
 class Lines:
-    """A log that is kept."""
+    """A fake LogSink that records its entries."""
 
     def __init__(self) -> None:
         self.found: list[tuple[str, str, dict[str, Any]]] = []
@@ -42,7 +42,7 @@ Begin = Callable[..., Lines]
 
 @pytest.fixture
 def begin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Begin:
-    """Start m2 for the first time, with flags and an answer (None: it must not ask)."""
+    """Bootstrap m2 with the given flags and peer answer (None: it must not query its peers)."""
     (tmp_path / "member").mkdir()
 
     def start(outcome: Outcome | None, *flags: str) -> Lines:
@@ -68,18 +68,18 @@ def config(data_dir: Path, *flags: str) -> Config:
     return parse([*given, *flags], {})
 
 
-def told(*members: PeerMember) -> Outcome:
+def answer_with(*members: PeerMember) -> Outcome:
     return Outcome(Heard(MemberAnnouncement(9, members), 0xC1), {})
 
 
-def test_founders_go_on_where_nobody_answers(begin: Begin, tmp_path: Path) -> None:
+def test_initial_member_starts_if_no_peer_answers(begin: Begin, tmp_path: Path) -> None:
     assert not begin(Outcome(None, {M1: "connection refused"})).found
     assert not is_invited(tmp_path)
 
 
-def test_a_founder_that_has_been_up_is_refused_unless_it_is_told_to_go_on(begin: Begin) -> None:
+def test_initial_member_that_lost_its_data_is_refused_without_unsafe_rejoin(begin: Begin) -> None:
     """The text is etcd's."""
-    known = told(FIRST, PeerMember(OWN, "m2", (M2,), bootstrapped=True))
+    known = answer_with(FIRST, PeerMember(OWN, "m2", (M2,), bootstrapped=True))
 
     with pytest.raises(ConfigError) as caught:
         begin(known)
@@ -88,21 +88,21 @@ def test_a_founder_that_has_been_up_is_refused_unless_it_is_told_to_go_on(begin:
     assert begin(None, "--unsafe-rejoin")
 
 
-def test_a_founder_of_what_is_there_already_is_warned(begin: Begin) -> None:
-    lines = begin(told(FIRST, PeerMember(77, "", (M2,))))
+def test_initial_member_is_warned_if_the_cluster_already_exists(begin: Begin) -> None:
+    lines = begin(answer_with(FIRST, PeerMember(77, "", (M2,))))
 
     assert "then start with --initial-cluster-state=existing" in lines.warnings
 
 
-def test_who_joins_writes_down_who_it_is(begin: Begin, tmp_path: Path) -> None:
+def test_joining_member_saves_its_join_info(begin: Begin, tmp_path: Path) -> None:
     own = PeerMember(77, "", (M2,))
 
-    begin(told(FIRST, own), "--initial-cluster-state=existing")
+    begin(answer_with(FIRST, own), "--initial-cluster-state=existing")
 
     assert read_invitation(tmp_path) == JoinInfo(77, 0xC1, (FIRST, own))
 
 
-def test_who_joins_nobody_is_refused_and_told_why(begin: Begin, tmp_path: Path) -> None:
+def test_joining_member_is_refused_if_no_peer_answers(begin: Begin, tmp_path: Path) -> None:
     """The text is etcd's."""
     with pytest.raises(ConfigError) as caught:
         begin(Outcome(None, {M1: "connection refused"}), "--initial-cluster-state=existing")
@@ -114,9 +114,11 @@ def test_who_joins_nobody_is_refused_and_told_why(begin: Begin, tmp_path: Path) 
     assert not is_invited(tmp_path)
 
 
-def test_who_has_lost_its_data_does_not_join_anew(begin: Begin, tmp_path: Path) -> None:
-    """Etcd lets it in."""
-    known = told(FIRST, PeerMember(77, "m2", (M2,), bootstrapped=True))
+def test_joining_member_that_lost_its_data_is_refused_without_unsafe_rejoin(
+    begin: Begin, tmp_path: Path
+) -> None:
+    """Unlike trouped, etcd accepts such a member."""
+    known = answer_with(FIRST, PeerMember(77, "m2", (M2,), bootstrapped=True))
 
     with pytest.raises(ConfigError, match="member 4d has already been bootstrapped"):
         begin(known, "--initial-cluster-state=existing")

@@ -1,4 +1,4 @@
-"""A cluster from flags: what is accepted, what is refused, what protects peers."""
+"""Cluster flags: the initial cluster, peer TLS warnings and CURVE keys."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def warnings(config: Config) -> list[tuple[str, dict[str, Any]]]:
     return [(msg, found) for msg, found in config.warnings if any(word in msg for word in words)]
 
 
-def test_several_members_found_a_cluster() -> None:
+def test_initial_cluster_may_have_several_members() -> None:
     config = read(*THREE)
 
     check_bootstrap(config, resolve=lambda host: "")
@@ -43,7 +43,7 @@ def test_several_members_found_a_cluster() -> None:
     assert config.to_dict()["listen_peer_urls"] == ["http://localhost:2380"]
 
 
-def test_who_joins_a_cluster_needs_no_discovery_service() -> None:
+def test_joining_with_a_discovery_service_is_refused() -> None:
     """The text is etcd's."""
     flags = ["--discovery-endpoints=http://d:1", "--discovery-token=t"]
     config = read(*flags, "--initial-cluster-state=existing")
@@ -56,7 +56,7 @@ def test_who_joins_a_cluster_needs_no_discovery_service() -> None:
     )
 
 
-def test_peer_tls_at_plaintext_urls_protects_nobody_and_that_is_said() -> None:
+def test_peer_tls_flags_with_plaintext_urls_cause_warnings() -> None:
     tls = ["--peer-cert-file=c", "--peer-key-file=k", "--peer-client-cert-auth"]
 
     (files, shown), (auth, _) = warnings(read(*THREE, *tls))
@@ -67,13 +67,13 @@ def test_peer_tls_at_plaintext_urls_protects_nobody_and_that_is_said() -> None:
     assert warnings(read(*THREE)) == []
 
 
-def test_a_member_that_can_be_broken_on_purpose_says_so() -> None:
+def test_enable_faults_causes_a_warning() -> None:
     ((text, _),) = warnings(read(*THREE, "--enable-faults"))
 
     assert text.startswith("--enable-faults")
 
 
-def test_a_key_without_those_of_the_others_is_refused() -> None:
+def test_curve_flags_must_be_given_together() -> None:
     with pytest.raises(ConfigError, match="both --peer-curve-secret-file and"):
         read(*THREE, "--peer-curve-secret-file=x")
     with pytest.raises(ConfigError, match="both --peer-curve-secret-file and"):

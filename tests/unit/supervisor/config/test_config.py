@@ -1,4 +1,4 @@
-"""Command line and environment: what is accepted, what it becomes, what is refused and how."""
+"""Parsing of the command line and the environment: resulting values, warnings and errors."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_there_are_the_113_flags_of_etcd_its_15_legacy_ones_and_our_own() -> Non
     ]
 
 
-def test_every_flag_is_used_or_said_to_change_nothing() -> None:
+def test_every_flag_is_used_or_listed_as_without_effect() -> None:
     root = Path(trouped.supervisor.__file__).parents[1]
     readers = {
         root / "supervisor" / "config" / f"{name}.py"
@@ -127,7 +127,7 @@ def test_without_any_flag_the_defaults_are_etcd_s() -> None:
         ("64", 2, 64, 0),
     ],
 )
-def test_a_lone_gateway_nobody_asked_for_has_a_standby(
+def test_single_default_gateway_gets_a_standby(
     flag: str, cores: int, gateways: int, standbys: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trouped.supervisor.config.host_limits.usable_cores", lambda: cores)
@@ -140,7 +140,7 @@ def test_a_lone_gateway_nobody_asked_for_has_a_standby(
     assert (config.gateways, config.standby_gateways, config.cores) == (gateways, standbys, cores)
 
 
-def test_one_dash_or_two_and_a_value_behind_equals_or_a_space_are_all_the_same() -> None:
+def test_all_flag_syntaxes_are_equivalent() -> None:
     for argv in (["--name=m1"], ["-name=m1"], ["--name", "m1"], ["-name", "m1"]):
         assert parse(argv, {}).name == "m1"
 
@@ -266,7 +266,7 @@ def test_every_flag_of_a_value_kind_can_be_set_by_variable() -> None:
         assert getattr(config, flag.field) in (3, 3.0, 6.0, True), flag.name
 
 
-def test_the_environment_counts_where_the_command_line_is_silent() -> None:
+def test_variables_apply_to_flags_that_are_not_given() -> None:
     environ = {"ETCD_NAME": "m2", "ETCD_WAL_DIR": "", "PATH": "x", "ETCD_RUN_DIR": "/r"}
 
     config = parse(["--data-dir=d"], environ)
@@ -279,7 +279,7 @@ def test_the_environment_counts_where_the_command_line_is_silent() -> None:
     )
 
 
-def test_no_secret_of_the_environment_is_told() -> None:
+def test_secrets_in_variables_are_not_logged() -> None:
     environ = {
         "ETCD_DISCOVERY_USER": "root:s3cret",
         "ETCD_DISCOVERY_PASSWORD": "s3cret",
@@ -288,9 +288,9 @@ def test_no_secret_of_the_environment_is_told() -> None:
 
     config = parse(["--data-dir=d"], environ)
 
-    told = str([config.notes, config.warnings])
-    assert "root:***" in told
-    assert "s3cret" not in told
+    logged = str([config.notes, config.warnings])
+    assert "root:***" in logged
+    assert "s3cret" not in logged
 
 
 def test_a_variable_whose_flag_is_given_as_well_is_fatal_even_when_empty() -> None:
@@ -345,7 +345,7 @@ def test_legacy_flags_are_accepted_and_warned_of(flag: object) -> None:
     assert ("flag is no longer supported - ignoring", {"flag-name": name}) in config.warnings
 
 
-def test_flags_that_etcd_has_given_up_are_accepted_and_warned_of_in_its_words() -> None:
+def test_deprecated_flags_are_accepted_with_etcds_warnings() -> None:
     config = read("--max-snapshots=0x3", ETCD_V2_DEPRECATION="write-only,gone")
 
     assert [msg for msg, _ in config.warnings if "deprecated" in msg] == [
@@ -355,7 +355,7 @@ def test_flags_that_etcd_has_given_up_are_accepted_and_warned_of_in_its_words() 
     ]
 
 
-def test_a_member_that_only_has_a_name_founds_a_cluster_of_that_name() -> None:
+def test_default_initial_cluster_uses_the_members_name() -> None:
     config = read(
         "--name=m1",
         "--initial-advertise-peer-urls=http://10.0.0.1:2380,http://10.0.0.1:2381",
@@ -408,7 +408,7 @@ def test_retention_is_hours_a_duration_or_revisions(
     assert (config.auto_compaction_seconds, config.auto_compaction_revisions) == kept
 
 
-def test_an_empty_url_list_leaves_what_was_there_and_doubles_count_once() -> None:
+def test_empty_url_list_keeps_the_default_and_duplicates_are_removed() -> None:
     urls = "http://127.0.0.1:2,http://127.0.0.1:1,http://127.0.0.1:2"
 
     config = read("--listen-peer-urls=", f"--listen-metrics-urls={urls}")
@@ -420,7 +420,7 @@ def test_an_empty_url_list_leaves_what_was_there_and_doubles_count_once() -> Non
     ]
 
 
-def test_actors_are_told_the_settings_as_json_and_no_secret() -> None:
+def test_actor_config_round_trips_through_json_and_has_no_secret() -> None:
     config = read(
         "--name=m1",
         "--feature-gates=LeaseCheckpoint=true",
@@ -480,7 +480,7 @@ def test_the_defaults_of_actors_are_those_of_the_flags() -> None:
         (
             ["--name=a,b"],
             "error setting up initial cluster: URL scheme must be http, https, unix, or unixs:  "
-            '(it was made of the name: "a,b")',
+            '(it was derived from --name "a,b")',
         ),
         (["--max-learners=-1"], "membership: too many learner members in cluster"),
         (
@@ -498,12 +498,12 @@ def test_a_member_that_is_not_in_its_initial_cluster_does_not_start(
     assert str(caught.value) == text
 
 
-def test_a_member_with_data_has_no_use_for_an_initial_cluster_and_may_have_a_wrong_one() -> None:
+def test_invalid_initial_cluster_is_tolerated_until_bootstrap() -> None:
     assert read("--initial-cluster=a").initial_cluster == {}
 
 
 def test_a_name_may_have_spaces_at_its_ends() -> None:
-    """As of `name: |` in a file; spaces after a comma are no part of the next name."""
+    """`name: |` in a file gives such a name. Spaces after a comma are not part of the next name."""
     urls = "--initial-advertise-peer-urls=http://a:1"
     alone = read("--name=bob\n", urls)
     among = read("--name= bob", urls, "--initial-cluster= bob=http://a:1, eve=http://b:1")

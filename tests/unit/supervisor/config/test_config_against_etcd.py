@@ -1,4 +1,4 @@
-"""Settings given to etcd itself and to us: the same meaning, the same words, the same exit code."""
+"""Runs a real etcd on the same settings, and compares values, error texts and exit codes."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ CASES: list[tuple[list[str], dict[str, str]]] = [
 def ask_etcd(
     argv: list[str], environ: dict[str, str], folder: Path, *, data_dir: bool = True
 ) -> tuple[int, str]:
-    """Return exit code and complaint: the last error in its log, else its first line."""
+    """Return etcd's exit code and error: the last one it logged, or else its first line."""
     assert ETCD is not None
     command = [ETCD, *([f"--data-dir={folder / 'd'}"] if data_dir else []), *argv]
     done = subprocess.run(
@@ -101,7 +101,7 @@ def ask_us(argv: list[str], environ: dict[str, str], folder: Path) -> tuple[int,
 @pytest.mark.slow
 @pytest.mark.skipif(ETCD is None, reason="etcd is not installed")
 @pytest.mark.parametrize(("argv", "environ"), CASES, ids=lambda value: " ".join(value) or "-")
-def test_etcd_complains_of_the_same(
+def test_etcd_reports_the_same_error(
     argv: list[str], environ: dict[str, str], tmp_path: Path
 ) -> None:
     theirs = ask_etcd(argv, environ, tmp_path)
@@ -113,7 +113,7 @@ def test_etcd_complains_of_the_same(
 
 
 def is_of_our_version() -> bool:
-    """Whether the etcd at hand is of the version whose answers are kept as data."""
+    """Return whether the etcd in PATH is the version whose responses were recorded."""
     if ETCD is None:
         return False
     done = subprocess.run([ETCD, "--version"], capture_output=True, text=True, check=False)
@@ -123,7 +123,7 @@ def is_of_our_version() -> bool:
 @pytest.mark.e2e
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["files.jsonl", "command-lines.jsonl"])
-def test_the_refusals_kept_as_data_are_etcd_s(name: str, tmp_path: Path) -> None:
+def test_recorded_errors_match_etcd(name: str, tmp_path: Path) -> None:
     if not is_of_our_version():
         pytest.skip(f"needs etcd {VERSION} in PATH")
     file = tmp_path / "etcd.conf.yml"
@@ -179,8 +179,8 @@ def test_a_file_with_odd_spellings_means_the_same_to_etcd(tmp_path: Path) -> Non
         process.kill()
 
     ours = summary(parse(command[1:], {}), initialized=False)
-    # etcd names ports it got, and a duration where we repeat the text
-    told_otherwise = {"listen-peer-urls", "listen-client-urls", "auto-compaction-retention"}
-    both = ours.keys() & theirs.keys() - told_otherwise
+    # etcd logs the bound ports and a parsed duration, where trouped logs the flag's text.
+    logged_differently = {"listen-peer-urls", "listen-client-urls", "auto-compaction-retention"}
+    both = ours.keys() & theirs.keys() - logged_differently
     assert theirs["name"] == "10:20"
     assert {key: ours[key] for key in both} == {key: theirs[key] for key in both}

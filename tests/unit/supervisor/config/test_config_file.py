@@ -1,4 +1,4 @@
-"""The configuration file: etcd's keys and types, and nothing beside it counts."""
+"""The configuration file: etcd's keys and types, and its precedence over flags and variables."""
 
 from __future__ import annotations
 
@@ -115,30 +115,30 @@ def test_listen_urls_alone_keep_the_default_advertise_urls(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("text", "place"),
     [
-        ("#\nname: 007", '(line 2: name: 007; in quotes it is text: "007")'),
-        ("name: yes", '(line 1: name: yes; in quotes it is text: "yes")'),
+        ("#\nname: 007", '(line 2: name: 007; quote it to make it a string: "007")'),
+        ("name: yes", '(line 1: name: yes; quote it to make it a string: "yes")'),
         ("name: [a]", "(line 1: name: [...])"),
-        ("log-outputs:\n- a\n- y", '(line 3: log-outputs: y; in quotes it is text: "y")'),
+        ("log-outputs:\n- a\n- y", '(line 3: log-outputs: y; quote it to make it a string: "y")'),
         (
             "corrupt-check-time: 10m",
-            '(line 1: corrupt-check-time: "10m"; nanoseconds are wanted: 600000000000)',
+            '(line 1: corrupt-check-time: "10m"; expected nanoseconds: 600000000000)',
         ),
-        ("pre-vote: 'no'", '(line 1: pre-vote: "no"; it is wanted without quotes)'),
-        ("log-outputs: stderr", '(line 1: log-outputs: "stderr"; a list is wanted: ["stderr"])'),
+        ("pre-vote: 'no'", '(line 1: pre-vote: "no"; remove the quotes)'),
+        ("log-outputs: stderr", '(line 1: log-outputs: "stderr"; expected a list: ["stderr"])'),
         (
             "listenClientUrls: http://127.0.0.1:1",
             '(line 1: listenClientUrls: "http://127.0.0.1:1"; the key is listen-client-urls)',
         ),
-        ("- a", "(line 1: a key, a colon and a space are wanted)"),
-        ("\nname:a", '(line 2: "name:a"; a key, a colon and a space are wanted)'),
+        ("- a", "(line 1: expected a key, a colon and a space)"),
+        ("\nname:a", '(line 2: "name:a"; expected a key, a colon and a space)'),
         ("name: a\nx: b: c", "(line 2: x: b: c)"),
         ("name: a\nx: {{ .y }}", "(line 2: x: {{ .y }})"),
         ("name: m\x00", "(line 1: name: m\x00)"),
         ("name: 'a", "(line 1: name: 'a)"),
-        ("\npeer-transport-security:", "(line 2: there is nothing below peer-transport-security)"),
+        ("\npeer-transport-security:", "(line 2: peer-transport-security is empty)"),
     ],
 )
-def test_a_refusal_shows_what_stands_in_the_file(tmp_path: Path, text: str, place: str) -> None:
+def test_error_quotes_the_offending_line(tmp_path: Path, text: str, place: str) -> None:
     assert str(refusal(tmp_path, text)).endswith(place)
 
 
@@ -149,11 +149,11 @@ def test_a_refusal_shows_what_stands_in_the_file(tmp_path: Path, text: str, plac
         "discovery-config:\n  client:\n    auth:\n      password: a: 4711",
     ],
 )
-def test_a_refusal_does_not_show_a_password(tmp_path: Path, text: str) -> None:
+def test_error_does_not_show_a_password(tmp_path: Path, text: str) -> None:
     assert "4711" not in str(refusal(tmp_path, text))
 
 
-def test_a_whole_number_is_taken_for_the_text_it_stands_for(tmp_path: Path) -> None:
+def test_integer_is_accepted_for_a_string_key(tmp_path: Path) -> None:
     file = tmp_path / "etcd.conf.yml"
     file.write_text("name: 7\nauto-compaction-retention: 1\ninitial-cluster-token: '007'\n")
 
@@ -165,7 +165,7 @@ def test_a_whole_number_is_taken_for_the_text_it_stands_for(tmp_path: Path) -> N
     assert more["keys"] == ["auto-compaction-retention", "name"]
 
 
-def test_keys_nobody_knows_are_named_in_one_line(tmp_path: Path) -> None:
+def test_unknown_keys_are_logged_in_one_line(tmp_path: Path) -> None:
     text = "listen_client_urls: a\ncert-file: b\nclient-transport-security: {certFile: c}\nname: m1"
 
     config = read(tmp_path, text)
@@ -178,12 +178,12 @@ def test_keys_nobody_knows_are_named_in_one_line(tmp_path: Path) -> None:
     assert not any("unknown keys" in msg for msg, _ in read(tmp_path, "name: m1").warnings)
 
 
-def test_a_file_is_a_file(tmp_path: Path) -> None:
+def test_directory_is_refused_as_a_config_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=f"^read {tmp_path}: is a directory$"):
         parse([f"--config-file={tmp_path}"], {})
 
 
-def test_a_file_that_is_not_there_is_named() -> None:
+def test_missing_file_is_named_in_the_error() -> None:
     with pytest.raises(ConfigError, match="open /no/such/file: no such file or directory"):
         parse(["--config-file=/no/such/file"], {})
 

@@ -1,4 +1,4 @@
-"""Values as Go reads and prints them, and URLs as etcd checks them."""
+"""Values are parsed and formatted as in Go, and URLs are validated as in etcd."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_durations_are_read_as_go_reads_them(text: str, nanoseconds: int) -> Non
 
 
 @pytest.mark.parametrize("text", ["", "5", "5d", "s", "1 s", "1s ", "-", ".s", "9999999h", "1e3s"])
-def test_what_is_no_duration_is_refused(text: str) -> None:
+def test_invalid_duration_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="parse error"):
         parse_duration(text)
 
@@ -58,7 +58,7 @@ def test_what_is_no_duration_is_refused(text: str) -> None:
         ("9999999h", 'time: invalid duration "9999999h"'),
     ],
 )
-def test_a_bad_duration_is_complained_of_in_go_s_words(text: str, complaint: str) -> None:
+def test_invalid_duration_error_matches_go(text: str, complaint: str) -> None:
     assert duration_complaint(text) == complaint
 
 
@@ -100,7 +100,7 @@ def test_integers_beyond_their_type_are_out_of_range() -> None:
             read(str(value))
 
 
-def test_booleans_are_go_s_words_alone() -> None:
+def test_only_gos_boolean_spellings_are_accepted() -> None:
     assert [parse_bool(text) for text in ("1", "T", "true", "f", "FALSE")] == [
         True,
         True,
@@ -123,7 +123,7 @@ def test_a_url_has_its_parts_and_keeps_its_text() -> None:
     assert parse_url("unixs://localhost:23790").is_secure
 
 
-def test_url_lists_are_sorted_and_without_doubles() -> None:
+def test_url_lists_are_sorted_and_deduplicated() -> None:
     found = parse_urls(["http://b:2", "http://a:1", "http://b:2"])
 
     assert [url.text for url in found] == ["http://a:1", "http://b:2"]

@@ -1,4 +1,4 @@
-"""What a user reads at 80 columns: the help, and how what was refused is mended."""
+"""The help fits in 80 columns, and configuration errors come with hints."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_the_help_fits_a_terminal() -> None:
         ("zzz", "`trouped --help` lists all flags."),
     ],
 )
-def test_who_gets_a_flag_wrong_is_told_how_it_is_right(name: str, text: str) -> None:
+def test_wrong_flag_gets_a_hint(name: str, text: str) -> None:
     assert text in about_flag(name)
 
 
@@ -43,13 +43,13 @@ def test_who_gets_a_flag_wrong_is_told_how_it_is_right(name: str, text: str) -> 
         (("--auth-token=x",), "jwt"),
     ],
 )
-def test_a_refusal_comes_with_what_to_do(arguments: tuple[str, ...], word: str) -> None:
+def test_configuration_error_comes_with_advice(arguments: tuple[str, ...], word: str) -> None:
     found = advice(str(refusal(*arguments)))
 
     assert word in str(found["advice"])
 
 
-def test_an_error_that_says_it_all_has_no_advice() -> None:
+def test_self_explanatory_error_has_no_advice() -> None:
     assert advice("unexpected TLS version") == {}
 
 

@@ -1,4 +1,4 @@
-"""What a member may use of its machine, read from a folder of the kernel's files as they are."""
+"""CPU and memory limits, read from a fake /proc and /sys with realistic contents."""
 
 from __future__ import annotations
 
@@ -26,27 +26,27 @@ def sixty_four_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.sched_getaffinity", lambda _: set(range(64)))
 
 
-def lay(root: Path, files: dict[str, str]) -> Path:
+def write_files(root: Path, files: dict[str, str]) -> Path:
     for name, text in files.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
     return root
 
 
-def test_a_container_of_version_2_has_its_limits_at_the_top_it_sees(tmp_path: Path) -> None:
+def test_cgroup_v2_limits_are_read_from_the_mount_root(tmp_path: Path) -> None:
     files = {
         "proc/self/cgroup": "0::/\n",
         "proc/self/mountinfo": "1 0 0:1 / /proc rw - proc proc rw\n" + V2.format(top="/"),
         "sys/fs/cgroup/cpu.max": "100000 100000\n",
         "sys/fs/cgroup/memory.max": f"{GIB}\n",
     }
-    lay(tmp_path, KERNEL | files)
+    write_files(tmp_path, KERNEL | files)
 
     assert usable_cores(tmp_path) == 1
     assert usable_memory_bytes(tmp_path) == GIB
 
 
-def test_the_least_on_the_way_up_counts(tmp_path: Path) -> None:
+def test_lowest_limit_among_ancestor_cgroups_applies(tmp_path: Path) -> None:
     files = {
         "proc/self/cgroup": "0::/kubepods/pod1/member\n",
         "proc/self/mountinfo": V2.format(top="/"),
@@ -56,13 +56,13 @@ def test_the_least_on_the_way_up_counts(tmp_path: Path) -> None:
         "sys/fs/cgroup/kubepods/memory.max": f"{2 * GIB}\n",
         "sys/fs/cgroup/kubepods/pod1/member/memory.max": "max\n",
     }
-    lay(tmp_path, KERNEL | files)
+    write_files(tmp_path, KERNEL | files)
 
     assert usable_cores(tmp_path) == 3
     assert usable_memory_bytes(tmp_path) == 2 * GIB
 
 
-def test_a_container_of_version_1_is_told_a_path_of_the_host_s(tmp_path: Path) -> None:
+def test_cgroup_v1_host_path_is_resolved_against_the_mount(tmp_path: Path) -> None:
     top = "/docker/abc"
     files = {
         "proc/self/cgroup": f"9:memory:{top}\n4:cpu,cpuacct:{top}/own\n1:name=systemd:{top}\n",
@@ -73,7 +73,7 @@ def test_a_container_of_version_1_is_told_a_path_of_the_host_s(tmp_path: Path) -
         "sys/fs/cgroup/cpu,cpuacct/own/cpu.cfs_period_us": "50000\n",
         "sys/fs/cgroup/memory/memory.limit_in_bytes": "9223372036854771712\n",
     }
-    lay(tmp_path, KERNEL | files)
+    write_files(tmp_path, KERNEL | files)
 
     assert usable_cores(tmp_path) == 1
     assert usable_memory_bytes(tmp_path) == 64 * GIB
@@ -92,8 +92,8 @@ def test_a_container_of_version_1_is_told_a_path_of_the_host_s(tmp_path: Path) -
         },
     ],
 )
-def test_where_nobody_tells_a_limit_there_is_none(tmp_path: Path, files: dict[str, str]) -> None:
-    assert usable_cores(lay(tmp_path, files)) == 64
+def test_missing_or_unreadable_files_mean_no_limit(tmp_path: Path, files: dict[str, str]) -> None:
+    assert usable_cores(write_files(tmp_path, files)) == 64
     assert usable_memory_bytes(tmp_path) == 0
 
 
@@ -101,7 +101,7 @@ def test_where_nobody_tells_a_limit_there_is_none(tmp_path: Path, files: dict[st
     ("cores", "memory_bytes", "gateways"),
     [(1, 0, 1), (4, 0, 3), (200, 64 * GIB, 8), (8, GIB // 2, 4), (8, GIB // 16, 1)],
 )
-def test_gateways_are_as_many_as_cores_and_memory_allow_and_never_a_crowd(
+def test_default_gateways_depend_on_cores_and_memory_and_are_capped(
     cores: int, memory_bytes: int, gateways: int
 ) -> None:
     assert default_gateways(cores, memory_bytes) == gateways

@@ -85,7 +85,7 @@ LISTEN = ("--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=h
         (["--gateways=65"], "--gateways must be <=64 (set to 65)"),
     ],
 )
-def test_settings_that_make_no_sense_are_logged_in_etcd_s_words_and_exit_with_1(
+def test_invalid_settings_are_logged_with_etcds_text_and_exit_with_1(
     argv: list[str], text: str
 ) -> None:
     error = refusal(*argv)
@@ -130,7 +130,7 @@ def test_settings_that_make_no_sense_are_logged_in_etcd_s_words_and_exit_with_1(
         (["--auth-token=jwt"], "auth: invalid auth options"),
     ],
 )
-def test_what_etcd_finds_only_when_it_starts_is_fatal(argv: list[str], text: str) -> None:
+def test_errors_that_etcd_finds_at_startup_are_fatal(argv: list[str], text: str) -> None:
     error = refusal(*argv)
 
     assert str(error) == text
@@ -158,7 +158,7 @@ def test_what_etcd_finds_only_when_it_starts_is_fatal(argv: list[str], text: str
         ),
     ],
 )
-def test_how_to_rotate_logs_is_json_as_go_reads_it(rotation: str, text: str) -> None:
+def test_log_rotation_json_errors_match_go(rotation: str, text: str) -> None:
     flags = ("--enable-log-rotation", "--log-outputs=log", "--log-rotation-config-json=")
 
     assert str(refusal(*flags[:2], flags[2] + rotation)) == text

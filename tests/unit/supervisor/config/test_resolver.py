@@ -1,4 +1,4 @@
-"""A name that DNS does not know yet is waited for."""
+"""The resolver retries a name that is not in DNS yet."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Clock:
         self.now += seconds
 
 
-def test_a_name_is_asked_for_again_until_somebody_knows_it() -> None:
+def test_lookup_is_retried_until_the_name_resolves() -> None:
     clock = Clock()
     lines: list[tuple[str, ...]] = []
 
@@ -34,7 +34,7 @@ def test_a_name_is_asked_for_again_until_somebody_knows_it() -> None:
     assert lines == [("warn", "failed to resolve URL Host", "m1.example")] * 5
 
 
-def test_all_names_together_are_waited_for_30_seconds() -> None:
+def test_all_lookups_share_a_30_second_deadline() -> None:
     clock = Clock()
     resolve = retrying_resolver(lambda *_, **__: None, lambda host: "", clock, clock.sleep)
 
@@ -42,5 +42,5 @@ def test_all_names_together_are_waited_for_30_seconds() -> None:
     assert clock.now == 30
 
 
-def test_what_is_no_name_has_no_address() -> None:
+def test_malformed_name_has_no_address() -> None:
     assert resolve_host("m1..example") == ""

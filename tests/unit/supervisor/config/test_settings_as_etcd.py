@@ -1,7 +1,7 @@
-"""Flags, variables and files mean to us what they mean to etcd 3.7.1.
+"""trouped interprets flags, variables and files as etcd 3.7.1 does.
 
-The answers in testdata/settings were given by etcd's own parser, so no process is needed here. What
-follows from a setting later (`complete`) is left out on both sides.
+The expected results in testdata/settings were recorded from etcd's own parser, so no process is
+needed. Derived settings (`complete`) are left out on both sides.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NOT_SETTINGS: Final = {"config_file", "explicit", "warnings", "notes"}
 NOT_IN_THE_ANSWERS: Final = {
     "raft_read_timeout_seconds",
     "raft_write_timeout_seconds",
-    "enable_v2",  # a flag of older ones
+    "enable_v2",  # only older etcd versions have this flag
 }
 KINDS: Final = {
     Kind.STRING: {"string"},
@@ -46,19 +46,19 @@ KINDS: Final = {
 
 
 @pytest.fixture(autouse=True)
-def _nothing_follows(monkeypatch: pytest.MonkeyPatch) -> None:
+def _skip_derived_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trouped.supervisor.config.config.complete", lambda config: config)
 
 
 def plain(config: Config) -> dict[str, Any]:
-    """Return the settings of a configuration as JSON has them."""
+    """Return a configuration's settings as JSON-compatible values."""
     left_out = NOT_SETTINGS | NOT_IN_THE_ANSWERS
     found = config.to_dict()
     return {field.name: found[field.name] for field in fields(config) if field.name not in left_out}
 
 
 def answer(argv: Sequence[str], environ: Mapping[str, str], default: Config) -> dict[str, Any]:
-    """Return our answer in the form of etcd's: what is no longer the default, or the refusal."""
+    """Return trouped's result in the recorded format: the non-default settings, or the error."""
     try:
         found = plain(parse(argv, environ))
     except (HelpRequested, VersionRequested):
@@ -77,9 +77,9 @@ def answer(argv: Sequence[str], environ: Mapping[str, str], default: Config) -> 
 
 
 def agree(theirs: Mapping[str, Any], ours: Mapping[str, Any]) -> bool:
-    """Whether two answers are the same; ours may go on where etcd's text ends.
+    """Return whether two results match. trouped's error text may extend etcd's.
 
-    A whole number in the place of a text is taken, since the first release took it.
+    trouped also accepts an integer where etcd requires a string, because release 0.1 did.
     """
     if "error" in theirs:
         if re.search("unmarshal number into .* of type string$", theirs["error"]) and "is" in ours:
@@ -93,7 +93,7 @@ def agree(theirs: Mapping[str, Any], ours: Mapping[str, Any]) -> bool:
 
 
 @pytest.mark.thorough
-def test_a_file_says_what_it_says_to_etcd(tmp_path: Path) -> None:
+def test_config_files_are_interpreted_as_in_etcd(tmp_path: Path) -> None:
     file = tmp_path / "etcd.conf.yml"
     argv = [f"--config-file={file}"]
     file.write_text("")
@@ -110,7 +110,7 @@ def test_a_file_says_what_it_says_to_etcd(tmp_path: Path) -> None:
 
 
 @pytest.mark.thorough
-def test_a_command_line_and_variables_say_what_they_say_to_etcd() -> None:
+def test_flags_and_variables_are_interpreted_as_in_etcd() -> None:
     default = parse([], {})
     wrong = []
 

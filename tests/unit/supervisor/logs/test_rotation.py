@@ -1,4 +1,4 @@
-"""Log files that are replaced when they are full, as etcd does it."""
+"""Log rotation behaves as in etcd."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NAME = re.compile(r"etcd-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}\.log(\.gz)?")
 
 
 def outlet(folder: Path, **settings: int) -> RotatingOutlet:
-    """A log of 1,000 bytes a file."""
+    """Return an outlet that rotates at 1,000 bytes."""
     path = folder / "etcd.log"
     defaults = {"backups_max": 0, "days_max": 0, "local_time": False, "compress": False}
     rotation = Rotation(bytes_max=1000, **(defaults | settings))  # type: ignore[arg-type]
@@ -45,21 +45,21 @@ def test_no_line_is_lost_or_cut(tmp_path: Path) -> None:
     assert all(900 < path.stat().st_size <= 1000 for path in files[:-1])
 
 
-def test_only_the_newest_are_kept(tmp_path: Path) -> None:
-    strangers = ["etcd-x.log", "other-2020-01-01T00-00-00.000.log", "etcd-2020.log"]
-    for name in strangers:
+def test_only_the_newest_backups_are_kept(tmp_path: Path) -> None:
+    unrelated = ["etcd-x.log", "other-2020-01-01T00-00-00.000.log", "etcd-2020.log"]
+    for name in unrelated:
         (tmp_path / name).touch()
     log = outlet(tmp_path, backups_max=2)
 
     for number in range(10):
         log.put(b"%d\n" % number * 400)
 
-    kept = [path for path in backups(tmp_path) if path.name not in strangers]
+    kept = [path for path in backups(tmp_path) if path.name not in unrelated]
     assert [path.read_bytes()[:1] for path in kept] == [b"7", b"8"]
-    assert len(backups(tmp_path)) == 2 + len(strangers)
+    assert len(backups(tmp_path)) == 2 + len(unrelated)
 
 
-def test_old_ones_are_removed_at_a_start(tmp_path: Path) -> None:
+def test_expired_backups_are_removed_at_startup(tmp_path: Path) -> None:
     for name in ("etcd-2020-01-01T00-00-00.000.log", "etcd-2020-01-01T00-00-00.000.log.gz"):
         (tmp_path / name).touch()
     (tmp_path / "etcd-2999-01-01T00-00-00.000.log").touch()
@@ -69,7 +69,7 @@ def test_old_ones_are_removed_at_a_start(tmp_path: Path) -> None:
     assert [path.name[:9] for path in backups(tmp_path)] == ["etcd-2999"]
 
 
-def test_old_ones_are_packed(tmp_path: Path) -> None:
+def test_backups_are_compressed(tmp_path: Path) -> None:
     unfinished = tmp_path / "etcd-2020-01-01T00-00-00.000.log"
     unfinished.write_text("whole")
     unfinished.with_name(unfinished.name + ".gz").write_text("a part")
@@ -87,7 +87,7 @@ def test_old_ones_are_packed(tmp_path: Path) -> None:
     assert {path.stat().st_mode & 0o777 for path in (second, tmp_path / "etcd.log")} == {0o640}
 
 
-def test_a_file_that_cannot_be_replaced_goes_on(tmp_path: Path) -> None:
+def test_logging_continues_if_the_file_was_deleted(tmp_path: Path) -> None:
     log = outlet(tmp_path)
     log.put(b"1" * 900)
     (tmp_path / "etcd.log").unlink()
@@ -96,13 +96,13 @@ def test_a_file_that_cannot_be_replaced_goes_on(tmp_path: Path) -> None:
     assert not backups(tmp_path)
 
 
-def test_what_is_no_file_keeps_its_name() -> None:
+def test_device_is_not_rotated() -> None:
     log = LogSink(level="info", log_format="json", outputs=["/dev/null"], rotation="{}")
 
     assert type(log._outlets[0]).__name__ == "Outlet"
 
 
-def test_a_folder_that_is_missing_is_made(tmp_path: Path) -> None:
+def test_missing_log_directory_is_created(tmp_path: Path) -> None:
     path = tmp_path / "a" / "b" / "etcd.log"
 
     LogSink(level="info", log_format="json", outputs=[str(path)], rotation="{}").log("info", "x")
@@ -110,7 +110,7 @@ def test_a_folder_that_is_missing_is_made(tmp_path: Path) -> None:
     assert path.read_text().startswith('{"level":"info"')
 
 
-def test_a_log_that_cannot_be_rotated_is_written_all_the_same(
+def test_logging_continues_if_rotation_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> bool:
@@ -141,7 +141,7 @@ def test_settings_are_lumberjacks() -> None:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("binary", [None, distro_binary("etcd")], ids=["trouped", "etcd"])
-def test_a_member_begins_a_new_file(tmp_path: Path, binary: str | None) -> None:
+def test_member_rotates_a_full_log_file(tmp_path: Path, binary: str | None) -> None:
     path = tmp_path / "etcd.log"
     path.write_text("x" * MEGABYTE)
     flags = [
@@ -154,6 +154,6 @@ def test_a_member_begins_a_new_file(tmp_path: Path, binary: str | None) -> None:
         return [found.suffix for found in tmp_path.iterdir() if NAME.fullmatch(found.name)]
 
     with Member(tmp_path / "m", binary, flags):
-        eventually(lambda: old() == [".gz"], "the old one is packed")
+        eventually(lambda: old() == [".gz"], "the backup is compressed")
 
     assert path.read_text().startswith('{"level":')

@@ -1,4 +1,4 @@
-"""Root's side of the log: levels, formats, outputs, readers that do not read."""
+"""The log sink: levels, formats, outputs, and slow readers."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def lines(path: Path) -> list[dict[str, Any]]:
 
 @pytest.fixture
 def pipe() -> Iterator[tuple[int, int]]:
-    """A pipe whose writing end waits, as an inherited stderr does."""
+    """A pipe whose write end is blocking, like an inherited stderr."""
     ends = os.pipe()
     yield ends
     for end in ends:
@@ -46,7 +46,7 @@ def drain(descriptor: int) -> bytes:
     return found
 
 
-def test_a_line_of_roots_own_has_etcds_keys(tmp_path: Path) -> None:
+def test_supervisors_log_line_has_etcds_keys(tmp_path: Path) -> None:
     sink(tmp_path / "log").log("info", "starting an etcd server", name="m1")
 
     (line,) = lines(tmp_path / "log")
@@ -74,7 +74,7 @@ def test_a_line_may_come_in_pieces(tmp_path: Path) -> None:
     assert [line["msg"] for line in lines(tmp_path / "log")] == ["one", "two"]
 
 
-def test_what_is_not_json_is_wrapped(tmp_path: Path) -> None:
+def test_non_json_line_is_wrapped(tmp_path: Path) -> None:
     sink(tmp_path / "log").feed(b"Fatal Python error: \xff\n")
 
     (line,) = lines(tmp_path / "log")
@@ -84,7 +84,7 @@ def test_what_is_not_json_is_wrapped(tmp_path: Path) -> None:
     assert line["msg"] == "Fatal Python error: \ufffd"
 
 
-def test_words_without_an_end_of_line_do_not_gather_for_ever(tmp_path: Path) -> None:
+def test_unterminated_line_is_not_buffered_forever(tmp_path: Path) -> None:
     log = sink(tmp_path / "log")
 
     log.feed(b"x" * 5000)
@@ -110,7 +110,7 @@ def test_a_log_file_is_appended_to(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("rotation", "mode"), [("", 0o644), ('{"maxsize": 1}', 0o600)])
-def test_who_may_read_a_log_is_as_with_etcd(tmp_path: Path, rotation: str, mode: int) -> None:
+def test_log_file_mode_matches_etcd(tmp_path: Path, rotation: str, mode: int) -> None:
     path = tmp_path / "log"
     before = os.umask(0o022)
     try:
@@ -142,7 +142,7 @@ def test_a_log_file_that_cannot_be_opened_is_an_error_that_names_it(tmp_path: Pa
         sink(tmp_path / "no" / "such" / "log")
 
 
-def test_what_a_reader_does_not_take_waits_and_comes_in_order(pipe: tuple[int, int]) -> None:
+def test_lines_for_a_slow_reader_are_buffered_in_order(pipe: tuple[int, int]) -> None:
     read, write = pipe
     outlet = Outlet(write)
     sent = [b"%06d " % number + b"x" * 3000 + b"\n" for number in range(200)]
@@ -157,7 +157,7 @@ def test_what_a_reader_does_not_take_waits_and_comes_in_order(pipe: tuple[int, i
     assert found == b"".join(sent)
 
 
-def test_what_does_not_fit_is_dropped_whole_and_counted(pipe: tuple[int, int]) -> None:
+def test_lines_beyond_the_buffer_are_dropped_whole_and_counted(pipe: tuple[int, int]) -> None:
     read, write = pipe
     outlet = Outlet(write)
     line = b"x" * 3999 + b"\n"
@@ -173,7 +173,7 @@ def test_what_does_not_fit_is_dropped_whole_and_counted(pipe: tuple[int, int]) -
     assert found == line * taken
 
 
-def test_a_reader_that_is_gone_stops_nobody() -> None:
+def test_closed_pipe_drops_lines_without_raising() -> None:
     read, write = os.pipe()
     outlet = Outlet(write)
     os.close(read)
@@ -185,7 +185,7 @@ def test_a_reader_that_is_gone_stops_nobody() -> None:
     os.close(write)
 
 
-def test_the_next_line_tells_how_many_were_dropped(
+def test_the_next_line_reports_how_many_were_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trouped.supervisor.logs.outlet.BUFFER_BYTES_MAX", 200)

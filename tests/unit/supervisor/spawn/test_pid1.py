@@ -1,4 +1,4 @@
-"""What is seen to before anything else is imported."""
+"""The process setup that runs before any other import: signals and standard descriptors."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ open(sys.argv[1], "w").write(str(os.open(os.devnull, os.O_RDONLY)))
 
 @pytest.mark.e2e
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)])
-def test_a_process_ends_when_told_from_the_first_moment_on(number: int, code: int) -> None:
-    """As PID 1 it would live on otherwise: the kernel drops what has no handler."""
+def test_sigterm_and_sigint_exit_the_process_from_the_first_import(number: int, code: int) -> None:
+    """Without a handler, the kernel would drop the signal for PID 1."""
     command = [sys.executable, "-c", OWN_END, str(int(number))]
 
     ended = subprocess.run(command, check=False, capture_output=True)
@@ -38,13 +38,13 @@ def test_a_process_ends_when_told_from_the_first_moment_on(number: int, code: in
 
 
 @pytest.mark.e2e
-def test_what_go_ignores_is_ignored_by_it_and_by_what_it_starts() -> None:
+def test_signals_that_go_ignores_are_ignored_also_by_children() -> None:
     assert subprocess.run([sys.executable, "-c", SURVIVOR], check=False).returncode == 7
 
 
 @pytest.mark.e2e
-def test_signals_that_were_blocked_for_it_reach_it() -> None:
-    """Whoever starts programs from a thread may have blocked them all; Go asks for them again."""
+def test_inherited_signal_mask_is_cleared() -> None:
+    """A parent that spawns from a thread may have blocked all signals. Go unblocks them too."""
     command = [sys.executable, "-c", OWN_END, str(int(signal.SIGTERM))]
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
@@ -64,11 +64,11 @@ def test_the_first_three_descriptors_are_open(tmp_path: Path, closed: str) -> No
     command = f'exec "$0" "$1" "$2" {closed}'
     subprocess.run(["sh", "-c", command, sys.executable, script, found], check=True)
 
-    assert int(found.read_text()) == 3 + 1  # the file that is written to is 3
+    assert int(found.read_text()) == 3 + 1  # the output file has descriptor 3
 
 
 @pytest.mark.e2e
-def test_who_shares_a_file_with_the_log_writes_behind_its_lines(tmp_path: Path) -> None:
+def test_process_sharing_the_log_file_does_not_overwrite_it(tmp_path: Path) -> None:
     script = (
         f"{{ echo one; {trouped_binary()} --name a --initial-cluster b=http://x:1; echo two; }}"
     )

@@ -1,4 +1,4 @@
-"""Modules loaded quickly are those that Python would have loaded, as they are now."""
+"""The fast importer loads the same, up-to-date modules as Python's own importer."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def described(name: str) -> tuple[object, ...]:
     return *names, list(vars(module).get("__path__", ())), spec.origin, spec.has_location
 
 
-def test_they_say_of_themselves_what_they_would() -> None:
+def test_module_attributes_match_the_standard_importer() -> None:
     expected = {name: described(name) for name in NAMES}
     _forget()
 
@@ -67,7 +67,7 @@ def test_tracebacks_name_the_source_wherever_it_was_compiled(folder: Path) -> No
     assert importlib.import_module("quick_one").one.__code__.co_filename == str(source)
 
 
-def test_a_changed_source_counts_and_not_its_old_code(folder: Path) -> None:
+def test_stale_bytecode_is_not_used(folder: Path) -> None:
     importlib.import_module("quick_one")
     source = folder / "quick_one.py"
     source.write_text("value = 2\n")
@@ -79,7 +79,7 @@ def test_a_changed_source_counts_and_not_its_old_code(folder: Path) -> None:
     assert importlib.import_module("quick_one").value == 2
 
 
-def test_what_is_no_source_is_left_to_python(folder: Path) -> None:
+def test_sourceless_module_is_left_to_python(folder: Path) -> None:
     importlib.import_module("quick_one")
     (folder / "__pycache__" / f"quick_one.{sys.implementation.cache_tag}.pyc").rename(
         folder / "quick_one.pyc"

@@ -1,4 +1,4 @@
-"""What a member makes of its TLS flags at the start: etcd's words, and certificates of its own."""
+"""Client TLS checks at startup: etcd's error texts, and --auto-tls certificates."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def read(folder: Path, *flags: str, url: str = f"--listen-client-urls={URL}") ->
 
 
 def prepared(config: Config, sink: Sink | None = None) -> Config:
-    """Return what the start makes of a configuration."""
+    """Return the configuration after the startup TLS checks."""
     return with_certificates(config, cast(LogSink, sink or Sink()))
 
 
 @pytest.fixture(scope="module")
 def given(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
-    """Flags of a certificate."""
+    """Flags that name a valid certificate and key."""
     pair = Authority(tmp_path_factory.mktemp("given")).issue("server")
     return [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]
 
@@ -55,7 +55,7 @@ def given(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
         ),
     ],
 )
-def test_what_etcd_refuses_is_refused_in_its_words(
+def test_invalid_tls_settings_are_refused_with_etcds_text(
     tmp_path: Path, given: list[str], flags: list[str], text: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
@@ -76,7 +76,7 @@ def test_metrics_by_tls_fail_as_they_fail_in_etcd(tmp_path: Path) -> None:
     assert caught.value.msg == "discovery failed"
 
 
-def test_an_own_certificate_is_made_once_and_again_when_it_has_run_out(tmp_path: Path) -> None:
+def test_auto_tls_certificate_is_reused_until_it_expires(tmp_path: Path) -> None:
     config = read(tmp_path, "--auto-tls")
     first, second = Sink(), Sink()
 
@@ -100,7 +100,7 @@ def test_an_own_certificate_is_made_once_and_again_when_it_has_run_out(tmp_path:
     assert cert.read_bytes() not in (data, old.path.read_bytes())
 
 
-def test_an_own_certificate_is_valid_for_a_year_at_least(tmp_path: Path) -> None:
+def test_auto_tls_validity_of_zero_is_refused(tmp_path: Path) -> None:
     config = read(tmp_path, "--auto-tls", "--self-signed-cert-validity=0")
 
     with pytest.raises(
@@ -111,20 +111,20 @@ def test_an_own_certificate_is_valid_for_a_year_at_least(tmp_path: Path) -> None
     assert caught.value.msg == "failed to get client self-signed certs"
 
 
-def test_a_given_certificate_wins_over_an_own_one(tmp_path: Path, given: list[str]) -> None:
+def test_given_certificate_overrides_auto_tls(tmp_path: Path, given: list[str]) -> None:
     config, sink = read(tmp_path, "--auto-tls", *given), Sink()
 
     assert prepared(config, sink) is config
     assert sink.messages[0] == "ignoring client auto TLS since certs given"
 
 
-def test_plaintext_urls_are_told_that_certificates_are_not_for_them(tmp_path: Path) -> None:
+def test_tls_flags_with_plaintext_urls_cause_warnings(tmp_path: Path) -> None:
     plain = "--listen-client-urls=http://127.0.0.1:1"
     config = read(tmp_path, "--cert-file=c", "--key-file=k", "--client-cert-auth", url=plain)
 
-    told = [msg for msg, fields in config.warnings if "client-url" in fields]
+    warnings_logged = [msg for msg, fields in config.warnings if "client-url" in fields]
 
-    assert told == [
+    assert warnings_logged == [
         "scheme is http or unix while key and cert files are present; ignoring key and cert files",
         "scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth for "
         "this URL",
@@ -132,7 +132,7 @@ def test_plaintext_urls_are_told_that_certificates_are_not_for_them(tmp_path: Pa
     assert not config.speaks_tls
 
 
-def test_health_checks_show_the_clients_certificate_if_there_is_one(tmp_path: Path) -> None:
+def test_health_check_prefers_the_client_certificate(tmp_path: Path) -> None:
     own = ["--cert-file=/c", "--key-file=/k"]
     client = ["--client-cert-file=/cc", "--client-key-file=/ck"]
 

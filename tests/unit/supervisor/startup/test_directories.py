@@ -1,4 +1,4 @@
-"""The data directory and the run directory: private, locked, found again, cleaned up."""
+"""The data directory and the run directory: permissions, locking, lookup and cleanup."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ sys.stdin.read()
 
 @pytest.fixture
 def base() -> Iterator[Path]:
-    """A private folder with a path short enough for sockets, unlike pytest's own."""
+    """A private directory whose path, unlike pytest's own, is short enough for sockets."""
     folder = Path(tempfile.mkdtemp(prefix="tr-", dir="/tmp"))
     yield folder
     shutil.rmtree(folder)
@@ -56,7 +56,7 @@ def base() -> Iterator[Path]:
 
 @pytest.fixture
 def start(tmp_path: Path, base: Path) -> Iterator[Start]:
-    """Give a member a run directory, as its root does, and take it away at the end."""
+    """Create a member's run directory as the supervisor does, and remove it after the test."""
     made: list[tuple[Path, int]] = []
 
     def begin(
@@ -126,7 +126,7 @@ def test_a_second_process_gets_the_lock_as_soon_as_the_first_is_gone(tmp_path: P
     assert waited[1] > waited[0]
 
 
-def test_what_is_wrong_with_a_folder_is_not_waited_for(tmp_path: Path) -> None:
+def test_only_lock_conflicts_are_retried(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
 
     with pytest.raises(StartError, match="is a file"):
@@ -151,7 +151,7 @@ def test_a_data_directory_that_cannot_be_written_is_named(tmp_path: Path) -> Non
         lock_data_dir(tmp_path / "d")
 
 
-def test_strange_files_and_open_modes_of_a_data_directory_are_warned_of(tmp_path: Path) -> None:
+def test_unexpected_files_and_loose_permissions_cause_warnings(tmp_path: Path) -> None:
     for name in ("member", "fixtures", "stranger"):
         (tmp_path / name).mkdir()
     tmp_path.chmod(0o755)
@@ -175,7 +175,7 @@ def test_a_member_is_initialized_once_its_log_has_files(tmp_path: Path) -> None:
     assert is_initialized(tmp_path / "wal")
 
 
-def test_a_log_that_cannot_be_looked_for_is_named(tmp_path: Path) -> None:
+def test_unreadable_wal_directory_is_named_in_the_error(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("")
 
@@ -183,7 +183,7 @@ def test_a_log_that_cannot_be_looked_for_is_named(tmp_path: Path) -> None:
         is_initialized(file)
 
 
-def test_a_data_directory_of_etcd_is_refused_unless_trouped_lives_there_too(tmp_path: Path) -> None:
+def test_etcds_data_directory_is_refused_unless_it_has_trouped_data(tmp_path: Path) -> None:
     check_data_dir(tmp_path / "absent")
     check_data_dir(tmp_path)
     (tmp_path / "member" / "snap").mkdir(parents=True)
@@ -224,7 +224,7 @@ def test_a_member_is_found_by_its_data_directory_by_variable_or_because_it_is_al
     assert find_run_directory(None, {}, run_dir=str(base)) == folder
 
 
-def test_two_members_have_two_folders_and_must_be_told_apart(
+def test_two_members_have_separate_run_directories_and_lookup_is_ambiguous(
     tmp_path: Path, base: Path, start: Start
 ) -> None:
     first, second = start("m1"), start("m2")
@@ -255,7 +255,7 @@ def test_a_full_disk_does_not_keep_a_member_from_starting_nor_from_being_found(
 
 
 @pytest.mark.e2e
-def test_the_folder_of_a_member_that_was_killed_is_a_leftover_and_cleaned(
+def test_run_directory_of_a_killed_member_is_cleaned_up(
     tmp_path: Path, base: Path, start: Start
 ) -> None:
     script = (
@@ -281,7 +281,7 @@ def test_the_folder_of_a_member_that_was_killed_is_a_leftover_and_cleaned(
     assert not dead.exists()
 
 
-def test_cleaning_leaves_the_living_alone(base: Path, start: Start) -> None:
+def test_cleanup_keeps_the_directories_of_running_members(base: Path, start: Start) -> None:
     folder = start()
 
     clean(base)
@@ -289,7 +289,7 @@ def test_cleaning_leaves_the_living_alone(base: Path, start: Start) -> None:
     assert is_living(folder)
 
 
-def test_without_a_member_the_places_looked_at_are_named(tmp_path: Path, base: Path) -> None:
+def test_lookup_error_names_the_searched_locations(tmp_path: Path, base: Path) -> None:
     with pytest.raises(RunDirectoryError, match=f"no running member found in {base}"):
         find_run_directory(None, {}, run_dir=str(base))
     with pytest.raises(RunDirectoryError, match="no member runs on"):
@@ -324,7 +324,7 @@ def test_a_base_too_long_for_socket_paths_is_refused_with_the_reason(
         start(run_dir=str(tmp_path / ("x" * 100)))
 
 
-def test_the_places_are_tried_in_order(tmp_path: Path) -> None:
+def test_base_directories_are_tried_in_order(tmp_path: Path) -> None:
     own = f"trouped-{os.geteuid()}"
 
     found = bases({"XDG_RUNTIME_DIR": "/run/user/7", "TMPDIR": str(tmp_path)})
@@ -338,7 +338,7 @@ def test_the_places_are_tried_in_order(tmp_path: Path) -> None:
     assert bases({"XDG_RUNTIME_DIR": "/x", "ETCD_RUN_DIR": "/y"}) == (Path("/y"),)
 
 
-def test_an_unusable_place_is_passed_over(
+def test_unusable_base_directory_is_skipped(
     tmp_path: Path, base: Path, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     blocked = tmp_path / "file"
@@ -350,7 +350,7 @@ def test_an_unusable_place_is_passed_over(
     assert folder.parents[1] == base
 
 
-def test_a_log_elsewhere_is_locked_too(tmp_path: Path) -> None:
+def test_separate_wal_directory_is_locked_too(tmp_path: Path) -> None:
     wal_dir = str(tmp_path / "disk" / "wal")
     descriptor = lock_wal_dir(wal_dir)
 
@@ -362,7 +362,7 @@ def test_a_log_elsewhere_is_locked_too(tmp_path: Path) -> None:
     assert not Path(wal_dir).exists()
 
 
-def test_a_wal_dir_named_later_is_refused_with_what_to_do(tmp_path: Path) -> None:
+def test_new_wal_dir_is_refused_if_the_raft_log_is_in_the_default_one(tmp_path: Path) -> None:
     usual, named = tmp_path / "member" / "wal", tmp_path / "disk"
     check_wal_not_left_behind(named, usual)
     usual.parent.mkdir()

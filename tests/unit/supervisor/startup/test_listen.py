@@ -1,4 +1,4 @@
-"""Listening sockets on the loopback: which addresses they take and what is said when they can't."""
+"""Binding listening sockets: the addresses that are bound, and the error texts."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_localhost_is_both_families_on_one_port(opened: list[BoundSocket]) -> No
         assert connects("::1", port_of(opened[0]))
 
 
-def test_all_addresses_are_those_of_both_families(opened: list[BoundSocket]) -> None:
+def test_wildcard_address_binds_ipv4_and_ipv6(opened: list[BoundSocket]) -> None:
     opened += bind_urls(urls("http://0.0.0.0:0"))
 
     assert len(opened) == 1
@@ -73,7 +73,7 @@ def test_all_addresses_are_those_of_both_families(opened: list[BoundSocket]) -> 
         assert connects("::1", port_of(opened[0]))
 
 
-def test_a_taken_port_is_named_in_go_s_words_and_nothing_stays_open(
+def test_port_in_use_gives_gos_error_and_leaves_nothing_open(
     opened: list[BoundSocket], tmp_path: Path
 ) -> None:
     opened += bind_urls(urls("http://127.0.0.1:0"))
@@ -103,7 +103,7 @@ def test_a_port_can_be_shared_when_both_sides_ask_for_it(opened: list[BoundSocke
         bind_urls(again)
 
 
-def test_a_unix_socket_from_before_is_replaced_but_a_file_is_not(
+def test_stale_unix_socket_is_replaced_but_a_file_is_not(
     opened: list[BoundSocket], tmp_path: Path
 ) -> None:
     path = tmp_path / "s"
@@ -115,7 +115,7 @@ def test_a_unix_socket_from_before_is_replaced_but_a_file_is_not(
 
     assert opened[0].address == str(path)
     with pytest.raises(StartError, match=r"listen unix .*s: bind: address already in use"):
-        bind_urls(urls(f"unix://{path}"))  # somebody listens there now
+        bind_urls(urls(f"unix://{path}"))  # this socket is now in use
     with pytest.raises(StartError, match=r"listen unix .*file: bind: address already in use"):
         bind_urls(urls(f"unix://{file}"))
     assert file.read_text() == "precious"
@@ -128,7 +128,7 @@ def test_a_path_too_long_for_a_socket_is_refused(tmp_path: Path) -> None:
         bind_urls(urls(f"unix://{path}"))
 
 
-def test_a_port_beyond_the_last_is_refused_in_go_s_words() -> None:
+def test_port_out_of_range_gives_gos_error() -> None:
     with pytest.raises(StartError, match=r"^listen tcp: address 99999: invalid port$") as caught:
         bind_urls([parse_url("http://127.0.0.1:99999")])
 

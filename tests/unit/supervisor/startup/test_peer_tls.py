@@ -1,4 +1,4 @@
-"""What a member makes of its flags for TLS with others at the start, and what it remembers."""
+"""Peer TLS checks at startup, and the TLS-only marker in the data directory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trouped.supervisor.startup.peer_tls import with_peer_certificates
 def prepared(
     folder: Path, *flags: str, initialized: bool = False, scheme: str = "https"
 ) -> tuple[Config, Sink]:
-    """Return what the start makes of a configuration, and what it logs."""
+    """Return the configuration after the startup TLS checks, and the log."""
     (folder / "d" / "member").mkdir(parents=True, exist_ok=True)
     url = f"{scheme}://127.0.0.1:1"
     usual = [f"--data-dir={folder / 'd'}", f"--listen-peer-urls={url}"]
@@ -32,7 +32,7 @@ def prepared(
 
 @pytest.fixture(scope="module")
 def given(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
-    """Flags of a certificate."""
+    """Flags that name a valid certificate and key."""
     pair = Authority(tmp_path_factory.mktemp("given")).issue("member")
     return [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
 
@@ -55,7 +55,7 @@ def given(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
         ),
     ],
 )
-def test_what_etcd_refuses_is_refused_in_its_words(
+def test_invalid_tls_settings_are_refused_with_etcds_text(
     flags: list[str], text: str, given: list[str], tmp_path: Path
 ) -> None:
     with pytest.raises(ConfigError) as raised:
@@ -66,26 +66,26 @@ def test_what_etcd_refuses_is_refused_in_its_words(
     assert not is_marked(tmp_path / "d")
 
 
-def test_auto_tls_makes_a_certificate_once_and_gives_way_to_files(
+def test_auto_tls_certificate_is_reused_and_given_files_override_it(
     given: list[str], tmp_path: Path
 ) -> None:
     first, sink = prepared(tmp_path, "--peer-auto-tls")
     made = Path(first.peer_cert_file).read_bytes()
     again, _ = prepared(tmp_path, "--peer-auto-tls")
-    with_files, told = prepared(tmp_path, "--peer-auto-tls", *given)
+    with_files, files_sink = prepared(tmp_path, "--peer-auto-tls", *given)
 
     assert first.peer_cert_file == str(tmp_path / "d" / "fixtures" / "peer" / "cert.pem")
     assert "automatically generate certificates" in [msg for _, msg, _ in sink.lines]
     assert Path(again.peer_cert_file).read_bytes() == made
     assert not with_files.peer_auto_tls
-    assert "ignoring peer auto TLS since certs given" in told.messages
+    assert "ignoring peer auto TLS since certs given" in files_sink.messages
 
 
 @pytest.mark.thorough
-def test_who_begins_by_tls_keeps_to_it_until_told_otherwise(
+def test_new_tls_member_stays_tls_only_until_unsafe_peer_plaintext(
     given: list[str], tmp_path: Path
 ) -> None:
-    prepared(tmp_path, *given, initialized=True)  # founded by the first release, perhaps
+    prepared(tmp_path, *given, initialized=True)  # possibly created by release 0.1
     assert not is_marked(tmp_path / "d")
     prepared(tmp_path, *given, scheme="http")
     assert not is_marked(tmp_path / "d")

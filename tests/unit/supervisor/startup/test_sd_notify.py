@@ -1,4 +1,4 @@
-"""What a member tells the init daemon, through a real socket."""
+"""sd_notify messages, received on a real socket."""
 
 from __future__ import annotations
 
@@ -17,33 +17,33 @@ from trouped.transport.shm.table import SharedTable
 
 @pytest.fixture(params=["path", "abstract"])
 def daemon(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, socket.socket]]:
-    """NOTIFY_SOCKET's value and the socket that hears, of either kind."""
+    """A NOTIFY_SOCKET value, as a path or an abstract name, and the socket bound to it."""
     name = str(tmp_path / "notify")
     if len(name) > 100:
         pytest.skip("too long a path for a socket")
     value = name if request.param == "path" else f"@trouped{name}"
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as hears:
-        hears.bind(value.replace("@", "\0", 1))
-        hears.settimeout(60)
-        yield value, hears
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
+        receiver.bind(value.replace("@", "\0", 1))
+        receiver.settimeout(60)
+        yield value, receiver
 
 
 @pytest.mark.e2e
-def test_the_init_daemon_hears_when_a_member_serves_and_when_it_stops(
+def test_init_daemon_is_notified_of_ready_and_stopping(
     daemon: tuple[str, socket.socket], tmp_path: Path
 ) -> None:
-    address, hears = daemon
+    address, receiver = daemon
 
     with Member(tmp_path / "m", environ={"NOTIFY_SOCKET": address}) as member:
-        ready = hears.recv(100)
+        ready = receiver.recv(100)
         member.terminate()
-        stopping = hears.recv(100)
+        stopping = receiver.recv(100)
     log = member.log
 
     assert (ready, stopping) == (b"READY=1", b"STOPPING=1")
-    hears.setblocking(False)
+    receiver.setblocking(False)
     with pytest.raises(BlockingIOError):
-        hears.recv(100)
+        receiver.recv(100)
     assert log.index("ready to serve client requests") < log.index("received signal")
 
 
@@ -54,40 +54,40 @@ def init_daemon(tmp_path: Path, address: str) -> tuple[InitDaemon, SharedTable, 
     return InitDaemon(address, shm, sink), shm, log
 
 
-def test_nobody_is_told_before_a_gateway_serves(
+def test_ready_is_sent_once_and_only_after_a_gateway_is_ready(
     daemon: tuple[str, socket.socket], tmp_path: Path
 ) -> None:
-    address, hears = daemon
-    told, shm, _ = init_daemon(tmp_path, address)
-    hears.setblocking(False)
+    address, receiver = daemon
+    notifier, shm, _ = init_daemon(tmp_path, address)
+    receiver.setblocking(False)
 
-    told.poll()
+    notifier.poll()
     with pytest.raises(BlockingIOError):
-        hears.recv(100)
+        receiver.recv(100)
     shm.set("gateway-0", GatewayState.ready.cell, 1)
-    told.poll()
-    told.poll()
+    notifier.poll()
+    notifier.poll()
 
-    assert hears.recv(100) == b"READY=1"
+    assert receiver.recv(100) == b"READY=1"
     with pytest.raises(BlockingIOError):
-        hears.recv(100)
+        receiver.recv(100)
 
 
-def test_an_init_daemon_that_is_not_there_is_one_line_of_the_log(tmp_path: Path) -> None:
-    told, shm, log = init_daemon(tmp_path, str(tmp_path / "nobody"))
+def test_missing_init_daemon_is_logged_once(tmp_path: Path) -> None:
+    notifier, shm, log = init_daemon(tmp_path, str(tmp_path / "nobody"))
     shm.set("gateway-0", GatewayState.ready.cell, 1)
 
-    told.poll()
-    told.poll()
+    notifier.poll()
+    notifier.poll()
 
     assert log.read_text().count("failed to notify init daemon") == 1
 
 
-def test_without_an_address_nothing_is_told(tmp_path: Path) -> None:
-    told, shm, log = init_daemon(tmp_path, "")
+def test_nothing_is_sent_without_an_address(tmp_path: Path) -> None:
+    notifier, shm, log = init_daemon(tmp_path, "")
     shm.set("gateway-0", GatewayState.ready.cell, 1)
 
-    told.poll()
-    told.stopping()
+    notifier.poll()
+    notifier.stopping()
 
     assert log.read_text() == ""

@@ -1,4 +1,4 @@
-"""What is not loaded costs nothing: a start and a health check load what they use."""
+"""Startup and health checks import only the modules that they use."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 pytestmark = pytest.mark.e2e
 LIST = "import {}, sys; print(*sys.modules)"
 LIBRARIES = {"rich", "http.server", "http.client", "prometheus_client", "asyncio", "zmq.auth"}
-# A start needs none of these, whatever it is asked to be: passwords, tokens, keys, pages and files
-# are read by what is loaded with the first of them.
+# Startup needs none of these. The code for passwords, tokens, keys, HTTP endpoints and
+# configuration files is imported on first use.
 NOT_AT_A_START = {
     *(LIBRARIES - {"asyncio"}),
     *("bcrypt", "cryptography", "jwt", "yaml", "grpc", "opentelemetry", "zmq.asyncio"),
@@ -39,7 +39,7 @@ import trouped"""
     ],
     ids=["root", "member", "help and version", "health"],
 )
-def test_nothing_is_loaded_that_is_not_used(modules: str, unused: set[str]) -> None:
+def test_unused_modules_are_not_imported(modules: str, unused: set[str]) -> None:
     command = [sys.executable, "-c", LIST.format(modules)]
 
     loaded = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.split()

@@ -1,4 +1,4 @@
-"""Root's end of the zygote: what is ordered is started, once, whatever becomes of zygotes."""
+"""The zygote client starts each requested child exactly once, even if zygotes die."""
 
 from __future__ import annotations
 
@@ -25,8 +25,10 @@ pytestmark = pytest.mark.e2e
 CGROUPS: Final = Path("/sys/fs/cgroup")
 
 
-def test_without_a_process_for_a_zygote_it_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    real, refused, told = subprocess.Popen, [3], list[OSError]()
+def test_zygote_start_is_retried_when_no_process_can_be_created(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    real, refused, failures = subprocess.Popen, [3], list[OSError]()
 
     def popen(*arguments: Any, **options: Any) -> Any:
         if refused[0]:
@@ -34,7 +36,7 @@ def test_without_a_process_for_a_zygote_it_is_tried_again(monkeypatch: pytest.Mo
             raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
         return real(*arguments, **options)
 
-    zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=told.append)
+    zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=failures.append)
     first, descriptors = zygotes.pid, len(os.listdir("/proc/self/fd"))
     monkeypatch.setattr(subprocess, "Popen", popen)
     os.kill(first, signal.SIGKILL)
@@ -45,7 +47,7 @@ def test_without_a_process_for_a_zygote_it_is_tried_again(monkeypatch: pytest.Mo
     zygotes.order({"name": "applier"})
     zygotes.retry()
     assert zygotes.awaits_answers
-    assert [error.errno for error in told] == [errno.EAGAIN]
+    assert [error.errno for error in failures] == [errno.EAGAIN]
     assert len(os.listdir("/proc/self/fd")) < descriptors
 
     zygotes.retry()
@@ -55,10 +57,10 @@ def test_without_a_process_for_a_zygote_it_is_tried_again(monkeypatch: pytest.Mo
     os.waitpid(zygotes.pid, 0)
 
 
-def test_a_thread_that_is_ending_holds_no_lock_in_the_zygote(
+def test_zygote_is_not_forked_while_an_exiting_thread_holds_a_lock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Python has forgotten it by then, as this one that it never knew."""
+    """Python no longer tracks an exiting thread; this uses one that it never tracked."""
     monkeypatch.setattr(threading, "active_count", lambda: 1)  # pytest may have threads
     waited, lock, sleep = threading.Event(), threading.Lock(), time.sleep
     lock.acquire()
@@ -81,8 +83,8 @@ def test_a_thread_that_is_ending_holds_no_lock_in_the_zygote(
     assert not was_held
 
 
-def test_an_answer_is_not_lost_when_its_zygote_ends_with_orders_unread() -> None:
-    """The kernel tells of the unread order first, and of the answer after that: it was forked."""
+def test_reply_is_not_lost_when_the_zygote_dies_with_unread_requests() -> None:
+    """The kernel reports the unread request (ECONNRESET) before it delivers the pending reply."""
     zygotes = ZygoteClient(member_name="m", modules=(), descriptors=(), failed=lambda _: None)
     first = zygotes.pid
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -93,7 +95,7 @@ def test_an_answer_is_not_lost_when_its_zygote_ends_with_orders_unread() -> None
         zygotes.order({"name": name})
     theirs.recv(1 << 16)
     theirs.send(json.dumps({"name": "applier", "incarnation": 3, "pid": 77}).encode())
-    theirs.close()  # the order for the lessor is in it
+    theirs.close()  # with the lessor's request still unread
 
     found = zygotes.answers()
 
@@ -107,7 +109,7 @@ def test_an_answer_is_not_lost_when_its_zygote_ends_with_orders_unread() -> None
 
 @pytest.fixture
 def group() -> Iterator[Path]:
-    """A control group of processes, without a limit yet."""
+    """A pids cgroup, initially without a limit."""
     folder = CGROUPS / "pids" if (CGROUPS / "pids").exists() else CGROUPS
     made = folder / f"trouped-test-{os.getpid()}"
     try:
@@ -118,12 +120,12 @@ def group() -> Iterator[Path]:
         if not (made / "pids.max").exists():
             pytest.skip("control groups here do not count processes")
         yield made
-        eventually(lambda: not (made / "cgroup.procs").read_text(), "nobody is left in the group")
+        eventually(lambda: not (made / "cgroup.procs").read_text(), "the cgroup is empty")
     finally:
         made.rmdir()
 
 
-def test_a_member_without_a_process_left_serves_on_and_is_mended_when_there_is_one(
+def test_member_at_its_process_limit_keeps_running_and_recovers(
     group: Path,
 ) -> None:
     with ToyMember("applier", "lessor") as member:
@@ -136,7 +138,8 @@ def test_a_member_without_a_process_left_serves_on_and_is_mended_when_there_is_o
         os.kill(member.zygote(), signal.SIGKILL)
         os.kill(member.pid("applier"), signal.SIGKILL)
         eventually(
-            lambda: "cannot start a zygote process, retrying" in member.messages(), "root says so"
+            lambda: "cannot start a zygote process, retrying" in member.messages(),
+            "the failure is logged",
         )
         assert member.process.poll() is None
         assert member.pid("lessor") == lessor
