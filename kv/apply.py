@@ -32,7 +32,7 @@ from trouped.kv.errors import (
     EtcdError,
 )
 from trouped.kv.range import add_kvs, range_bounds
-from trouped.kv.response_size import Tally
+from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import KV, SUB_MAX, Progress, Reads, Result
 from trouped.kv.writer import HistoryWriter
 
@@ -40,15 +40,15 @@ NO_LEASE: Final = 0
 ALARMS: Final = (AlarmType.NOSPACE, AlarmType.CORRUPT)
 
 
-def result_of(writer: HistoryWriter, response: Message, tally: Tally) -> Result:
+def result_of(writer: HistoryWriter, response: Message, budget: SizeBudget) -> Result:
     """Return the result for an applied request, or an error if its response is too large."""
-    if tally.is_over:
+    if budget.is_over:
         return -RESPONSE_TOO_LARGE.number
     body = response.SerializeToString()
     return (writer.revision, body) if body else writer.revision
 
 
-def put(writer: HistoryWriter, request: PutRequest, tally: Tally) -> PutResponse:
+def put(writer: HistoryWriter, request: PutRequest, budget: SizeBudget) -> PutResponse:
     """Put one key for a validated request; return the response without header.
 
     With `ignore_value` or `ignore_lease`, an earlier operation of the same txn may have deleted the
@@ -62,7 +62,7 @@ def put(writer: HistoryWriter, request: PutRequest, tally: Tally) -> PutResponse
             value = previous[1] if previous else b""
         if request.ignore_lease:
             lease = previous[5] if previous else NO_LEASE
-        if request.prev_kv and previous and tally.takes((previous,)):
+        if request.prev_kv and previous and budget.takes((previous,)):
             set_kv(response, previous)
     writer.put(request.key, value, lease)
     return response
@@ -80,7 +80,7 @@ def needs_previous(request: PutRequest) -> bool:
     return request.ignore_value or request.ignore_lease
 
 
-def apply_put(writer: HistoryWriter, request: PutRequest, tally: Tally) -> Result:
+def apply_put(writer: HistoryWriter, request: PutRequest, budget: SizeBudget) -> Result:
     """Apply a Put on the general path. Raises EtcdError, checking the lease before the key.
 
     A plain Put never gets here: `Machine._execute` applies it inline, as a fast path. Plain means
@@ -93,11 +93,11 @@ def apply_put(writer: HistoryWriter, request: PutRequest, tally: Tally) -> Resul
         raise EtcdError(KEY_NOT_FOUND)
     if request.prev_kv or needs_previous(request):
         writer.counts.txns += 1
-    return result_of(writer, put(writer, request, tally), tally)
+    return result_of(writer, put(writer, request, budget), budget)
 
 
 def delete_range(
-    writer: HistoryWriter, request: DeleteRangeRequest, tally: Tally
+    writer: HistoryWriter, request: DeleteRangeRequest, budget: SizeBudget
 ) -> DeleteRangeResponse:
     """Delete a key or a range; return the response without header."""
     response = DeleteRangeResponse()
@@ -109,7 +109,7 @@ def delete_range(
         kv = writer.get(request.key)
         if kv is not None:
             found.append(kv)
-    if request.prev_kv and tally.takes(found):
+    if request.prev_kv and budget.takes(found):
         add_kvs(response.prev_kvs, found)
     for kv in found:
         writer.delete(kv[0])
@@ -117,12 +117,14 @@ def delete_range(
     return response
 
 
-def apply_delete_range(writer: HistoryWriter, request: DeleteRangeRequest, tally: Tally) -> Result:
+def apply_delete_range(
+    writer: HistoryWriter, request: DeleteRangeRequest, budget: SizeBudget
+) -> Result:
     """Delete a key or a range. Raises EtcdError."""
     check_changes(deletes(writer, request))
     if request.prev_kv:
         writer.counts.txns += 1
-    return result_of(writer, delete_range(writer, request, tally), tally)
+    return result_of(writer, delete_range(writer, request, budget), budget)
 
 
 def deletes(reads: Reads, request: DeleteRangeRequest) -> int:

@@ -38,7 +38,7 @@ UNKNOWN: Final = -1
 """Result: the lease does not exist, or is being revoked. The caller checks the database."""
 AGAIN: Final = -2
 """Result: this lessor cannot answer yet. The caller retries."""
-EXPIRIES_LOOKED_AT: Final = 255
+HEAP_ITEMS_EXAMINED: Final = 255
 
 
 @slotted(eq=False)
@@ -277,10 +277,10 @@ class Lessor:
     def next_expiries(self, count: int) -> list[Clock]:
         """Return the timers that expire first, soonest first. Read-only, so any thread may call it.
 
-        Only the first EXPIRIES_LOOKED_AT items of the heap are examined. The result is exact unless
+        Only the first HEAP_ITEMS_EXAMINED heap items are examined. The result is exact unless
         very many leases were renewed since they were pushed.
         """
-        leases = {lease_id for _, lease_id in self._heap[:EXPIRIES_LOOKED_AT]}
+        leases = {lease_id for _, lease_id in self._heap[:HEAP_ITEMS_EXAMINED]}
         found = [clock for each in leases if (clock := self.clocks.get(each)) is not None]
         return sorted(found, key=lambda clock: clock.expiry)[:count]
 

@@ -47,7 +47,7 @@ from trouped.kv.errors import (
     RevisionOverflowError,
 )
 from trouped.kv.lease_ops import LEASE_OPS, Leases
-from trouped.kv.response_size import RESPONSE_BYTES_MAX, Tally
+from trouped.kv.response_size import RESPONSE_BYTES_MAX, SizeBudget
 from trouped.kv.result_replay import BODY_BYTES_MAX, is_recalled, recall
 from trouped.kv.session import CLOSED, Sessions
 from trouped.kv.store import REVISION_MAX, SUB_BITS, Kept, Result, Store
@@ -97,9 +97,9 @@ class Machine:
         "_auth",
         "_begins",
         "_big",
-        "_goes_on",
         "_leases",
         "_progress",
+        "_report_progress",
         "_sessions",
         "_state",
         "_store",
@@ -113,15 +113,15 @@ class Machine:
         self,
         store: Store,
         begins: Callable[[bytes], None] | None = None,
-        goes_on: Callable[[], None] | None = None,
+        report_progress: Callable[[], None] | None = None,
     ) -> None:
         """`begins(ops)` is called with the opcodes of each batch before it is applied.
 
-        `goes_on()` reports progress. It is called before each request that may take long, which is
+        `report_progress()` is called before each request that may take long, which is
         any but a plain put, and before each range that a request reads.
         """
         self._begins = begins
-        self._goes_on = goes_on
+        self._report_progress = report_progress
         self.counts = Counts()
         self.large_bytes = 0
         """The total size of the last entry's responses that were too large to store for retries."""
@@ -133,7 +133,9 @@ class Machine:
         """Reload the state from the store, discarding uncommitted changes after a rollback."""
         self._state = self._store.load()
         self._progress = self._state.progress
-        self._writer = HistoryWriter(self._store, self._progress.hash, self.counts, self._goes_on)
+        self._writer = HistoryWriter(
+            self._store, self._progress.hash, self.counts, self._report_progress
+        )
         self._leases = Leases(self._store, self._writer)
         self._sessions = Sessions(self._store, self._state.sessions)
         self._alarmed = bool(self._state.alarms)
@@ -337,7 +339,7 @@ class Machine:
         set_value = None
         if self._v2 is not None and ops.count(Op.V2) > 1:
             changes = [data for op, data in zip(ops, requests, strict=True) if op == Op.V2]
-            self._v2.look_ahead(changes)
+            self._v2.prefetch(changes)
             set_value = self._v2.set_value if guards is None else None
         for op, data in zip(ops, requests, strict=True):
             if op == put and not self._alarmed:
@@ -383,8 +385,8 @@ class Machine:
         return [known[caller] for caller in callers]
 
     def _execute_one(self, op: int, data: bytes, caller: Caller) -> Result:
-        if self._goes_on is not None:
-            self._goes_on()
+        if self._report_progress is not None:
+            self._report_progress()
         try:
             if op in _KEY_OPS:
                 return self._execute_key_op(op, data, caller)
@@ -445,23 +447,23 @@ class Machine:
         auth = self._auth.state
         writer.start(progress.revision, caller[0])
         # Small responses are always allowed, since they cannot make an entry's results too large.
-        tally = Tally(max(BODY_BYTES_MAX, RESPONSE_BYTES_MAX - self.large_bytes))
+        budget = SizeBudget(max(BODY_BYTES_MAX, RESPONSE_BYTES_MAX - self.large_bytes))
         result: Result
         if op == Op.PUT:
             put = PutRequest.FromString(data)
             if auth.enabled:
                 check_put(auth, caller, put, self._lease_keys(caller))
-            result = apply_put(writer, put, tally)
+            result = apply_put(writer, put, budget)
         elif op == Op.DELETE_RANGE:
             delete = DeleteRangeRequest.FromString(data)
             if auth.enabled:
                 check_delete(auth, caller, delete)
-            result = apply_delete_range(writer, delete, tally)
+            result = apply_delete_range(writer, delete, budget)
         else:
             txn = TxnRequest.FromString(data)
             if auth.enabled:
                 check_txn(auth, caller, txn, self._lease_keys(caller))
-            result = apply_txn(writer, txn, progress.compact_revision, tally)
+            result = apply_txn(writer, txn, progress.compact_revision, budget)
         progress.revision = writer.revision
         return result
 

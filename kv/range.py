@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from trouped.etcdpb.rpc_pb2 import RangeRequest, RangeResponse
 from trouped.kv.errors import COMPACTED, FUTURE_REV, EtcdError
-from trouped.kv.response_size import Tally
+from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import KV, Reads
 
 LIMIT_MAX: Final = 1 << 62
@@ -139,11 +139,15 @@ def add_kvs(kvs: Any, rows: Sequence[KV], *, keys_only: bool = False) -> None:
 
 
 def range_response(
-    reads: Reads, request: RangeRequest, current: int, compact: int, tally: Tally | None = None
+    reads: Reads,
+    request: RangeRequest,
+    current: int,
+    compact: int,
+    budget: SizeBudget | None = None,
 ) -> RangeResponse:
     """Return a RangeResponse without header. Raises EtcdError.
 
-    Keys are omitted if they would exceed the size limit in `tally`.
+    Keys are omitted if they would exceed the size limit in `budget`.
     """
     revision = check_revision(request.revision, current, compact)
     response = RangeResponse()
@@ -155,7 +159,7 @@ def range_response(
         response.count = 1
         if not request.count_only:
             found, response.more = arrange(request, [kv])
-            if tally is None or tally.takes(found, keys_only=request.keys_only):
+            if budget is None or budget.takes(found, keys_only=request.keys_only):
                 add_kvs(response.kvs, found, keys_only=request.keys_only)
         return response
     end = range_bounds(range_end)
@@ -168,6 +172,6 @@ def range_response(
     if limit and len(kvs) >= limit:
         response.count = reads.count(key, end, revision)
     found, response.more = arrange(request, kvs)
-    if tally is None or tally.takes(found, keys_only=request.keys_only):
+    if budget is None or budget.takes(found, keys_only=request.keys_only):
         add_kvs(response.kvs, found, keys_only=request.keys_only)
     return response

@@ -20,7 +20,7 @@ ROW_BYTES: Final = 64
 """The maximum encoded size of a KeyValue, excluding its key and value."""
 
 
-class Tally:
+class SizeBudget:
     """The remaining size budget of one response."""
 
     __slots__ = ("_left",)

@@ -14,7 +14,7 @@ from trouped.etcdpb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnRequest
 from trouped.kv.apply import apply_delete_range, apply_put
 from trouped.kv.batch import Op
 from trouped.kv.errors import ANSWERED_ALREADY, EtcdError
-from trouped.kv.response_size import Tally
+from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import KV, Kept, Result, Store
 from trouped.kv.txn import apply_txn
 from trouped.kv.writer import HistoryWriter
@@ -39,14 +39,14 @@ def recall(store: Store, op: int, data: bytes, kept: Kept, compact: int) -> Resu
         return LOST
     past = _ReplayWriter(store, began)
     result: Result
-    tally = Tally()
+    budget = SizeBudget()
     try:
         if op == Op.PUT:
-            result = apply_put(past, PutRequest.FromString(data), tally)
+            result = apply_put(past, PutRequest.FromString(data), budget)
         elif op == Op.DELETE_RANGE:
-            result = apply_delete_range(past, DeleteRangeRequest.FromString(data), tally)
+            result = apply_delete_range(past, DeleteRangeRequest.FromString(data), budget)
         else:
-            result = apply_txn(past, TxnRequest.FromString(data), compact, tally)
+            result = apply_txn(past, TxnRequest.FromString(data), compact, budget)
     except EtcdError:  # it succeeded once, so an older revision that it read has been compacted
         return LOST
     assert not isinstance(result, int), "a big result came back small"

@@ -29,7 +29,7 @@ from trouped.etcdpb.rpc_pb2 import (
 from trouped.kv.apply import check_changes, delete_range, deletes, needs_previous, put, result_of
 from trouped.kv.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, EtcdError
 from trouped.kv.range import is_small, range_bounds, range_response
-from trouped.kv.response_size import Tally
+from trouped.kv.response_size import SizeBudget
 from trouped.kv.store import KV, Reads, Result
 from trouped.kv.writer import HistoryWriter
 
@@ -208,16 +208,18 @@ def compares_ranges(request: TxnRequest) -> bool:
 # --- execution ------------------------------------------------------------------------------------
 
 
-def apply_txn(writer: HistoryWriter, request: TxnRequest, compact: int, tally: Tally) -> Result:
+def apply_txn(
+    writer: HistoryWriter, request: TxnRequest, compact: int, budget: SizeBudget
+) -> Result:
     """Apply a txn. Raises EtcdError, in which case nothing has changed."""
     path = choose(writer, request)
     _check_writes(writer, request, path)
     _check_ranges(request, path, writer.revision, compact)
     response = TxnResponse()
-    _execute(writer, request, iter(path), compact, response, tally)
+    _execute(writer, request, iter(path), compact, response, budget)
     if len(response.responses) > 1:
         writer.counts.txns += 1
-    return result_of(writer, response, tally)
+    return result_of(writer, response, budget)
 
 
 def _execute(
@@ -226,25 +228,25 @@ def _execute(
     path: Iterator[bool],
     compact: int,
     response: TxnResponse,
-    tally: Tally,
+    budget: SizeBudget,
 ) -> None:
     response.succeeded = next(path)
     for op in _branch(request, response.succeeded):
         answer = response.responses.add()
         kind = op.WhichOneof("request")
         if kind == "request_put":
-            answer.response_put.CopyFrom(put(writer, op.request_put, tally))
+            answer.response_put.CopyFrom(put(writer, op.request_put, budget))
             answer.response_put.header.revision = writer.next_revision
         elif kind == "request_range":
-            if not tally.is_over:
-                _answer_range(answer, writer, op.request_range, writer.revision, compact, tally)
+            if not budget.is_over:
+                _answer_range(answer, writer, op.request_range, writer.revision, compact, budget)
         elif kind == "request_delete_range":
-            deleted = delete_range(writer, op.request_delete_range, tally)
+            deleted = delete_range(writer, op.request_delete_range, budget)
             answer.response_delete_range.CopyFrom(deleted)
             answer.response_delete_range.header.revision = writer.revision
         elif kind == "request_txn":
             answer.response_txn.header.CopyFrom(EMPTY_HEADER)
-            _execute(writer, op.request_txn, path, compact, answer.response_txn, tally)
+            _execute(writer, op.request_txn, path, compact, answer.response_txn, budget)
 
 
 def _answer_range(
@@ -253,9 +255,9 @@ def _answer_range(
     request: RangeRequest,
     current: int,
     compact: int,
-    tally: Tally | None = None,
+    budget: SizeBudget | None = None,
 ) -> None:
-    answer.response_range.CopyFrom(range_response(reads, request, current, compact, tally))
+    answer.response_range.CopyFrom(range_response(reads, request, current, compact, budget))
     answer.response_range.header.revision = current
 
 

@@ -66,7 +66,7 @@ class Tree:
         first = self._rows.next_expiry()
         return first[0] if first is not None else NEVER
 
-    def look_ahead(self, datas: Sequence[bytes]) -> None:
+    def prefetch(self, datas: Sequence[bytes]) -> None:
         """Decode an entry's requests and prefetch their nodes, before they are executed."""
         self._decoded = {data: fields_of(data) for data in datas}
         self._rows.look_up([each[1] for each in self._decoded.values() if each[0] in _AT_PATH])
@@ -74,7 +74,7 @@ class Tree:
     def set_value(self, data: bytes) -> bytes | None:
         """Apply a request that only replaces a small file's value: the fast path of `execute`.
 
-        Most requests are of this kind. For any other, or one that `look_ahead` has not seen, this
+        Most requests are of this kind. For any other, or one that `prefetch` has not seen, this
         returns None and changes nothing.
         """
         fields = self._decoded.get(data)

@@ -78,7 +78,7 @@ def generation(directory: Path) -> str:
     return name
 
 
-def log_bytes(frames: int, page_bytes: int) -> int:
+def sqlite_wal_bytes(frames: int, page_bytes: int) -> int:
     """Return the size of an SQLite WAL: a 32-byte header, plus 24 bytes and a page per frame."""
     return 32 + frames * (24 + page_bytes) if frames else 0
 

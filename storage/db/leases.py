@@ -15,7 +15,7 @@ import apsw
 
 from trouped.kv.store import Lease
 from trouped.storage.db.queries import Queries
-from trouped.storage.read.reopening_reader import FollowingReader
+from trouped.storage.read.reopening_reader import ReopeningReader
 
 _ALL: Final = "SELECT id, ttl, remaining_ttl, granted_index FROM leases"
 _ONE: Final = f"{_ALL} WHERE id = ?"
@@ -95,7 +95,7 @@ class LeaseTable(Queries):
         self.execute("DELETE FROM leases WHERE id = ?", (lease_id,))
 
 
-class LeaseReader(FollowingReader):
+class LeaseReader(ReopeningReader):
     """The lessor's read-only connection to the database. Not thread-safe."""
 
     def leases(self) -> tuple[int, list[Lease]]:

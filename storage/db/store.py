@@ -19,11 +19,11 @@ from trouped.kv.cluster import Member, Past
 from trouped.kv.store import HistoryRow, Latest, Progress, State
 from trouped.raft.state import ConfState
 from trouped.storage.db.bulk_insert import BulkInsert
-from trouped.storage.db.database import BUSY_MILLISECONDS, log_bytes
+from trouped.storage.db.database import BUSY_MILLISECONDS, sqlite_wal_bytes
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import V2_EXISTS, signed, unsigned
 from trouped.storage.db.sessions import SessionTable
-from trouped.storage.fs.failures import DISK_ERRORS, is_for_space
+from trouped.storage.fs.failures import DISK_ERRORS, is_disk_full
 from trouped.storage.fs.read_ahead import ReadAhead, begin_reading_at
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ class SqliteStore(SessionTable):
 
     def lacks_space(self, error: Exception) -> bool:
         """Return whether the last call raised `error` because the disk is full."""
-        return is_for_space(error, self._connection.system_errno)
+        return is_disk_full(error, self._connection.system_errno)
 
     def rollback(self) -> None:
         """Roll back the transaction, unless an error has already done so."""
@@ -106,7 +106,7 @@ class SqliteStore(SessionTable):
 
     def wal_bytes(self) -> int:
         """Return the length of the SQLite WAL in bytes, as of the last commit."""
-        return log_bytes(self._frames, self.page_bytes)
+        return sqlite_wal_bytes(self._frames, self.page_bytes)
 
     def read_ahead(self) -> None:
         """Prefetch the part of the SQLite WAL that the next commits will overwrite."""
@@ -159,7 +159,7 @@ class SqliteStore(SessionTable):
             if os.fstat(descriptor).st_size < end:
                 os.posix_fallocate(descriptor, 0, end)
         except OSError as error:
-            if not is_for_space(error):
+            if not is_disk_full(error):
                 raise
             return False
         finally:

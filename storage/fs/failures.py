@@ -46,7 +46,7 @@ UNUSABLE: Final = (
 
 
 DISK_ERRORS: Final = (apsw.FullError, apsw.IOError)
-"""Errors that a statement may raise on a full disk; `is_for_space` decides whether it did."""
+"""Errors that a statement may raise on a full disk; `is_disk_full` decides whether it did."""
 
 
 _FAILED_SYNCS: Final = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
@@ -57,7 +57,7 @@ def is_failed_sync(error: BaseException) -> bool:
     return isinstance(error, apsw.IOError) and getattr(error, "extendedresult", 0) in _FAILED_SYNCS
 
 
-def is_for_space(error: Exception, system_errno: int = 0) -> bool:
+def is_disk_full(error: Exception, system_errno: int = 0) -> bool:
     """Return whether an error means that the disk is full, so that a retry may succeed.
 
     `system_errno` is the errno of the SQLite connection's last system call. A failed sync never
@@ -81,6 +81,6 @@ def once_there_is_space(do: Callable[[], T], make_space: Callable[[Exception], o
         try:
             return do()
         except (DiskFullError, WalSpaceError, apsw.IOError, OSError) as error:
-            if not is_for_space(error):
+            if not is_disk_full(error):
                 raise
             make_space(error)

@@ -10,7 +10,7 @@ An event is a u32 length, a u32 CRC-32, and a msgpack array that begins with the
     OPEN handle path created      WRITE handle offset data     TRUNCATE handle size
     SYNC_BEGIN handle number      SYNC_END handle number
     MAKE_DIRECTORY path           REMOVE_DIRECTORY path        RENAME old new      UNLINK path
-    FOLDER_BEGIN path number      FOLDER_END path number       ACK label value
+    DIRECTORY_BEGIN path number   DIRECTORY_END path number    ACK label value
 
 Handles are unique across processes. tests/support/storage/power builds disk images from a journal.
 """
@@ -48,8 +48,8 @@ class Kind(IntEnum):
     REMOVE_DIRECTORY = 7
     RENAME = 8
     UNLINK = 9
-    FOLDER_BEGIN = 10
-    FOLDER_END = 11
+    DIRECTORY_BEGIN = 10
+    DIRECTORY_END = 11
     ACK = 12
 
 
@@ -98,9 +98,9 @@ class Journal:
     def syncing_directory(self, path: Path | str) -> Iterator[None]:
         """Record the start and end of a directory sync in the block."""
         number, name = self.number(), os.path.abspath(path)
-        self.record(Kind.FOLDER_BEGIN, name, number)
+        self.record(Kind.DIRECTORY_BEGIN, name, number)
         yield
-        self.record(Kind.FOLDER_END, name, number)
+        self.record(Kind.DIRECTORY_END, name, number)
 
 
 def open_journal(directory: Path) -> Journal:

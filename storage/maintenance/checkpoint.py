@@ -13,9 +13,14 @@ from typing import Final
 import apsw
 
 from trouped.base.records import frozen
-from trouped.storage.db.database import DiskFullError, generation, log_bytes, open_checkpointer
+from trouped.storage.db.database import (
+    DiskFullError,
+    generation,
+    open_checkpointer,
+    sqlite_wal_bytes,
+)
 from trouped.storage.db.queries import Queries
-from trouped.storage.fs.failures import is_for_space
+from trouped.storage.fs.failures import is_disk_full
 from trouped.storage.fs.write_behind import begin_writing_at, descriptor_of, write_in_pieces
 
 WRITE_OUT_BYTES: Final = 256 << 10
@@ -80,12 +85,12 @@ class Checkpointer:
         except apsw.BusyError:
             return Checkpoint(None, 0, self._bytes_left)
         except apsw.IOError as error:
-            if not is_for_space(error, self._connection.system_errno):
+            if not is_disk_full(error, self._connection.system_errno):
                 raise
             raise DiskFullError(str(error)) from error
         if log < 0:
             return Checkpoint(None, 0, self._bytes_left)
-        self._bytes_left = log_bytes(log - copied, self._page_bytes)
+        self._bytes_left = sqlite_wal_bytes(log - copied, self._page_bytes)
         write_in_pieces(self._descriptor)
         if log != copied:
             return Checkpoint(None, 0, self._bytes_left)

@@ -36,7 +36,7 @@ from trouped.storage.db.database import (
 )
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.store import load_conf_state
-from trouped.storage.fs.failures import is_for_space
+from trouped.storage.fs.failures import is_disk_full
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.write_behind import begin_writing, descriptor_of
 
@@ -151,7 +151,7 @@ def _copy(directory: Path, path: Path, files: Files) -> Generator[None, None, No
             mode = copy.pragma("journal_mode", "DELETE")  # one file, with no -wal or -shm
             assert mode == "delete", f"the copy stays in mode {mode}"
         except apsw.IOError as error:
-            if not is_for_space(error, copy.system_errno):
+            if not is_disk_full(error, copy.system_errno):
                 raise
             raise DiskFullError(str(error)) from error
         finally:
@@ -203,13 +203,13 @@ def verify(
     announced: Announced,
     conf_state: ConfState,
     files: Files,
-    goes_on: Callable[[], None] = lambda: None,
+    report_progress: Callable[[], None] = lambda: None,
 ) -> Generator[None, None, None]:
     """Verify a received file against its announcement. Raises SnapshotError.
 
     Checks the SHA-256, the format, the structure of all tables (quick_check), and that the index,
     term and configuration are those given to Raft. The structure check is a single step for any
-    file size, so it calls `goes_on()` periodically to report progress.
+    file size, so it calls `report_progress()` periodically to report progress.
     """
     checksum, size = yield from checksum_of(path, files)
     if size != announced.size:
@@ -218,7 +218,7 @@ def verify(
         raise SnapshotError("the checksum differs")
     try:
         connection = open_snapshot(path)
-        connection.set_progress_handler(partial(_report_progress, goes_on), PROGRESS_STEPS)
+        connection.set_progress_handler(partial(_report_progress, report_progress), PROGRESS_STEPS)
         try:
             ((answer,),) = connection.execute("PRAGMA quick_check(1)").fetchall()
         finally:
@@ -233,9 +233,9 @@ def verify(
         raise SnapshotError(f"holds {found}, not index {announced.index} of {announced.term}")
 
 
-def _report_progress(goes_on: Callable[[], None]) -> bool:
+def _report_progress(report_progress: Callable[[], None]) -> bool:
     """Report progress, and return False so that SQLite continues."""
-    goes_on()
+    report_progress()
     return False
 
 

@@ -27,7 +27,7 @@ SLICE_BYTES: Final = 1 << 20
 Moving a page takes anything from microseconds to a disk read, and the commit must write every page
 that was moved.
 """
-LOG_BYTES_MAX: Final = 64 << 20
+SQLITE_WAL_BYTES_MAX: Final = 64 << 20
 """The size at which offline defragmentation resets the SQLite WAL."""
 FAILURES: Final = (*DISK_ERRORS, apsw.CorruptError)
 
@@ -72,7 +72,7 @@ def vacuum_all(directory: Path) -> None:
     store = SqliteStore(open_writer(directory))
     try:
         while not vacuum_slice(store):
-            if store.wal_bytes() >= LOG_BYTES_MAX:
+            if store.wal_bytes() >= SQLITE_WAL_BYTES_MAX:
                 store.restart_wal()
         store.restart_wal()
     except FAILURES as error:

@@ -18,7 +18,7 @@ import apsw
 from trouped.kv.store import HistoryRow, row_id
 from trouped.storage.db.queries import Queries
 from trouped.storage.db.store import load_auth_rows
-from trouped.storage.read.reopening_reader import FollowingReader
+from trouped.storage.read.reopening_reader import ReopeningReader
 
 CACHE_KIB: Final = 4096
 
@@ -79,7 +79,7 @@ class Slice:
         return {row[0]: row for row in found}
 
 
-class EventReader(FollowingReader):
+class EventReader(ReopeningReader):
     """A connection that reads the history for watches. Not thread-safe."""
 
     auth: int | None = None

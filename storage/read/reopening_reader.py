@@ -8,7 +8,7 @@ from trouped.storage.db.database import generation, open_current
 from trouped.storage.db.queries import Queries
 
 
-class FollowingReader:
+class ReopeningReader:
     """Base class for readers with one connection to the current database. Not thread-safe."""
 
     def __init__(self, directory: Path) -> None:

@@ -170,9 +170,9 @@ def test_many_images_of_longer_runs(tmp_path: Path, image: Path, seed: int) -> N
         (Kind.SYNC_END, r"/wal[^/]*/"),
         (Kind.SYNC_END, r"/db\.0-0$"),
         (Kind.SYNC_END, r"/db\.0-0-wal$"),
-        (Kind.FOLDER_END, r"/(wal|db)$"),
-        (Kind.FOLDER_END, r"/m1\.etcd/member$"),
-        (Kind.FOLDER_END, r"/m1\.etcd$"),
+        (Kind.DIRECTORY_END, r"/(wal|db)$"),
+        (Kind.DIRECTORY_END, r"/m1\.etcd/member$"),
+        (Kind.DIRECTORY_END, r"/m1\.etcd$"),
     ],
     ids=["any file", "Raft log", "database", "SQLite WAL", "files", "member dir", "data dir"],
 )

@@ -18,7 +18,7 @@ class CountingFiles(OsFiles):
     """Counts writes and syncs."""
 
     def __init__(self) -> None:
-        self.writes = self.syncs = self.folder_syncs = 0
+        self.writes = self.syncs = self.directory_syncs = 0
 
     def pwrite(self, descriptor: int, parts: Sequence[bytes], offset: int) -> int:
         self.writes += 1
@@ -29,7 +29,7 @@ class CountingFiles(OsFiles):
         super().fdatasync(descriptor)
 
     def sync_directory(self, path: Path) -> None:
-        self.folder_syncs += 1
+        self.directory_syncs += 1
         super().sync_directory(path)
 
 

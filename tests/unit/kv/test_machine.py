@@ -221,7 +221,7 @@ def test_slow_requests_report_progress() -> None:
     told = list[None]()
     store = MemoryStore()
     store.begin()
-    machine = Machine(store, goes_on=lambda: told.append(None))
+    machine = Machine(store, report_progress=lambda: told.append(None))
     slow = [DeleteRangeRequest(key=b"a"), TxnRequest()]
     ops = bytes([Op.PUT, *(OPS[type(request).__name__] for request in slow)])
     requests = [put(b"k").SerializeToString(), *(r.SerializeToString() for r in slow)]

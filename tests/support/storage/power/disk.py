@@ -182,13 +182,13 @@ class _Play:
         kind = event[0]
         if kind in (Kind.WRITE, Kind.TRUNCATE):
             self._handles[event[1]].changes.append((number, event))
-        elif kind in (Kind.SYNC_BEGIN, Kind.FOLDER_BEGIN):
+        elif kind in (Kind.SYNC_BEGIN, Kind.DIRECTORY_BEGIN):
             self._begun[event[2]] = number
         elif kind == Kind.SYNC_END:
             file = self._handles[event[1]]
             file.synced = max(file.synced, self._begun[event[2]])
             file.fold()
-        elif kind == Kind.FOLDER_END:
+        elif kind == Kind.DIRECTORY_END:
             folder = self._folder(event[1])
             folder.synced = max(folder.synced, self._begun[event[2]])
         elif kind == Kind.OPEN:

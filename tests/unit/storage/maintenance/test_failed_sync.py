@@ -10,7 +10,7 @@ import apsw
 import pytest
 
 from tests.support.storage.power import Disk
-from trouped.storage.fs.failures import is_failed_sync, is_for_space
+from trouped.storage.fs.failures import is_disk_full, is_failed_sync
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.recording import JOURNAL_NAME, RecordingFiles, open_journal, read_journal
 from trouped.storage.maintenance.failed_sync import (
@@ -77,5 +77,5 @@ def test_a_sync_that_failed_is_not_tried_again_whatever_it_failed_for() -> None:
     other.extendedresult = apsw.SQLITE_IOERR_WRITE  # type: ignore[attr-defined]
     quota = 122  # EDQUOT
 
-    assert (is_failed_sync(error), is_for_space(error, quota)) == (True, False)
-    assert (is_failed_sync(other), is_for_space(other, quota)) == (False, True)
+    assert (is_failed_sync(error), is_disk_full(error, quota)) == (True, False)
+    assert (is_failed_sync(other), is_disk_full(other, quota)) == (False, True)

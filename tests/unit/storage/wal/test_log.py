@@ -105,13 +105,13 @@ def test_a_hard_state_alone_can_be_appended(tmp_path: Path) -> None:
 def test_an_append_is_one_write_and_a_sync_one_fdatasync(tmp_path: Path) -> None:
     files = CountingFiles()
     wal = create(tmp_path, files)
-    before = files.writes, files.syncs, files.folder_syncs
+    before = files.writes, files.syncs, files.directory_syncs
 
     wal.append([entry(i) for i in range(1, 50)], HardState(1, 1, 0))
     wal.sync()
     wal.sync()
 
-    assert (files.writes, files.syncs, files.folder_syncs) == (
+    assert (files.writes, files.syncs, files.directory_syncs) == (
         before[0] + 1,
         before[1] + 1,
         before[2],
@@ -219,13 +219,13 @@ def test_a_roll_does_not_wait_when_the_next_segment_was_prepared(tmp_path: Path)
     slices = 1
     while not wal.prepare_slice(1024):
         slices += 1
-    before = files.syncs, files.folder_syncs
+    before = files.syncs, files.directory_syncs
 
     fill(wal, 8, 9)
 
     assert slices == SEGMENT_BYTES // 1024
     assert len(wal.segments) == 2
-    assert (files.syncs, files.folder_syncs) == (before[0] + 1, before[1])
+    assert (files.syncs, files.directory_syncs) == (before[0] + 1, before[1])
 
 
 def test_a_log_is_in_use_when_it_holds_more_than_a_few_starts_write(tmp_path: Path) -> None:
@@ -242,10 +242,10 @@ def test_a_log_whose_next_segment_is_being_prepared_goes_on_in_the_old_one(tmp_p
     files = CountingFiles()
     wal = create(tmp_path, files)
     wal.outgrows = True
-    before = files.syncs, files.folder_syncs
+    before = files.syncs, files.directory_syncs
     for index in range(1, 13):
         wal.append([entry(index, size=1000)], None)
-    outgrown = files.syncs, files.folder_syncs, wal.segments
+    outgrown = files.syncs, files.directory_syncs, wal.segments
 
     wal.prepare()
     fill(wal, 13, 14)
