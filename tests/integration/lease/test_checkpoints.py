@@ -1,4 +1,4 @@
-"""What a lease has left when leadership moves: with and without checkpoints, beside etcd 3.5.1."""
+"""A lease's remaining TTL after a leader change, with and without checkpoints, against etcd."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [
 ]
 
 TTL: Final = 1000
-CHECKPOINT_SECONDS: Final = 300  # etcd's, fixed
+CHECKPOINT_SECONDS: Final = 300  # fixed in etcd
 SLACK_SECONDS: Final = 8
 GATES: Final = {
     "trouped": ("--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true",),
@@ -30,12 +30,12 @@ GATES: Final = {
 }
 
 
-def clusters(folder: Path, *, checkpoints: bool) -> Iterator[list[Cluster]]:
-    """Give a cluster of either kind."""
+def clusters(directory: Path, *, checkpoints: bool) -> Iterator[list[Cluster]]:
+    """Yield one trouped cluster and one etcd cluster."""
     with ExitStack() as stack:
         yield [
             stack.enter_context(
-                Cluster(folder / kind, kind=kind, flags=GATES[kind] if checkpoints else ())
+                Cluster(directory / kind, kind=kind, flags=GATES[kind] if checkpoints else ())
             )
             for kind in GATES
         ]
@@ -52,7 +52,7 @@ def checkpointing(tmp_path: Path) -> Iterator[list[Cluster]]:
 
 
 def seconds_left(cluster: Cluster, lease: int) -> int:
-    """Return what a lease has left, by any member that knows."""
+    """Return a lease's remaining TTL, as soon as the leader can report it."""
     client = cluster.client(cluster.leader())
     cluster.wait_for(lambda: client.answer(pb.LeaseTimeToLiveRequest(ID=lease)).ok, "no answer")
     return left(client, lease).TTL
@@ -69,7 +69,7 @@ def granted(clusters: list[Cluster]) -> list[int]:
 
 
 def transferred(clusters: list[Cluster], leases: list[int]) -> list[list[int]]:
-    """Move leadership away and back on each cluster; return what is left after each time."""
+    """Move each cluster's leadership away and back; return the remaining TTL after each move."""
     found: list[list[int]] = []
     for cluster, lease in zip(clusters, leases, strict=True):
         leader = cluster.leader()
@@ -95,7 +95,7 @@ def test_without_checkpoints_a_new_leader_gives_a_lease_its_ttl_again(plain: lis
         assert all(TTL - SLACK_SECONDS < seconds <= TTL + 1 for seconds in after)
 
 
-def test_with_checkpoints_a_new_leader_goes_on_from_the_last_one(
+def test_with_checkpoints_a_new_leader_continues_from_the_last_one(
     checkpointing: list[Cluster],
 ) -> None:
     begun = time.monotonic()

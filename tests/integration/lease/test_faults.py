@@ -1,4 +1,4 @@
-"""Keys stay attached to their leases exactly as acknowledged, whatever dies or is compacted."""
+"""Keys stay attached to their leases as acknowledged, through crashes and compactions."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def ledger(*endpoints: str, number: int = 0) -> Iterator[Ledger]:
         opened.close()
 
 
-def killed(member: Member, actor: str) -> None:
-    """Kill an actor and wait for its successor."""
+def kill_actor(member: Member, actor: str) -> None:
+    """Kill an actor and wait until it has been restarted."""
     pid = member.actors()[actor]
     os.kill(pid, signal.SIGKILL)
     deadline = time.monotonic() + SETTLE_SECONDS
@@ -53,33 +53,32 @@ def killed(member: Member, actor: str) -> None:
         time.sleep(0.01)
 
 
-def worked(book: Ledger, requests: int) -> None:
-    """Wait until so many more requests have been answered."""
-    goal = book.answered + requests
+def wait_for_requests(workload: Ledger, requests: int) -> None:
+    """Wait until `requests` more requests have been answered."""
+    goal = workload.answered + requests
     deadline = time.monotonic() + 60
-    while book.answered < goal:
-        assert time.monotonic() < deadline, "nobody answers"
+    while workload.answered < goal:
+        assert time.monotonic() < deadline, "no request is answered"
         time.sleep(0.01)
 
 
 def kill_everything(member: Member, rounds: int, requests: int) -> None:
-    """Kill every actor in turn, then the member, under requests and compactions; check after each
-    of the member's lives."""
-    with ledger(member.endpoint) as book:
+    """Kill each actor and then the whole member under load, and check after every restart."""
+    with ledger(member.endpoint) as workload:
         for _ in range(rounds):
-            with book.written():
+            with workload.written():
                 for actor in ACTORS:
-                    worked(book, requests)
-                    killed(member, actor)
-                worked(book, requests)
+                    wait_for_requests(workload, requests)
+                    kill_actor(member, actor)
+                wait_for_requests(workload, requests)
                 member.kill()
                 member.start()
-                worked(book, requests)
-            book.check(member.endpoint)
-        print(book)  # noqa: T201
-        book.let_go(member.endpoint)
+                wait_for_requests(workload, requests)
+            workload.check(member.endpoint)
+        print(workload)  # noqa: T201
+        workload.revoke_all(member.endpoint)
         member.restart()
-        book.check(member.endpoint)
+        workload.check(member.endpoint)
 
 
 @pytest.fixture
@@ -101,12 +100,12 @@ def test_attachments_outlive_many_rounds_of_kills(member: Member) -> None:
 
 
 def installed(member: ClusterMember) -> int:
-    """Return how many snapshots of the leader a member has installed, by its log."""
+    """Return how many snapshots a member has installed, according to its log output."""
     return member.log.count('"msg":"applied snapshot"')
 
 
 def log_cut(member: ClusterMember) -> int:
-    """Return up to where a member's log may be gone: entries before its snapshot's catch-up."""
+    """Return the index up to which a member may have truncated its Raft log."""
     with urllib.request.urlopen(f"{member.url}/metrics") as answer:
         text = answer.read().decode()
     (line,) = [
@@ -116,32 +115,32 @@ def log_cut(member: ClusterMember) -> int:
 
 
 def install(cluster: Cluster, requests: int, number: int = 0) -> None:
-    """Let a follower miss so much that it needs a snapshot, then let it lead and be asked."""
+    """Make a follower fall so far behind that it needs a snapshot, then make it the leader."""
     follower = cluster.followers()[0]
     others = cluster.others(follower)
     before = installed(follower)
-    with ledger(*(member.endpoint for member in others), number=number) as book:
-        with book.written():
-            worked(book, requests)
+    with ledger(*(member.endpoint for member in others), number=number) as workload:
+        with workload.written():
+            wait_for_requests(workload, requests)
             follower.kill()
             leader = cluster.leader()
             missed = cluster.status(leader).raftIndex
-            worked(book, requests * 2)
+            wait_for_requests(workload, requests * 2)
             cluster.wait_for(lambda: log_cut(leader) > missed, "the log is never cut")
             follower.spawn()
             cluster.wait_for(lambda: installed(follower) > before, "no snapshot is installed")
-            worked(book, requests)
+            wait_for_requests(workload, requests)
         cluster.wait_applied()
-        book.check(follower.endpoint)
-        print(book)  # noqa: T201
+        workload.check(follower.endpoint)
+        print(workload)  # noqa: T201
         transfer(cluster, follower)
-        book.check(follower.endpoint)
-        with book.written():
-            worked(book, requests)
+        workload.check(follower.endpoint)
+        with workload.written():
+            wait_for_requests(workload, requests)
         cluster.wait_applied()
         for member in cluster.members:
-            book.check(member.endpoint)
-        book.let_go(follower.endpoint)
+            workload.check(member.endpoint)
+        workload.revoke_all(follower.endpoint)
         assert len(cluster.hashes()) == 1
 
 
@@ -166,21 +165,21 @@ def test_attachments_come_with_many_snapshots(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 def test_attachments_outlive_kills_of_actors_anywhere_in_a_cluster(cluster: Cluster) -> None:
-    with ledger(*cluster.endpoints) as book:
+    with ledger(*cluster.endpoints) as workload:
         for _ in range(ROUNDS):
-            with book.written():
+            with workload.written():
                 for actor in ACTORS:
                     for member in cluster.members:
-                        worked(book, 20)
-                        killed(member, actor)
-                worked(book, 20)
+                        wait_for_requests(workload, 20)
+                        kill_actor(member, actor)
+                wait_for_requests(workload, 20)
                 leader = cluster.leader()
                 leader.kill()
-                worked(book, 20)
+                wait_for_requests(workload, 20)
                 leader.start()
             cluster.wait_applied()
             for member in cluster.members:
-                book.check(member.endpoint)
-        print(book)  # noqa: T201
-        book.let_go(cluster.leader().endpoint)
+                workload.check(member.endpoint)
+        print(workload)  # noqa: T201
+        workload.revoke_all(cluster.leader().endpoint)
         assert len(cluster.hashes()) == 1

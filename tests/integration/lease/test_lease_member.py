@@ -1,4 +1,4 @@
-"""Leases of a real member: on time, under load, through kills; odd requests too."""
+"""Leases on a real member: expiry under load, actor crashes, and unusual requests."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from trouped.pytest_trouped.member import Member
 pytestmark = pytest.mark.e2e
 
 FLAGS = ("--heartbeat-interval=50", "--election-timeout=500")
-LATE_SECONDS = 1.0  # what an expiry may be late (etcd looks every half second)
-SLACK_SECONDS = 1.0  # and what a busy machine may add for one in ten
+LATE_SECONDS = 1.0  # how late an expiry may be (etcd checks every half second)
+SLACK_SECONDS = 1.0  # the extra delay allowed for the slowest tenth on a busy machine
 TTL = 3
 SETTLE_SECONDS = 60.0
 ACTORS = ("lessor", "applier", "raft-node", "gateway-0", "transport", "snapshotter")
@@ -54,12 +54,12 @@ def count(client: Client, prefix: bytes) -> int:
 
 
 def settled(member: Member, killed: dict[str, int]) -> bool:
-    """Whether killed actors have successors."""
+    """Whether the killed actors have been restarted."""
     now = member.actors()
     return all(now.get(actor, pid) != pid for actor, pid in killed.items())
 
 
-def test_keys_go_with_their_lease_in_one_revision(client: Client) -> None:
+def test_keys_are_deleted_with_their_lease_in_one_revision(client: Client) -> None:
     lease = grant(client, 60)
     for key in (b"one/b", b"one/a"):
         revision = attach(client, key, lease)
@@ -86,7 +86,7 @@ def expiries(client: Client, ttl: int, number: int, pause: float, prefix: bytes)
             lease = grant(client, ttl)
             answered = time.monotonic()
             attached = client.answer(pb.PutRequest(key=key, value=b"v", lease=lease))
-            if not attached.ok:  # it was over before there was a key: another one
+            if not attached.ok:  # it expired before it had a key, so grant another
                 assert time.monotonic() >= now + ttl, f"{key!r} expired early: {attached}"
                 continue
             granted[key] = now, answered
@@ -100,7 +100,7 @@ def expiries(client: Client, ttl: int, number: int, pause: float, prefix: bytes)
 
 
 def check_late(late: list[float], waited: float) -> None:
-    """Assert that expiries are in time, but for what those at work waited for a CPU."""
+    """Assert that leases expired on time, allowing for the `waited` seconds spent without a CPU."""
     late = sorted(late)
     assert late[len(late) * 9 // 10] <= LATE_SECONDS + waited, f"many by {late[-1]:.2f} s"
     assert late[-1] <= LATE_SECONDS + SLACK_SECONDS + waited, f"one by {late[-1]:.2f} s"
@@ -128,21 +128,21 @@ def test_leases_expire_on_time_under_load_for_long(member: Member, client: Clien
     check_late(late, 0.0)
 
 
-def test_a_lease_that_is_kept_alive_stays_whatever_is_killed(member: Member) -> None:
+def test_a_renewed_lease_survives_the_crash_of_any_actor(member: Member) -> None:
     lease, renewed = 0, 0.0
 
-    def is_over() -> bool:
-        """Whether nobody could have kept it: a busy machine may need longer than it lives."""
+    def may_have_expired() -> bool:
+        """Whether the TTL has passed since the last renewal, which can happen on a busy machine."""
         return time.monotonic() >= renewed + TTL
 
     def attached() -> bool:
-        """Grant it with a key."""
+        """Grant the lease and attach a key."""
         nonlocal lease, renewed
         renewed = time.monotonic()
         with Client(member.endpoint) as connected:
             lease = grant(connected, TTL)
             put = connected.answer(pb.PutRequest(key=b"kept", lease=lease))
-        assert put.ok or is_over(), put
+        assert put.ok or may_have_expired(), put
         return put.ok
 
     for actor in ACTORS:
@@ -153,15 +153,15 @@ def test_a_lease_that_is_kept_alive_stays_whatever_is_killed(member: Member) -> 
         wait_until(lambda k=killed: settled(member, k), SETTLE_SECONDS, "no successor")  # type: ignore[misc]
         asked = time.monotonic()
         with keep_alives(member.endpoint) as stream:
-            told = stream.renew(lease)
-        assert told == TTL or is_over()
-        lease, renewed = lease if told else 0, asked
+            renewed_ttl = stream.renew(lease)
+        assert renewed_ttl == TTL or may_have_expired()
+        lease, renewed = lease if renewed_ttl else 0, asked
 
     with Client(member.endpoint) as again:
-        assert not lease or list(left(again, lease).keys) == [b"kept"] or is_over()
+        assert not lease or list(left(again, lease).keys) == [b"kept"] or may_have_expired()
 
 
-def test_clocks_outlive_the_lessor(member: Member, client: Client) -> None:
+def test_remaining_ttls_survive_a_lessor_restart(member: Member, client: Client) -> None:
     lease = grant(client, 20)
     wait_until(lambda: left(client, lease).TTL <= 18, SETTLE_SECONDS, "the clock stands still")
     killed = {"lessor": member.actors()["lessor"]}
@@ -197,7 +197,7 @@ def test_attachments_outlive_the_member(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("ttl", [0, -1, -(1 << 63), 1])
-def test_a_small_ttl_becomes_the_least_one(client: Client, ttl: int) -> None:
+def test_a_small_ttl_is_raised_to_the_minimum(client: Client, ttl: int) -> None:
     answer = client.call(pb.LeaseGrantRequest(TTL=ttl), pb.LeaseGrantResponse)
 
     assert answer.TTL == 1
@@ -218,7 +218,7 @@ def test_a_small_ttl_becomes_the_least_one(client: Client, ttl: int) -> None:
     ],
     ids=str,
 )
-def test_what_cannot_be_done_is_refused_with_etcds_words(
+def test_invalid_requests_get_etcds_errors(
     client: Client, request_: pb.PutRequest, answer: str
 ) -> None:
     assert str(client.answer(request_)) == answer
@@ -235,14 +235,14 @@ def test_ids_may_be_negative_but_not_given_twice(client: Client) -> None:
         assert stream.renew(-(1 << 63)) == 60
 
 
-def test_the_longest_ttl_is_taken(client: Client) -> None:
+def test_the_maximum_ttl_is_accepted(client: Client) -> None:
     lease = grant(client, 9_000_000_000)
 
     assert left(client, lease).TTL >= 8_999_999_990
 
 
 @pytest.mark.parametrize("lease", [0, -4, 12345, (1 << 63) - 1])
-def test_unknown_leases_have_ttls_of_their_own(client: Client, lease: int) -> None:
+def test_an_unknown_lease_has_ttl_minus_one_and_renews_to_zero(client: Client, lease: int) -> None:
     assert left(client, lease).TTL == -1
     with keep_alives(client.endpoint) as stream:
         assert stream.renew(lease) == 0
@@ -253,8 +253,8 @@ def test_a_flood_of_keep_alives_is_answered_in_order_or_refused(client: Client) 
     lease = grant(client, 60)
     number = 4_000
     with keep_alives(client.endpoint) as stream:
-        for place in range(number):
-            stream.send(lease if place % 2 else 12345)
+        for position in range(number):
+            stream.send(lease if position % 2 else 12345)
         stream.finish()
         answers = stream.rest()
 
@@ -262,7 +262,7 @@ def test_a_flood_of_keep_alives_is_answered_in_order_or_refused(client: Client) 
     assert len(answers) == number
 
 
-def test_a_stream_with_something_else_in_it_ends(client: Client) -> None:
+def test_a_malformed_message_ends_the_keep_alive_stream(client: Client) -> None:
     with keep_alives(client.endpoint) as stream:
         stream._requests.put(b"\xff\xff")
         with pytest.raises(grpc.RpcError) as error:

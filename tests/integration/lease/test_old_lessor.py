@@ -1,4 +1,4 @@
-"""A lessor whose time is over revokes nothing, whatever of its member was frozen (etcd #15247)."""
+"""A deposed leader's lessor revokes no lease, whichever actor was frozen (etcd #15247)."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def granted(client: Client, prefix: bytes) -> list[int]:
 
 
 def answered(answer: Answer, kind: type[M]) -> M:
-    """Return the message of an answer that must be one."""
+    """Return the message of a response, asserting that the request succeeded."""
     assert isinstance(answer.message, kind), answer
     return answer.message
 
@@ -91,7 +91,7 @@ def freeze(cluster: Cluster, actor: str, rounds: int) -> None:
                             "leadership does not move",
                             timeout=STUCK_SECONDS - 3 * ELECTION_SECONDS,
                         )
-                time.sleep(TTL)  # an old lessor has had its chance
+                time.sleep(TTL)  # time for a stale lessor to revoke
                 check(client, keeper, leases, prefix)
         renewed += keeper.renewed
         failed += keeper.failed
@@ -117,13 +117,13 @@ def test_leases_kept_alive_outlive_a_lessor_that_is_frozen_longer_than_their_ttl
         with kept(others, leases) as keeper:
             with cluster.frozen(leader, "lessor"):
                 time.sleep(TTL + 0.5)
-            time.sleep(TTL / 2)  # what was to be revoked is
+            time.sleep(TTL / 2)  # time for any wrong revocation to be applied
             check(client, keeper, leases, b"frozen/")
 
 
 @pytest.mark.long
 @retry_if_starved
-def test_leadership_that_goes_back_and_forth_keeps_leases_and_lets_them_expire(
+def test_leases_survive_repeated_leader_transfers_and_still_expire(
     cluster: Cluster,
 ) -> None:
     leader = cluster.leader()

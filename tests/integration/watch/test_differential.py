@@ -1,4 +1,4 @@
-"""The same writes and watchers on trouped and on etcd 3.5.1 bring the same events."""
+"""The same writes and watchers produce the same events on trouped and on etcd 3.5.1."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 from tests.support.watch.streams import Watches
-from tests.support.watch.workload import Driver, Told, Workload
+from tests.support.watch.workload import Driver, WatcherLog, Workload
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary
 
 ETCD = distro_binary("etcd")
-BIG_BYTES = 450 << 10  # three of them are a request; with those before, more than 2 MB
-PROGRESS_SECONDS = 1.0  # of five notices
-PATIENCE_SECONDS = 30.0  # with who stands still
+BIG_BYTES = 450 << 10  # three fit in a request; with prev_kv, over 2 MB
+PROGRESS_SECONDS = 1.0  # five notification intervals
+TIMEOUT_SECONDS = 30.0  # for a server that has stalled
 NOTIFIED, ASKED = [(1, 4), (3, 4), (4, 4)], [(-1, 4)]
 WHOLE: dict[str, Any] = {"key": b"a", "range_end": b"d"}
 pytestmark = [
@@ -28,25 +28,25 @@ pytestmark = [
 ]
 
 
-def assert_whole_revisions(told: Told) -> None:
-    """No revision's events come in two responses, and none comes late."""
+def assert_whole_revisions(received: WatcherLog) -> None:
+    """Assert that revisions arrive in order, and that none is split across responses."""
     before = 0
-    for revisions in told.revisions:
+    for revisions in received.revisions:
         assert revisions == sorted(revisions)
         assert revisions[0] > before
         before = revisions[-1]
 
 
-def compare(folder: Path, seed: int, watchers: int, writes: int) -> tuple[int, int]:
+def compare(directory: Path, seed: int, watchers: int, writes: int) -> tuple[int, int]:
     """Run one workload on both; return how many watchers and events there were."""
-    with Member(folder / "ours") as ours, Member(folder / "etcd", ETCD) as etcd:
+    with Member(directory / "ours") as ours, Member(directory / "etcd", ETCD) as etcd:
         drivers = [Driver(ours.endpoint), Driver(etcd.endpoint)]
         try:
             Workload(seed, watchers, writes).run(drivers)
         finally:
             for driver in drivers:
                 driver.close()
-    mine, theirs = (driver.told for driver in drivers)
+    mine, theirs = (driver.received for driver in drivers)
     assert len(mine) == len(theirs)
     for one, other in zip(mine, theirs, strict=True):
         assert (one.stream, one.created) == (other.stream, other.created)
@@ -57,7 +57,7 @@ def compare(folder: Path, seed: int, watchers: int, writes: int) -> tuple[int, i
 
 
 @pytest.mark.long
-def test_500_watchers_of_all_kinds_are_told_what_etcd_tells_them(tmp_path: Path) -> None:
+def test_500_watchers_of_all_kinds_get_the_same_events_as_from_etcd(tmp_path: Path) -> None:
     watchers, events = compare(tmp_path, 1, 500, 150)
 
     assert watchers == 500
@@ -65,7 +65,7 @@ def test_500_watchers_of_all_kinds_are_told_what_etcd_tells_them(tmp_path: Path)
 
 
 def big_writes(drivers: list[Driver]) -> None:
-    """Put, put again and delete more than fits into one response, of which nothing is left out."""
+    """Put, overwrite and delete values whose events do not fit into one response."""
     for number in range(2):
         txn = pb.TxnRequest()
         for key in (b"a", b"b", b"c"):
@@ -78,17 +78,17 @@ def big_writes(drivers: list[Driver]) -> None:
 
 
 @pytest.mark.long
-def test_fragments_joined_are_what_etcd_tells(tmp_path: Path) -> None:
+def test_joined_fragments_match_etcds(tmp_path: Path) -> None:
     kinds = list(product((0, 2), (False, True), (False, True)))
     with Member(tmp_path / "ours") as ours, Member(tmp_path / "etcd", ETCD) as etcd:
         drivers = [Driver(ours.endpoint), Driver(etcd.endpoint)]
         try:
-            for turn in range(2):
-                for place, (start, prev_kv, fragment) in enumerate(kinds):
+            for phase in range(2):
+                for position, (start, prev_kv, fragment) in enumerate(kinds):
                     for driver in drivers:
                         options = {"start_revision": start, "prev_kv": prev_kv}
-                        driver.watch(place, WHOLE | options | {"fragment": fragment})
-                if not turn:  # live ones first, then others that read what was
+                        driver.watch(position, WHOLE | options | {"fragment": fragment})
+                if not phase:  # first live watchers, then ones that read the history
                     big_writes(drivers)
             for driver in drivers:
                 driver.settle(len(kinds) * 9 + len(kinds) // 2 * 9)
@@ -96,11 +96,11 @@ def test_fragments_joined_are_what_etcd_tells(tmp_path: Path) -> None:
             for driver in drivers:
                 driver.close()
 
-    for mine, theirs in zip(drivers[0].told, drivers[1].told, strict=True):
+    for mine, theirs in zip(drivers[0].received, drivers[1].received, strict=True):
         assert mine.events == theirs.events
         assert_whole_revisions(mine)
     for driver in drivers:
-        cut = [told.fragments > 0 for told in driver.told[: len(kinds)]]
+        cut = [received.fragments > 0 for received in driver.received[: len(kinds)]]
         assert cut == [fragment and prev_kv for _, prev_kv, fragment in kinds]
 
 
@@ -109,8 +109,8 @@ PROGRESS = pytest.mark.parametrize("asked", [False, True], ids=["notified", "ask
 
 @pytest.mark.long
 @PROGRESS
-def test_progress_is_told_as_etcd_tells_it(tmp_path: Path, asked: bool) -> None:
-    told = []
+def test_progress_notifications_match_etcds(tmp_path: Path, asked: bool) -> None:
+    received = []
     with (
         Member(tmp_path / "ours", flags=["--watch-progress-notify-interval=200ms"]) as ours,
         Member(
@@ -118,14 +118,14 @@ def test_progress_is_told_as_etcd_tells_it(tmp_path: Path, asked: bool) -> None:
         ) as etcd,
     ):
         for member in (ours, etcd):
-            told.append(progress(member, asked=asked))
+            received.append(progress(member, asked=asked))
 
-    assert told[0] == told[1]
-    assert told[0] == (ASKED if asked else NOTIFIED)
+    assert received[0] == received[1]
+    assert received[0] == (ASKED if asked else NOTIFIED)
 
 
 def progress(member: Member, *, asked: bool) -> list[tuple[int, int]]:
-    """Return (watch id, revision) of what four watchers are told besides events."""
+    """Return (watch id, revision) of the progress notifications that four watchers receive."""
     with Client(member.endpoint) as client, Watches(member.endpoint) as watches:
         stream = watches.stream()
         stream.watch(b"a", watch_id=1, progress_notify=not asked)
@@ -147,7 +147,7 @@ def progress(member: Member, *, asked: bool) -> list[tuple[int, int]]:
         begun = time.monotonic()
         while True:
             enough = found.issuperset(ASKED if asked else NOTIFIED)
-            left = begun + (PROGRESS_SECONDS if enough else PATIENCE_SECONDS) - time.monotonic()
+            left = begun + (PROGRESS_SECONDS if enough else TIMEOUT_SECONDS) - time.monotonic()
             try:
                 response = stream.next(max(left, 0.0))
             except queue.Empty:
@@ -160,7 +160,7 @@ def progress(member: Member, *, asked: bool) -> list[tuple[int, int]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2, 12))
-def test_long_runs_tell_the_same(tmp_path: Path, seed: int) -> None:
+def test_long_runs_match_etcd(tmp_path: Path, seed: int) -> None:
     watchers, events = compare(tmp_path, seed, 600, 1500)
 
     assert watchers == 600

@@ -31,8 +31,8 @@ QUIET_SECONDS = 0.2
 @pytest.fixture(scope="module")
 def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Etcdctl, Etcdctl]]:
     """Return etcdctl for trouped and for etcd, after the same writes."""
-    folder = tmp_path_factory.mktemp("both")
-    with Member(folder / "ours") as ours, Member(folder / "etcd", ETCD) as etcd:
+    directory = tmp_path_factory.mktemp("both")
+    with Member(directory / "ours") as ours, Member(directory / "etcd", ETCD) as etcd:
         for member in (ours, etcd):
             with Client(member.endpoint) as client:
                 client.put(b"old", b"1")
@@ -41,8 +41,8 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Etcdctl, Et
         yield Etcdctl(ETCDCTL or "", ours), Etcdctl(ETCDCTL or "", etcd)
 
 
-class Printing:
-    """A command that goes on until it is stopped; `out` is what it has printed."""
+class RunningCommand:
+    """A long-running etcdctl command. `out` is its output so far."""
 
     def __init__(self, etcdctl: Etcdctl, *arguments: str) -> None:
         self._process = etcdctl.begin(*arguments)
@@ -50,13 +50,13 @@ class Printing:
         self.out = ""
 
     def type(self, line: str) -> None:
-        """Give it a line of input."""
+        """Write a line to its stdin."""
         assert self._process.stdin is not None
         self._process.stdin.write(line + "\n")
         self._process.stdin.flush()
 
     def read(self, lines: int) -> str:
-        """Read until there are so many lines, and a little longer: no more are to come."""
+        """Read until there are `lines` lines, and briefly longer to catch any extra output."""
         assert self._process.stdout is not None
         descriptor = self._process.stdout.fileno()
         deadline = time.monotonic() + FIRST_SECONDS
@@ -72,12 +72,12 @@ class Printing:
         return self.out
 
     def interrupt(self) -> None:
-        """End it as Ctrl-C does."""
+        """Stop it with SIGINT, as Ctrl-C does."""
         self._process.send_signal(signal.SIGINT)
         self._process.communicate(timeout=FIRST_SECONDS)
 
     def stop(self) -> str:
-        """End it; return what it printed."""
+        """Kill it and return its output."""
         printed = self._etcdctl.end(self._process, timeout=5) if self._ended() else None
         self._process.kill()
         self._process.wait()
@@ -99,14 +99,14 @@ def compare(
     for etcdctl in both:
         with Client(etcdctl.member.endpoint) as client:
             now = client.range(pb.RangeRequest(key=b"k")).header.revision
-            # From the next revision on: it sees all, however late its watcher comes.
+            # Start at the next revision, so that the watcher misses nothing if it is slow.
             start = [f"--rev={now + 1}"] if keys else []
-            printing = Printing(etcdctl, "watch", *start, *arguments)
+            command = RunningCommand(etcdctl, "watch", *start, *arguments)
             for key in keys:
                 client.put(key, b"value")
                 client.call(pb.DeleteRangeRequest(key=key), pb.DeleteRangeResponse)
-        printing.read(lines)
-        outs.append(printing.stop())
+        command.read(lines)
+        outs.append(command.stop())
     assert outs[0] == outs[1]
     return outs[0]
 
@@ -139,14 +139,14 @@ def test_a_command_for_each_event(both: tuple[Etcdctl, Etcdctl]) -> None:
 def test_progress_notices_and_interaction(both: tuple[Etcdctl, Etcdctl]) -> None:
     outs = []
     for etcdctl in both:
-        printing = Printing(etcdctl, "watch", "-i", "--progress-notify")
-        printing.type("watch --rev=2 old")
-        printing.read(6)
-        printing.type("progress")
-        printing.read(7)
-        printing.type("watch --prefix --rev=4 old")
-        printing.read(10)
-        outs.append(printing.stop())
+        command = RunningCommand(etcdctl, "watch", "-i", "--progress-notify")
+        command.type("watch --rev=2 old")
+        command.read(6)
+        command.type("progress")
+        command.read(7)
+        command.type("watch --prefix --rev=4 old")
+        command.read(10)
+        outs.append(command.stop())
 
     assert outs[0] == outs[1]
     assert "progress notify" in outs[0]
@@ -169,7 +169,7 @@ def test_a_lock_around_a_command(both: tuple[Etcdctl, Etcdctl]) -> None:
 
 
 def candidates(client: Client, name: bytes, count: int) -> list[kv_pb2.KeyValue]:
-    """Wait until so many queue for a lock; return their keys, the holder's first."""
+    """Wait until `count` clients queue for a lock, and return their keys, holder first."""
     request = pb.RangeRequest(
         key=name + b"/", range_end=name + b"0", sort_target=pb.RangeRequest.CREATE
     )
@@ -183,9 +183,9 @@ def candidates(client: Client, name: bytes, count: int) -> list[kv_pb2.KeyValue]
 def test_of_two_locks_one_waits_for_the_other(both: tuple[Etcdctl, Etcdctl]) -> None:
     for etcdctl in both:
         with Client(etcdctl.member.endpoint) as client:
-            holder = Printing(etcdctl, "lock", "gate")
+            holder = RunningCommand(etcdctl, "lock", "gate")
             held = holder.read(2)
-            waiter = Printing(etcdctl, "lock", "gate")
+            waiter = RunningCommand(etcdctl, "lock", "gate")
             first, second = candidates(client, b"gate", 2)
             early = waiter.read(0)
             holder.interrupt()
@@ -200,10 +200,10 @@ def test_of_two_locks_one_waits_for_the_other(both: tuple[Etcdctl, Etcdctl]) -> 
         assert [kv.key for kv in left] == [second.key]
 
 
-def test_a_lock_with_a_ttl_has_a_lease_of_that(both: tuple[Etcdctl, Etcdctl]) -> None:
+def test_a_lock_with_a_ttl_uses_a_lease_with_that_ttl(both: tuple[Etcdctl, Etcdctl]) -> None:
     for etcdctl in both:
         with Client(etcdctl.member.endpoint) as client:
-            holder = Printing(etcdctl, "lock", "--ttl=7", "short")
+            holder = RunningCommand(etcdctl, "lock", "--ttl=7", "short")
             holder.read(2)
             (kv,) = candidates(client, b"short", 1)
             granted = client.call(
@@ -216,12 +216,12 @@ def test_a_lock_with_a_ttl_has_a_lease_of_that(both: tuple[Etcdctl, Etcdctl]) ->
 
 def test_an_election_is_won_and_listened_to(both: tuple[Etcdctl, Etcdctl]) -> None:
     for etcdctl in both:
-        leader = Printing(etcdctl, "elect", "post", "me")
+        leader = RunningCommand(etcdctl, "elect", "post", "me")
         won = leader.read(2)
-        listener = Printing(etcdctl, "elect", "-l", "post")
+        listener = RunningCommand(etcdctl, "elect", "-l", "post")
         heard = listener.read(2)
         listener.stop()
-        leader.interrupt()  # its key would go with its lease, while others watch
+        leader.interrupt()  # or its key would expire during a later test
 
         assert won == heard
         assert won.startswith("post/")
@@ -235,26 +235,28 @@ def test_a_mirror_may_cut_the_prefix_off(both: tuple[Etcdctl, Etcdctl]) -> None:
     with Client(ours.member.endpoint) as client, Client(destination) as mirror:
         client.put(b"cut/first", b"1")
         first = mirror.range(pb.RangeRequest(key=b"k")).header.revision + 1
-        printing = Printing(ours, "make-mirror", "--prefix=cut/", "--no-dest-prefix", destination)
+        command = RunningCommand(
+            ours, "make-mirror", "--prefix=cut/", "--no-dest-prefix", destination
+        )
         with Watches(destination) as watches:
             stream = watches.stream()
             stream.watch(b"", b"\0", start_revision=first)
-            told = [each[1:] for each in stream.events(1)]
+            received = [each[1:] for each in stream.events(1)]
             client.put(b"cut/second", b"2")
-            told += [each[1:] for each in stream.events(1)]
-        printing.stop()
+            received += [each[1:] for each in stream.events(1)]
+        command.stop()
 
-    assert told == [("PUT", b"first", b"1"), ("PUT", b"second", b"2")]
+    assert received == [("PUT", b"first", b"1"), ("PUT", b"second", b"2")]
 
 
-def test_a_mirror_follows(both: tuple[Etcdctl, Etcdctl]) -> None:
+def test_a_mirror_copies_later_changes(both: tuple[Etcdctl, Etcdctl]) -> None:
     """Trouped is mirrored to etcd."""
     ours, etcd = both
     destination = etcd.member.endpoint
     with Client(ours.member.endpoint) as client, Client(destination) as mirror:
         client.put(b"mirrored/old", b"1")
         first = mirror.range(pb.RangeRequest(key=b"k")).header.revision + 1
-        printing = Printing(
+        command = RunningCommand(
             ours, "make-mirror", "--prefix", "mirrored/", "--dest-prefix", "copied/", destination
         )
         with Watches(destination) as watches:
@@ -263,8 +265,8 @@ def test_a_mirror_follows(both: tuple[Etcdctl, Etcdctl]) -> None:
             assert [each[1:] for each in stream.events(1)] == [("PUT", b"copied/old", b"1")]
             client.put(b"mirrored/new", b"2")
             client.call(pb.DeleteRangeRequest(key=b"mirrored/old"), pb.DeleteRangeResponse)
-            told = [each[1:] for each in stream.events(2)]
-        printing.stop()
+            received = [each[1:] for each in stream.events(2)]
+        command.stop()
         assert mirror.get(b"copied/new") == b"2"
 
-    assert told == [("PUT", b"copied/new", b"2"), ("DELETE", b"copied/old", b"")]
+    assert received == [("PUT", b"copied/new", b"2"), ("DELETE", b"copied/old", b"")]

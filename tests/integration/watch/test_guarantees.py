@@ -1,4 +1,4 @@
-"""What etcd promises of watches holds for every watcher, whichever actors are killed meanwhile."""
+"""etcd's watch guarantees hold for every watcher while actors are killed at random."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ WRITERS = 4
 WRITE_PAUSE_SECONDS = 0.02
 KILLS_MIN = 4  # in a round, however slow the machine
 WRITES_MIN = 60
-COMPACT_CHANCE = 0.5  # a kill
+COMPACT_CHANCE = 0.5  # per kill
 ROUND_SECONDS = 15.0
 TEN_MINUTES = 600.0
 
 
-class Figures(NamedTuple):
-    """What there was in a round; `cancelled` are watchers that a compaction overtook."""
+class Totals(NamedTuple):
+    """The totals of one round. `cancelled` counts the watchers that a compaction overtook."""
 
     revisions: int
     events: int
@@ -45,8 +45,8 @@ class Figures(NamedTuple):
     cancelled: int
 
 
-class Writing:
-    """Writers of random puts, deletes and transactions; `acknowledged` are revision and key."""
+class Writers:
+    """Threads that write at random. `acknowledged` lists (revision, key) of their writes."""
 
     def __init__(self, endpoints: Sequence[str], seed: int) -> None:
         self.acknowledged: list[tuple[int, bytes]] = []
@@ -83,7 +83,7 @@ class Writing:
             thread.join()
 
 
-class Reading:
+class HistoryReader:
     """Reads the history piece by piece, and compacts what it has read."""
 
     def __init__(self, client: Client, first: int) -> None:
@@ -102,9 +102,9 @@ class Reading:
         return last
 
     def compact(self) -> None:
-        """Compact up to the newest revision: a watcher that is behind must be told so.
+        """Compact up to the newest revision, which must cancel any watcher that is behind.
 
-        Raises CallError when the gateway dies meanwhile; it may be compacted nevertheless.
+        Raises CallError if the gateway dies meanwhile. The compaction may still have been applied.
         """
         self.compacted = self.to_end()
         self._ask(pb.CompactionRequest(revision=self.compacted))
@@ -116,8 +116,8 @@ class Reading:
         return answer
 
 
-def patiently(read_all: Callable[[], int]) -> int:
-    """Read once the last gateway that was killed is replaced."""
+def with_retries(read_all: Callable[[], int]) -> int:
+    """Call `read_all`, retrying until the last killed gateway has been restarted."""
     for _ in range(10):
         try:
             return read_all()
@@ -127,7 +127,7 @@ def patiently(read_all: Callable[[], int]) -> int:
     return read_all()
 
 
-def one_round(members: Sequence[Member], seed: int, seconds: float) -> Figures:
+def one_round(members: Sequence[Member], seed: int, seconds: float) -> Totals:
     """Kill actors at random while there are writes, compactions and watchers; check."""
     chance = random.Random(seed)
     endpoints = [member.endpoint for member in members]
@@ -138,15 +138,15 @@ def one_round(members: Sequence[Member], seed: int, seconds: float) -> Figures:
         followings = Followings(endpoints, seed)
         try:
             followings.wait_created()
-            reading = Reading(client, first)
-            writing = Writing(endpoints, seed * 100)
+            reader = HistoryReader(client, first)
+            writers = Writers(endpoints, seed * 100)
             try:
                 end = time.monotonic() + seconds
                 while (
                     time.monotonic() < end
                     or kills < KILLS_MIN
                     or not compactions
-                    or len(writing.acknowledged) < WRITES_MIN
+                    or len(writers.acknowledged) < WRITES_MIN
                 ):
                     time.sleep(chance.uniform(0.1, 0.6))
                     actors = chance.choice(members).actors()
@@ -156,25 +156,25 @@ def one_round(members: Sequence[Member], seed: int, seconds: float) -> Figures:
                         kills += 1
                     if chance.random() < COMPACT_CHANCE:
                         try:
-                            reading.compact()
+                            reader.compact()
                         except CallError:  # the gateway was killed just now
                             continue
                         compactions += 1
                 time.sleep(0.3)
             finally:
-                writing.stop()
-            last = patiently(reading.to_end)
-            there = {(event.revision, event.pair.key) for event in reading.events}
-            assert there.issuperset(writing.acknowledged)
-            followings.finish(reading.events, reading.compacted)
+                writers.stop()
+            last = with_retries(reader.to_end)
+            there = {(event.revision, event.pair.key) for event in reader.events}
+            assert there.issuperset(writers.acknowledged)
+            followings.finish(reader.events, reader.compacted)
         finally:
             followings.close()
     followers = followings.followers
-    events = sum(len(events) for f in followers for _, events in f.told)
+    events = sum(len(events) for f in followers for _, events in f.received)
     assert events > 0
     assert sum(len(f.bookmarks) for f in followers) > 0
     cancelled = sum(len(f.gaps) for f in followers)
-    return Figures(last - first, events, kills, compactions, cancelled)
+    return Totals(last - first, events, kills, compactions, cancelled)
 
 
 @pytest.fixture
@@ -196,16 +196,16 @@ def test_all_guarantees_hold_while_actors_are_killed(member: Member) -> None:
 
 
 def rounds(members: Sequence[Member], seconds: float) -> None:
-    """Run rounds for a while and print what there was."""
-    total = [0] * len(Figures._fields)
+    """Run rounds for `seconds` and print the totals."""
+    total = [0] * len(Totals._fields)
     end = time.monotonic() + seconds
     seed = 0
     while time.monotonic() < end:
         seed += 1
-        for place, count in enumerate(one_round(members, seed, ROUND_SECONDS)):
-            total[place] += count
+        for position, count in enumerate(one_round(members, seed, ROUND_SECONDS)):
+            total[position] += count
     print(  # noqa: T201
-        f"{seed} rounds: {Figures._make(total)}"
+        f"{seed} rounds: {Totals._make(total)}"
     )
 
 

@@ -1,4 +1,4 @@
-"""Lock and Election on a real member; what is refused is refused as etcd 3.5.1 does."""
+"""Lock and Election on a real member. Bad requests get the same errors as from etcd 3.5.1."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_without_a_lease_one_is_granted(recipes: Recipes, client: Client) -> Non
     assert held.key == b"own/%x" % pair.lease
 
 
-def test_who_loses_its_lease_while_waiting_gets_no_lock(recipes: Recipes, client: Client) -> None:
+def test_a_waiter_that_loses_its_lease_gets_no_lock(recipes: Recipes, client: Client) -> None:
     holder, loser = recipes.lease(), recipes.lease()
     held = recipes.call(lpb.LockRequest(name=b"lost", lease=holder))
     waiting = recipes.begin(lpb.LockRequest(name=b"lost", lease=loser))
@@ -102,17 +102,17 @@ def test_who_loses_its_lease_while_waiting_gets_no_lock(recipes: Recipes, client
 
 
 def test_the_end_of_a_holder_s_lease_passes_the_lock_on(recipes: Recipes, client: Client) -> None:
-    holder, heir = recipes.lease(), recipes.lease()
+    holder, successor = recipes.lease(), recipes.lease()
     recipes.call(lpb.LockRequest(name=b"heir", lease=holder))
-    waiting = recipes.begin(lpb.LockRequest(name=b"heir", lease=heir))
+    waiting = recipes.begin(lpb.LockRequest(name=b"heir", lease=successor))
     wait_for_keys(client, b"heir/", lambda keys: len(keys) == 2)
 
     recipes.revoke(holder)
 
-    assert waiting.result().key == b"heir/%x" % heir
+    assert waiting.result().key == b"heir/%x" % successor
 
 
-def test_who_gives_up_leaves_the_queue(recipes: Recipes, client: Client) -> None:
+def test_a_cancelled_waiter_leaves_the_queue(recipes: Recipes, client: Client) -> None:
     holder, quitter = recipes.lease(), recipes.lease()
     recipes.call(lpb.LockRequest(name=b"quit", lease=holder))
     waiting = recipes.begin(lpb.LockRequest(name=b"quit", lease=quitter))
@@ -142,18 +142,18 @@ def test_candidates_lead_one_after_the_other(recipes: Recipes, client: Client) -
 def test_observers_see_every_leader_and_what_it_proclaims(recipes: Recipes) -> None:
     watching = recipes.observe(b"seen")
     first = recipes.call(epb.CampaignRequest(name=b"seen", lease=recipes.lease(), value=b"a"))
-    told = [next(watching).kv.value]
+    values = [next(watching).kv.value]
     for value in (b"b", b"c"):
         recipes.call(epb.ProclaimRequest(leader=first.leader, value=value))
-        told.append(next(watching).kv.value)
+        values.append(next(watching).kv.value)
     recipes.call(epb.ResignRequest(leader=first.leader))
     recipes.call(epb.CampaignRequest(name=b"seen", lease=recipes.lease(), value=b"d"))
-    told.append(next(watching).kv.value)
+    values.append(next(watching).kv.value)
 
-    assert told == [b"a", b"b", b"c", b"d"]
+    assert values == [b"a", b"b", b"c", b"d"]
 
 
-def test_who_campaigns_again_changes_its_value(recipes: Recipes) -> None:
+def test_campaigning_again_changes_the_value(recipes: Recipes) -> None:
     lease = recipes.lease()
     first = recipes.call(epb.CampaignRequest(name=b"twice", lease=lease, value=b"a"))
 
@@ -176,7 +176,7 @@ def test_a_candidate_that_loses_its_lease_does_not_lead(recipes: Recipes, client
 
 
 def refusals(recipes: Recipes) -> list[Any]:
-    """Return what is answered to bad requests."""
+    """Return the responses to a list of bad requests."""
     lost = epb.LeaderKey(name=b"n", key=b"n/1", rev=1, lease=1)
     return [
         recipes.error(lpb.LockRequest(name=b"l", lease=123456)),

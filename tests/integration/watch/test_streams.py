@@ -1,4 +1,4 @@
-"""Watch on a real member, by raw streams."""
+"""The Watch service on a real member, tested through raw gRPC streams."""
 
 from __future__ import annotations
 
@@ -58,27 +58,27 @@ def test_past_present_and_future_meet_without_a_gap(client: Client, watches: Wat
         client.put(b"p", b"%d" % number)
     starts = [first, first + 150, 0, first + 320]
     stream = watches.stream()
-    told: dict[int, list[int]] = {}
+    received: dict[int, list[int]] = {}
     for number, start in enumerate(starts):
         stream.create(b"p", start_revision=start, watch_id=9 + number)
-    while len(told) < 4:
+    while len(received) < 4:
         response = stream.next()
-        told.setdefault(response.watch_id, []).extend(int(each[3]) for each in plain(response))
+        received.setdefault(response.watch_id, []).extend(int(each[3]) for each in plain(response))
     for number in range(300, 330):
         client.put(b"p", b"%d" % number)
 
-    while sum(map(len, told.values())) < 330 + 180 + 30 + 10:
+    while sum(map(len, received.values())) < 330 + 180 + 30 + 10:
         response = stream.next()
-        told[response.watch_id] += [int(each[3]) for each in plain(response)]
+        received[response.watch_id] += [int(each[3]) for each in plain(response)]
 
-    assert [told[9 + number] for number in range(4)] == [
+    assert [received[9 + number] for number in range(4)] == [
         list(range(330)), list(range(150, 330)), list(range(300, 330)), list(range(320, 330)),
     ]  # fmt: skip
 
 
 @pytest.mark.long
-def test_a_watch_tells_the_states_that_ranges_read(client: Client) -> None:
-    """As the check of clusters' histories takes them (tests/support/cluster_faults/history.py)."""
+def test_states_rebuilt_from_a_watch_match_those_read_by_range(client: Client) -> None:
+    """The history check in tests/support/cluster_faults/history.py relies on this."""
     first = client.put(b"s/0", b"before")
     _, before = read_state(client, first)
     for number in range(30):
@@ -111,7 +111,7 @@ def test_a_watch_from_the_compacted_revision_sees_its_delete(
     assert (response.canceled, response.compact_revision) == (True, deleted)
 
 
-def test_a_compaction_at_once_takes_nothing_from_those_who_were_there(
+def test_an_immediate_compaction_loses_no_events_of_synced_watchers(
     client: Client, watches: Watches
 ) -> None:
     stream = watches.stream()
@@ -141,10 +141,12 @@ def test_a_slow_client_is_sent_everything_once_it_reads(member: Member, client: 
             client.put(b"w", value)
         assert len(other.events(200)) == 200
         reader.go_on()
-        told = reader.events(200)
+        received = reader.events(200)
 
-    assert [revision for revision, *_ in told] == sorted({revision for revision, *_ in told})
-    assert len(told) == 200
+    assert [revision for revision, *_ in received] == sorted(
+        {revision for revision, *_ in received}
+    )
+    assert len(received) == 200
 
 
 @pytest.mark.long
@@ -175,7 +177,7 @@ def test_very_many_cancels_of_unknown_ids_change_nothing(client: Client, watches
     assert len(stream.events(1)) == 1
 
 
-def test_a_thousand_watchers_on_one_stream_are_told_each(
+def test_a_thousand_watchers_on_one_stream_each_get_the_event(
     member: Member, client: Client, watches: Watches
 ) -> None:
     stream = watches.stream()
@@ -186,13 +188,13 @@ def test_a_thousand_watchers_on_one_stream_are_told_each(
     watch = Stopwatch.of(member.view)
 
     client.put(b"xx", b"1")
-    told = [stream.next().watch_id for _ in range(1000)]
+    received = [stream.next().watch_id for _ in range(1000)]
 
-    assert sorted(told) == list(range(1000))
+    assert sorted(received) == list(range(1000))
     assert watch.seconds < 5
 
 
-def test_gateways_hear_of_what_others_write_while_somebody_watches_there(tmp_path: Path) -> None:
+def test_gateways_subscribe_to_all_commits_only_while_they_have_watchers(tmp_path: Path) -> None:
     follows = GatewayState.follows.cell
     with Member(tmp_path, flags=["--gateways=2"]) as member, Client(member.endpoint) as client:
         shm = member.view.shm
@@ -201,12 +203,12 @@ def test_gateways_hear_of_what_others_write_while_somebody_watches_there(tmp_pat
             return sum(shm.get(name, follows) for name in ("gateway-0", "gateway-1"))
 
         client.put(b"k", b"0")
-        eventually(lambda: following() == 0, "nobody watches yet")
+        eventually(lambda: following() == 0, "no gateway is subscribed yet")
         with ExitStack() as stack:
             streams: list[Stream] = []
 
             def both_follow() -> bool:
-                """Come once more, perhaps to the other one."""
+                """Open one more connection, which may reach the other gateway."""
                 watches = stack.enter_context(Watches(member.endpoint))
                 streams.append(watches.stream())
                 streams[-1].watch(b"k")
@@ -215,4 +217,4 @@ def test_gateways_hear_of_what_others_write_while_somebody_watches_there(tmp_pat
             eventually(both_follow, "both follow")
             client.put(b"k", b"1")
             assert [len(stream.next().events) for stream in streams] == [1] * len(streams)
-        eventually(lambda: following() == 0, "nobody watches any more")
+        eventually(lambda: following() == 0, "both gateways have unsubscribed")

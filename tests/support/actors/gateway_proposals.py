@@ -1,4 +1,4 @@
-"""Shared by the tests of proposals and other test modules."""
+"""Fakes for testing a gateway's Proposals: a waiting client and the link to the raft node."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SESSION = 77
 
 
 class Asker:
-    """Waits for one result."""
+    """A fake client call that records its results."""
 
     def __init__(self) -> None:
         self.closed = False
@@ -29,7 +29,7 @@ class Asker:
 
 
 class Wire:
-    """Takes what is proposed."""
+    """A fake link to the raft node that records each Propose."""
 
     def __init__(self) -> None:
         self.sent: list[Propose] = []

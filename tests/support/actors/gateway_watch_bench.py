@@ -1,4 +1,4 @@
-"""A watch hub on a bench: a history in memory, an event loop whose turns are counted, sinks."""
+"""A test bench for the watch hub: an in-memory history, a manual event loop and fake sinks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trouped.kv.watch import Watcher, watched_range
 
 
 class Slice:
-    """storage.events.Slice over a list."""
+    """A fake of storage.read.events.Slice, backed by a list."""
 
     def __init__(self, history: History) -> None:
         self.revision = history.revision_now
@@ -38,7 +38,7 @@ class Slice:
 
 
 class History:
-    """A store's history in memory; `slice_rows` is how much one slice holds."""
+    """A store's history in memory. A slice holds at most `slice_rows` rows."""
 
     def __init__(self, slice_rows: int = 4) -> None:
         self.rows: list[HistoryRow] = []
@@ -74,7 +74,7 @@ class History:
         return self.revision_now
 
     def compact(self, revision: int, *, prune: bool = True) -> None:
-        """Forget what is below; pruned rows are gone."""
+        """Set the compact revision and, with `prune`, delete the superseded rows below it."""
         self.compact_revision = revision
         if prune:
             self.intact_from = row_id(revision)
@@ -97,7 +97,7 @@ class History:
 
 
 class Timer:
-    """What is to be called at a time, unless it is cancelled."""
+    """A cancellable timer of the fake event loop."""
 
     def __init__(self, at: float, callback: Callable[[], None]) -> None:
         self.at = at
@@ -109,7 +109,7 @@ class Timer:
 
 
 class Loop:
-    """An event loop whose time, in seconds, goes on only when it is told to sleep."""
+    """A fake event loop whose clock, in seconds, advances only in `sleep`."""
 
     def __init__(self) -> None:
         self.due: deque[Callable[[], None]] = deque()
@@ -126,12 +126,12 @@ class Loop:
 
     @property
     def timers(self) -> list[Timer]:
-        """Return what is still to be called later, soonest first."""
+        """Return the pending timers, earliest first."""
         self._timers = [timer for timer in self._timers if not timer.cancelled]
         return sorted(self._timers, key=lambda timer: timer.at)
 
     def sleep(self) -> None:
-        """Let time go on to the next timer."""
+        """Advance the clock to the next timer and run it."""
         first = self.timers[0]
         self._timers.remove(first)
         self.now = first.at
@@ -142,18 +142,18 @@ class Loop:
             self.due.popleft()()
 
     def run(self, turns: int = 1000) -> None:
-        """Turn, and sleep, until nothing is left to do."""
+        """Run callbacks and timers until none is left."""
         while (self.due or self.timers) and turns:
             if self.due:
                 self.turn()
             else:
                 self.sleep()
             turns -= 1
-        assert not self.due, "the hub finds no rest"
+        assert not self.due, "the hub never becomes idle"
 
 
 class Client:
-    """A kv.watch.Sink that remembers; `room` responses are taken before it is full."""
+    """A kv.watch.Sink that records its responses. It is full after `room` of them."""
 
     def __init__(self) -> None:
         self.room = 1 << 60
@@ -186,7 +186,7 @@ class Client:
 
 
 class Bench:
-    """Hub, history and loop."""
+    """A hub with its history, its event loop and a default client."""
 
     def __init__(self, slice_rows: int = 4) -> None:
         self.history = History(slice_rows)
@@ -211,7 +211,7 @@ class Bench:
         return watcher
 
     def write(self, **changes: bytes | None) -> int:
-        """Write one revision, tell the hub, and let it come to rest."""
+        """Write one revision, notify the hub, and run the loop until it is idle."""
         revision = self.history.write(**changes)
         self.hub.notice()
         self.loop.run()

@@ -13,7 +13,7 @@ from tests.support.lease.leases import KeepAlives
 
 
 class Keeper:
-    """A thread per endpoint. `lost` holds leases that were answered with TTL 0."""
+    """Renews leases with one thread per endpoint. `lost` holds those answered with TTL 0."""
 
     def __init__(self, endpoints: Sequence[str], leases: Sequence[int], pause: float) -> None:
         self.lost: set[int] = set()

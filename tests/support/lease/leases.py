@@ -1,4 +1,4 @@
-"""What the tests of this folder do to leases of a running member."""
+"""Helpers that grant, renew and inspect leases on a running member."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class KeepAlives:
         return int(answer.TTL)
 
     def finish(self) -> None:
-        """Send no more."""
+        """Half-close the stream."""
         self._requests.put(None)
 
     def rest(self) -> list[Any]:
@@ -99,7 +99,7 @@ def keep_alives(endpoint: str, *metadata: tuple[str, str]) -> Iterator[KeepAlive
 
 @contextmanager
 def puts(endpoint: str, in_flight: int) -> Iterator[list[int]]:
-    """Put random keys with many in flight for the length of the block; counts them in [0]."""
+    """Run a load of puts during the block. The yielded list's only item counts them."""
     count = [0]
     stop = threading.Event()
 

@@ -1,8 +1,8 @@
-"""Who acknowledged what about leases and keys: random requests, and the check that all of it holds.
+"""A random lease workload that records what was acknowledged, and checks members against that.
 
-Each clerk has leases and keys of its own and does one thing after another, so every answer leaves
-one possible state. A request without an answer leaves two: what it was about is set aside and
-never used again.
+Each writer has its own leases and keys and sends one request at a time, so every response leaves
+exactly one possible state. A request without a response leaves two, so its keys and leases are set
+aside and never used again.
 """
 
 from __future__ import annotations
@@ -20,15 +20,18 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 
 TTL: Final = 3600
-CLERKS: Final = 4
+WRITERS: Final = 4
 LEASES: Final = 6
 KEYS: Final = 20
 COMPACT_EVERY: Final = 97
 TIMEOUT_SECONDS: Final = 20.0
 
 
-class Clerk:
-    """One writer. `kept` is key -> lease (0: none) of keys that are there, `granted` its leases."""
+class Writer:
+    """One writer.
+
+    `kept` maps its live keys to their leases (0 for none); `granted` is its leases.
+    """
 
     def __init__(self, number: int, endpoints: Sequence[str]) -> None:
         self.prefix = b"clerk%03d/" % number
@@ -40,7 +43,7 @@ class Clerk:
         self.answered = self.unanswered = 0
         self._chance = random.Random(number)
         self._endpoints = endpoints
-        self._turn = number
+        self._endpoint_number = number
         self._client = Client(endpoints[number % len(endpoints)])
         self._next_lease = (number + 1) << 32
         self._next_key = 0
@@ -50,7 +53,7 @@ class Clerk:
         self._client.close()
 
     def step(self) -> None:
-        """Do one random thing."""
+        """Send one random request."""
         chance = self._chance
         if len(self.granted) < LEASES:
             self._grant()
@@ -67,7 +70,7 @@ class Clerk:
             self._put(chance.choice(self._keys), lease)
 
     def _ask(self, request: Message, *about: bytes | int) -> Any:
-        """Return the answer's message; None, with everything it was about set aside, if none."""
+        """Return the response. If there is none, set aside the keys and leases in `about`."""
         answer = self._client.answer(request, TIMEOUT_SECONDS, wait=True)
         if answer.ok:
             self.answered += 1
@@ -75,9 +78,9 @@ class Clerk:
         self.unanswered += 1
         for each in about:
             self._set_aside(each)
-        self._turn += 1
+        self._endpoint_number += 1
         self._client.close()
-        self._client = Client(self._endpoints[self._turn % len(self._endpoints)])
+        self._client = Client(self._endpoints[self._endpoint_number % len(self._endpoints)])
         return None
 
     def _set_aside(self, what: bytes | int) -> None:
@@ -129,7 +132,7 @@ class Clerk:
     def _compact(self) -> None:
         now = self._ask(pb.RangeRequest(key=b"x"))
         if now is not None:
-            # Another clerk may have compacted later than this by now.
+            # Another writer may have compacted a later revision by now.
             self._client.answer(pb.CompactionRequest(revision=now.header.revision), wait=True)
 
     def _is_kept(self, key: bytes, lease: int) -> None:
@@ -153,8 +156,8 @@ class Clerk:
             attached = {key for key in left(client, lease).keys if key not in self.aside}
             assert attached == {key for key, its in self.kept.items() if its == lease}
 
-    def let_go(self, client: Client) -> None:
-        """Revoke every lease; assert that keys without one are what is left."""
+    def revoke_all(self, client: Client) -> None:
+        """Revoke every lease, and assert that exactly the keys without a lease remain."""
         for lease in sorted(self.granted):
             client.call(pb.LeaseRevokeRequest(ID=lease), pb.LeaseRevokeResponse)
         self.revoked |= self.granted
@@ -164,54 +167,56 @@ class Clerk:
 
 
 class Ledger:
-    """Some clerks, each on a thread. Ledgers of one cluster need numbers of their own."""
+    """Several writers, each on a thread. Ledgers that share a cluster need different numbers."""
 
     def __init__(self, endpoints: Sequence[str], number: int = 0) -> None:
-        self.clerks = [Clerk(number * CLERKS + place, endpoints) for place in range(CLERKS)]
-        self._over = threading.Event()
+        self.writers = [
+            Writer(number * WRITERS + position, endpoints) for position in range(WRITERS)
+        ]
+        self._stop = threading.Event()
 
     @contextmanager
     def written(self) -> Iterator[None]:
-        """Let the clerks work for the length of the block."""
-        self._over.clear()
-        threads = [threading.Thread(target=self._work, args=(c,)) for c in self.clerks]
+        """Run the writers during the block."""
+        self._stop.clear()
+        threads = [threading.Thread(target=self._work, args=(c,)) for c in self.writers]
         for thread in threads:
             thread.start()
         try:
             yield
         finally:
-            self._over.set()
+            self._stop.set()
             for thread in threads:
                 thread.join()
 
-    def _work(self, clerk: Clerk) -> None:
-        while not self._over.is_set():
-            clerk.step()
+    def _work(self, writer: Writer) -> None:
+        while not self._stop.is_set():
+            writer.step()
 
     @property
     def answered(self) -> int:
-        return sum(clerk.answered for clerk in self.clerks)
+        return sum(writer.answered for writer in self.writers)
 
     def check(self, endpoint: str) -> None:
         """Assert that a member has exactly what was acknowledged."""
         with Client(endpoint) as client:
-            for clerk in self.clerks:
-                clerk.check(client)
+            for writer in self.writers:
+                writer.check(client)
 
-    def let_go(self, endpoint: str) -> None:
-        """Revoke every lease; assert that keys without one are what is left."""
+    def revoke_all(self, endpoint: str) -> None:
+        """Revoke every lease, and assert that exactly the keys without a lease remain."""
         with Client(endpoint) as client:
-            for clerk in self.clerks:
-                clerk.let_go(client)
+            for writer in self.writers:
+                writer.revoke_all(client)
 
     def close(self) -> None:
-        for clerk in self.clerks:
-            clerk.close()
+        for writer in self.writers:
+            writer.close()
 
     def __str__(self) -> str:
-        lost = sum(clerk.unanswered for clerk in self.clerks)
-        attached = sum(bool(lease) for clerk in self.clerks for lease in clerk.kept.values())
-        granted = sum(len(clerk.granted) for clerk in self.clerks)
+        lost = sum(writer.unanswered for writer in self.writers)
+        attached = sum(bool(lease) for writer in self.writers for lease in writer.kept.values())
+        granted = sum(len(writer.granted) for writer in self.writers)
         return (
             f"{self.answered} requests answered, {lost} not; {granted} leases with {attached} keys"
         )

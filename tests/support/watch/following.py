@@ -1,5 +1,7 @@
-"""Watchers as a client library keeps them: they go on after the last revision they know, whatever
-becomes of their stream. What each was told is kept as it came, to be checked afterwards.
+"""Watchers that resume like a client library's, and a check of etcd's watch guarantees.
+
+When a stream breaks, each watcher resumes after the last revision that it has received. Everything
+it receives is recorded, to be checked afterwards.
 """
 
 from __future__ import annotations
@@ -18,8 +20,8 @@ from trouped.etcdpb import rpc_pb2 as pb
 
 WATCHERS_OF_A_STREAM: Final = 6
 PAUSE_SECONDS: Final = 0.005
-DROP_CHANCE: Final = 0.001  # a turn, of a stream
-AWAY_SECONDS: Final = 2.0  # at most, then: a compaction may overtake it
+DROP_CHANCE: Final = 0.001  # per stream and poll
+AWAY_SECONDS: Final = 2.0  # the longest outage, during which a compaction may overtake it
 ASK_CHANCE: Final = 0.02
 RANGES: Final = (
     (PREFIX, PREFIX_END),
@@ -31,39 +33,42 @@ RANGES: Final = (
 
 @dataclass
 class Follower:
-    """One watcher. `after` is the revision it has everything up to; `bookmarks` are (how many
-    events had come, revision that says they are all up to there); `gaps` are what compactions took
-    before it was told: (revision it had everything up to, compact revision)."""
+    """One watcher and the record of what it has received.
+
+    `after` is the revision up to which it has every event. Each of `bookmarks` is a progress
+    notification, as (events received by then, revision). Each of `gaps` is a range lost to a
+    compaction, as (last revision received, compact revision).
+    """
 
     wanted: Wanted
     after: int = -1
     first: int = -1
-    told: list[tuple[int, list[Happened]]] = field(default_factory=list)
+    received: list[tuple[int, list[Happened]]] = field(default_factory=list)
     bookmarks: list[tuple[int, int]] = field(default_factory=list)
     resumed: int = 0
     gaps: list[tuple[int, int]] = field(default_factory=list)
     _pieces: list[Happened] = field(default_factory=list)
 
     def begun(self, revision: int) -> None:
-        """Its creation was answered."""
+        """Handle the response that confirms the watcher's creation."""
         if self.first < 0:
             self.first = self.after = revision
 
     def broken(self) -> None:
-        """The stream has ended; half a revision counts for nothing."""
+        """Handle the end of the stream, discarding the fragments of an incomplete revision."""
         self._pieces.clear()
         self.resumed += 1
 
     def compacted(self, compact_revision: int) -> None:
-        """Take a cancel: right only if what comes next for it is gone."""
+        """Handle a cancellation, which is correct only if the next revision has been compacted."""
         assert compact_revision > self.after + 1, f"cancelled without need, has {self.after}"
         self.gaps.append((self.after, compact_revision))
         self.after = compact_revision - 1
 
     def take(self, response: pb.WatchResponse) -> None:
-        """Take a response that is for it: events, or how far it is."""
+        """Record a response: either events or a progress notification."""
         if not response.events:
-            count = sum(len(events) for _, events in self.told)
+            count = sum(len(events) for _, events in self.received)
             self.bookmarks.append((count, response.header.revision))
             self.after = max(self.after, response.header.revision)
             return
@@ -73,12 +78,12 @@ class Follower:
             self._pieces.append(Happened(pair.mod_revision, bool(event.type), pair, before))
         if not response.fragment:
             for revision, events in groupby(self._pieces, key=lambda event: event.revision):
-                self.told.append((revision, list(events)))
+                self.received.append((revision, list(events)))
             self.after = self._pieces[-1].revision
             self._pieces = []
 
     def goal(self, history: list[Happened]) -> list[Happened]:
-        """Return what it must be told."""
+        """Return the events that this watcher must receive."""
         return [
             event
             for event in self.wanted.of(history, self.first)
@@ -88,20 +93,23 @@ class Follower:
     def check(
         self, history: list[Happened], created: set[tuple[bytes, int]], compacted: int
     ) -> None:
-        """Assert all guarantees: the right events and no others, whole revisions, in order, once,
-        none left out before a bookmark or where it was resumed, with pairs before if wanted.
+        """Assert all of etcd's watch guarantees.
 
-        Up to revision `compacted` history was compacted: pairs before may be missing there.
+        The watcher received exactly the right events, in whole revisions, in order and once each.
+        None is missing before a bookmark or after a resume. Previous values are present if
+        requested, except up to revision `compacted`.
         """
         assert all(compact <= compacted for _, compact in self.gaps), "cancelled too early"
-        revisions = [revision for revision, _ in self.told]
+        revisions = [revision for revision, _ in self.received]
         assert revisions == sorted(set(revisions)), "ordered, unique, atomic"
-        told = [e for _, events in self.told for e in sorted(events, key=lambda e: e.pair.key)]
+        received = [
+            e for _, events in self.received for e in sorted(events, key=lambda e: e.pair.key)
+        ]
         goal = self.goal(history)
-        assert [(e.revision, e.deleted, e.pair) for e in told] == [
+        assert [(e.revision, e.deleted, e.pair) for e in received] == [
             (e.revision, e.deleted, e.pair) for e in goal
         ], f"reliable, filtered: {self.wanted}"
-        for event, wanted in zip(told, goal, strict=True):
+        for event, wanted in zip(received, goal, strict=True):
             before = wanted.before if self.wanted.prev_kv else None
             lost = event.before is None and event.revision <= compacted
             assert event.before == before or lost, "prev_kv"
@@ -129,7 +137,7 @@ def random_wanted(chance: random.Random) -> Wanted:
 
 
 class Following:
-    """A stream of followers, opened again whenever it ends; now and then it ends it itself."""
+    """A stream of watchers that reopens whenever it ends, and sometimes drops itself on purpose."""
 
     def __init__(self, endpoint: str, seed: int) -> None:
         self._chance = random.Random(seed)
@@ -142,16 +150,16 @@ class Following:
         self._away_until = 0.0
 
     def close(self) -> None:
-        """Let go of the connection."""
+        """Close the connection."""
         self._watches.__exit__(None, None, None)
 
     @property
     def created(self) -> bool:
-        """Whether all watchers have begun."""
+        """Whether all watchers have been created."""
         return all(follower.first >= 0 for follower in self.followers.values())
 
     def turn(self) -> None:
-        """Take what has come."""
+        """Process the responses that have arrived."""
         if time.monotonic() < self._away_until:
             return
         try:
@@ -198,7 +206,7 @@ class Following:
 
 
 class Followings:
-    """Streams on a thread of their own, until everybody has everything."""
+    """Several resuming streams, polled by one thread."""
 
     def __init__(self, endpoints: Sequence[str], seed: int, streams: int = 8) -> None:
         self._all = [
@@ -215,15 +223,15 @@ class Followings:
         return [follower for each in self._all for follower in each.followers.values()]
 
     def wait_created(self, seconds: float = 60.0) -> None:
-        """Wait until all watchers have begun."""
+        """Wait until all watchers have been created."""
         self._wait(lambda: all(each.created for each in self._all), seconds)
 
     def finish(self, history: list[Happened], compacted: int, seconds: float = 60.0) -> None:
-        """Wait until every watcher has been told as many events as it must be; end; check."""
+        """Wait until every watcher has received enough events, then close and check them."""
 
         def complete(follower: Follower) -> bool:
-            told = sum(len(events) for _, events in list(follower.told))
-            return told >= len(follower.goal(history))
+            received = sum(len(events) for _, events in list(follower.received))
+            return received >= len(follower.goal(history))
 
         waiting = self.followers
         self._wait(lambda: all(map(complete, waiting)), seconds, strict=False)

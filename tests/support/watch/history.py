@@ -1,7 +1,7 @@
-"""What happened, read from the store revision by revision, and what a watcher must be told of it.
+"""The reference history for watch tests, and the events that a watcher must receive from it.
 
-The history comes from Range alone: the state at each revision, and the difference to the one
-before. So nothing of the watch path is used to check it.
+The history is built with Range alone, by comparing the state at each revision with the one before.
+The check therefore uses no part of the watch path.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def _difference(
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What a watcher asks for."""
+    """The options of a watcher."""
 
     key: bytes
     range_end: bytes
@@ -99,7 +99,7 @@ class Wanted:
     progress_notify: bool
 
     def of(self, history: list[Happened], after: int) -> list[Happened]:
-        """Return the events it must be told after a revision, in order."""
+        """Return the events after revision `after` that this watcher must receive, in order."""
         return [
             event
             for event in history
@@ -115,7 +115,7 @@ class Wanted:
         return (NODELETE if event.deleted else NOPUT) not in self.filters
 
     def create(self, watch_id: int, start_revision: int) -> pb.WatchRequest:
-        """Return the request for it."""
+        """Return the request that creates this watcher."""
         return pb.WatchRequest(
             create_request=pb.WatchCreateRequest(
                 key=self.key,

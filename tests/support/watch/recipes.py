@@ -28,7 +28,7 @@ WAIT_SECONDS: Final = 60.0
 
 
 class Recipes:
-    """One connection."""
+    """A connection to the Lock, Election and Lease services of one member."""
 
     def __init__(self, endpoint: str) -> None:
         self._channel = grpc.insecure_channel(endpoint, options=OPTIONS)
@@ -72,7 +72,7 @@ class Recipes:
         return error.code().name, error.details() or ""
 
     def observe(self, name: bytes) -> Any:
-        """Return an iterator over who leads."""
+        """Return an iterator over the leaders of an election."""
         return self._observe(epb.LeaderRequest(name=name), timeout=3 * WAIT_SECONDS)
 
     def lease(self, ttl: int = 60) -> int:

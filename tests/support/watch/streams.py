@@ -22,7 +22,7 @@ class StreamEndedError(Exception):
 
 
 class Watches:
-    """Streams on one connection of their own."""
+    """A connection on which watch streams can be opened."""
 
     def __init__(self, endpoint: str) -> None:
         self._channel = grpc.insecure_channel(endpoint, options=OPTIONS)
@@ -54,7 +54,7 @@ class Watches:
 
 
 class Stream:
-    """One stream. `next` gives its responses in order."""
+    """One watch stream. `next` returns its responses in order."""
 
     def __init__(self, stub: Any, metadata: tuple[tuple[str, str], ...]) -> None:
         self._requests: queue.SimpleQueue[pb.WatchRequest | None] = queue.SimpleQueue()
@@ -82,15 +82,15 @@ class Stream:
         self._requests.put(request)
 
     def pause(self) -> None:
-        """Read no more from the connection than grpcio takes in by itself."""
+        """Stop reading, apart from what grpcio buffers by itself."""
         self._reads.clear()
 
     def go_on(self) -> None:
-        """Read again."""
+        """Resume reading."""
         self._reads.set()
 
     def half_close(self) -> None:
-        """Send no more."""
+        """Half-close the stream."""
         self._requests.put(None)
 
     def create(self, key: bytes, range_end: bytes = b"", **options: Any) -> None:
@@ -104,11 +104,11 @@ class Stream:
         return self.until(lambda response: response.created)
 
     def cancel(self, watch_id: int) -> None:
-        """Ask for a watcher's end."""
+        """Send a request to cancel a watcher."""
         self.send(pb.WatchRequest(cancel_request=pb.WatchCancelRequest(watch_id=watch_id)))
 
     def ask_progress(self) -> None:
-        """Ask how far the stream is."""
+        """Send a progress request."""
         self.send(pb.WatchRequest(progress_request=pb.WatchProgressRequest()))
 
     def next(self, timeout: float = WAIT_SECONDS) -> pb.WatchResponse:
@@ -119,14 +119,14 @@ class Stream:
         return response
 
     def poll(self) -> pb.WatchResponse | None:
-        """Return a response that is there already. Raises StreamEndedError."""
+        """Return a response if one has arrived, without waiting. Raises StreamEndedError."""
         try:
             return self.next(0)
         except queue.Empty:
             return None
 
     def until(self, wanted: Callable[[pb.WatchResponse], bool]) -> pb.WatchResponse:
-        """Return the next response that is wanted; others are lost."""
+        """Return the next response that matches, discarding the others."""
         while not wanted(response := self.next()):
             pass
         return response

@@ -1,4 +1,4 @@
-"""A random run of writes and watch requests, the same for any server, and what came of it."""
+"""A random workload of writes and watches that runs identically against several servers."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ KEYS: Final = [b"%c%d" % (letter, number) for letter in b"abcd" for number in ra
 RANGES: Final = [(b"a", b"b"), (b"b", b"d"), (b"a3", b"c2"), (b"c", b"\0"), (b"", b"\0")]
 WRONG: Final = [(b"b", b"a"), (b"b", b"b"), (b"x", b"")]
 STREAMS: Final = 8
-QUIET_LOOKS: Final = 25
-LOOK_SECONDS: Final = 0.01
+QUIET_POLLS: Final = 25
+POLL_SECONDS: Final = 0.01
 SETTLE_SECONDS: Final = 60.0
 
 
 @dataclass
-class Told:
-    """All that one watcher was told, and its stream."""
+class WatcherLog:
+    """The record of everything that one watcher has received."""
 
     stream: int
     id: int
     created: str
     events: list[str] = field(default_factory=list)
     ended: list[str] = field(default_factory=list)
-    revisions: list[list[int]] = field(default_factory=list)  # of each response, fragments joined
+    revisions: list[list[int]] = field(default_factory=list)  # per response, fragments joined
     fragments: int = 0
     _joins: bool = False
 
     def take(self, events: Sequence[Any], *, fragment: bool) -> None:
-        """Take a response's events."""
+        """Record the events of a response."""
         self.events += [str(event) for event in events]
         revisions = [event.kv.mod_revision for event in events]
         if self._joins:
@@ -47,17 +47,17 @@ class Told:
 
 
 class Driver:
-    """Carries out steps on one server, one after the other."""
+    """Executes the workload's steps on one server, one at a time."""
 
     def __init__(self, endpoint: str) -> None:
         self._client = Client(endpoint)
         self._watches = Watches(endpoint)
         self._streams = [self._watches.stream() for _ in range(STREAMS)]
-        self.told: list[Told] = []
-        self._living: dict[tuple[int, int], Told] = {}
+        self.received: list[WatcherLog] = []
+        self._living: dict[tuple[int, int], WatcherLog] = {}
 
     def close(self) -> None:
-        """Let go of the server."""
+        """Close the connections."""
         self._watches.__exit__(None, None, None)
         self._client.close()
 
@@ -67,68 +67,68 @@ class Driver:
         message: Any = answer.message
         return int(message.header.revision) if answer.ok else 0
 
-    def watch(self, place: int, create: dict[str, Any]) -> None:
+    def watch(self, position: int, create: dict[str, Any]) -> None:
         """Create a watcher and wait for the answer."""
-        stream = self._streams[place]
+        stream = self._streams[position]
         stream.create(**create)
         while True:
             response = stream.next()
             if response.created:
                 break
-            self._take(place, response)
-        told = Told(
-            place,
+            self._take(position, response)
+        received = WatcherLog(
+            position,
             response.watch_id,
             f"{response.watch_id} {response.header.revision} {response.cancel_reason}",
         )
-        self.told.append(told)
+        self.received.append(received)
         if not response.canceled:
-            self._living[place, response.watch_id] = told
+            self._living[position, response.watch_id] = received
 
     def cancel(self, number: int) -> None:
         """Cancel the n-th watcher, or whatever has its id now."""
-        told = self.told[number % len(self.told)]
-        living = self._living.get((told.stream, told.id))
-        stream = self._streams[told.stream]
-        stream.cancel(told.id)
-        while living is not None and (told.stream, told.id) in self._living:
-            self._take(told.stream, stream.next())
+        received = self.received[number % len(self.received)]
+        living = self._living.get((received.stream, received.id))
+        stream = self._streams[received.stream]
+        stream.cancel(received.id)
+        while living is not None and (received.stream, received.id) in self._living:
+            self._take(received.stream, stream.next())
 
     def settle(self, events: int = 0) -> None:
-        """Take responses until nothing comes any more and there are as many events as wanted."""
+        """Read responses until the streams are quiet and at least `events` events have arrived."""
         deadline = time.monotonic() + SETTLE_SECONDS
-        quiet = 0  # counted in looks: while the machine stands still nothing can come
+        quiet = 0  # counted in polls, not seconds, because the whole machine may stall
         while time.monotonic() < deadline:
             quiet = 0 if self._take_all() else quiet + 1
-            if quiet > QUIET_LOOKS and self.events() >= events:
+            if quiet > QUIET_POLLS and self.events() >= events:
                 return
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_SECONDS)
 
     def events(self) -> int:
-        """How many events have come."""
-        return sum(len(told.events) for told in self.told)
+        """Return the number of events received."""
+        return sum(len(received.events) for received in self.received)
 
     def _take_all(self) -> bool:
         some = False
-        for place, stream in enumerate(self._streams):
+        for position, stream in enumerate(self._streams):
             while (response := stream.poll()) is not None:
-                self._take(place, response)
+                self._take(position, response)
                 some = True
         return some
 
-    def _take(self, place: int, response: pb.WatchResponse) -> None:
-        told = self._living.get((place, response.watch_id))
-        if told is None:
-            raise AssertionError(f"nobody asked for {response}")
-        told.take(response.events, fragment=response.fragment)
+    def _take(self, position: int, response: pb.WatchResponse) -> None:
+        received = self._living.get((position, response.watch_id))
+        if received is None:
+            raise AssertionError(f"response for an unknown watcher: {response}")
+        received.take(response.events, fragment=response.fragment)
         if response.canceled:
-            told.ended.append(f"{response.compact_revision} {response.cancel_reason}")
+            received.ended.append(f"{response.compact_revision} {response.cancel_reason}")
             if not response.compact_revision:  # a compacted one keeps its id
-                del self._living[place, response.watch_id]
+                del self._living[position, response.watch_id]
 
 
 class Workload:
-    """Random steps; equal seeds give equal steps as long as revisions are equal."""
+    """Generates random steps. The same seed gives the same steps while the revisions agree."""
 
     def __init__(self, seed: int, watchers: int, writes: int) -> None:
         self._random = random.Random(seed)
@@ -136,7 +136,7 @@ class Workload:
         self._writes = writes
         self._revision = 1
         self._compacted = 0
-        self._puts: list[int] = []  # revisions that only put: etcd 3.5.1 forgets a delete *at* one
+        self._puts: list[int] = []  # compaction targets: etcd 3.5.1 loses a delete *at* one
 
     def run(self, drivers: list[Driver]) -> None:
         """Do the same on all drivers."""
@@ -149,7 +149,7 @@ class Workload:
         self._settle(drivers)
 
     def _settle(self, drivers: list[Driver]) -> None:
-        """Wait until all have been told as much as any; one of them may have stood still."""
+        """Wait until all drivers have received the same number of events; one may have stalled."""
         deadline = time.monotonic() + SETTLE_SECONDS
         for driver in drivers:
             driver.settle()
@@ -179,9 +179,9 @@ class Workload:
             "progress_notify": chance.random() < 0.2,
             "watch_id": chance.choice([0, 0, 0, 1, 3, 50, 10**12, chance.randint(1, 1000)]),
         }
-        place = chance.randrange(STREAMS)
+        position = chance.randrange(STREAMS)
         for driver in drivers:
-            driver.watch(place, create)
+            driver.watch(position, create)
 
     def _write(self, drivers: list[Driver]) -> None:
         chance = self._random
@@ -216,13 +216,13 @@ class Workload:
 
     def _cancel(self, drivers: list[Driver]) -> None:
         number = self._random.randrange(10**6)
-        self._settle(drivers)  # so that no event is under way when it ends
+        self._settle(drivers)  # so that no event is in flight at the cancellation
         for driver in drivers:
-            if driver.told:
+            if driver.received:
                 driver.cancel(number)
 
     def _compact(self, drivers: list[Driver]) -> None:
-        """Not while events are under way: etcd reads previous pairs when it sends."""
+        """Compact with no events in flight, because etcd reads previous values only as it sends."""
         later = [revision for revision in self._puts if revision > self._compacted]
         if not later:
             return

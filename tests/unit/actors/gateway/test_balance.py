@@ -1,4 +1,4 @@
-"""Who takes new clients, by the board and given times."""
+"""Which gateway accepts new connections, given shared state and a fake clock."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ TURNS = GatewayState.turns.cell
 STEP = HEARTBEAT_TIMEOUT_SECONDS / 5
 
 
-class Desk:
-    """Gateway 0's balance; gateway 1 is words of the board."""
+class Harness:
+    """The Balance of gateway 0. Gateway 1 is simulated by writing to shared memory."""
 
     def __init__(self, shm: SharedTable) -> None:
         self.shm = shm
@@ -40,45 +40,45 @@ class Desk:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Desk:
-    return Desk(make_shm(tmp_path))
+def harness(tmp_path: Path) -> Harness:
+    return Harness(make_shm(tmp_path))
 
 
-def test_a_gateway_with_clearly_more_clients_leaves_new_ones_to_the_other(desk: Desk) -> None:
-    desk.pass_time(3)
+def test_a_gateway_with_clearly_more_clients_leaves_new_ones_to_the_other(harness: Harness) -> None:
+    harness.pass_time(3)
 
-    assert desk.balance.may_accept(SLACK_CONNECTIONS)
-    assert not desk.balance.may_accept(SLACK_CONNECTIONS + 1)
-
-
-def test_the_least_loaded_gateway_always_accepts(desk: Desk) -> None:
-    desk.shm.set(OTHER, Cell.CONNECTIONS, 1000)
-    desk.pass_time(3)
-
-    assert desk.balance.may_accept(1000)
-    assert desk.balance.may_accept(0)
+    assert harness.balance.may_accept(SLACK_CONNECTIONS)
+    assert not harness.balance.may_accept(SLACK_CONNECTIONS + 1)
 
 
-def test_slack_grows_with_the_number_of_clients(desk: Desk) -> None:
-    desk.shm.set(OTHER, Cell.CONNECTIONS, 800)
-    desk.pass_time(3)
+def test_the_least_loaded_gateway_always_accepts(harness: Harness) -> None:
+    harness.shm.set(OTHER, Cell.CONNECTIONS, 1000)
+    harness.pass_time(3)
 
-    assert desk.balance.may_accept(900)
-    assert not desk.balance.may_accept(901)
-
-
-def test_the_others_are_told_how_many_clients_there_are(desk: Desk) -> None:
-    desk.balance.may_accept(17)
-
-    assert desk.shm.get("gateway-0", Cell.CONNECTIONS) == 17
+    assert harness.balance.may_accept(1000)
+    assert harness.balance.may_accept(0)
 
 
-def test_nobody_waits_for_a_frozen_gateway(desk: Desk) -> None:
-    desk.pass_time(3)
+def test_slack_grows_with_the_number_of_clients(harness: Harness) -> None:
+    harness.shm.set(OTHER, Cell.CONNECTIONS, 800)
+    harness.pass_time(3)
 
-    desk.pass_time(6, lives=False)
+    assert harness.balance.may_accept(900)
+    assert not harness.balance.may_accept(901)
 
-    assert desk.balance.may_accept(1000)
+
+def test_the_number_of_connections_is_published(harness: Harness) -> None:
+    harness.balance.may_accept(17)
+
+    assert harness.shm.get("gateway-0", Cell.CONNECTIONS) == 17
+
+
+def test_a_frozen_gateway_is_not_counted(harness: Harness) -> None:
+    harness.pass_time(3)
+
+    harness.pass_time(6, lives=False)
+
+    assert harness.balance.may_accept(1000)
 
 
 @pytest.mark.parametrize(
@@ -90,25 +90,27 @@ def test_nobody_waits_for_a_frozen_gateway(desk: Desk) -> None:
         (GatewayState.ready.cell, 0),
     ],
 )
-def test_nobody_waits_for_a_gateway_that_does_not_serve(desk: Desk, cell: int, value: int) -> None:
-    desk.pass_time(3)
+def test_a_gateway_that_does_not_serve_is_not_counted(
+    harness: Harness, cell: int, value: int
+) -> None:
+    harness.pass_time(3)
 
-    desk.shm.set(OTHER, cell, value)
-    desk.pass_time(1)
+    harness.shm.set(OTHER, cell, value)
+    harness.pass_time(1)
 
-    assert desk.balance.may_accept(1000)
+    assert harness.balance.may_accept(1000)
 
 
-def test_a_successor_starts_with_no_clients(desk: Desk) -> None:
-    desk.balance.may_accept(17)
+def test_a_successor_starts_with_no_clients(harness: Harness) -> None:
+    harness.balance.may_accept(17)
 
-    Balance(desk.shm, "gateway-0")
+    Balance(harness.shm, "gateway-0")
 
-    assert desk.shm.get("gateway-0", Cell.CONNECTIONS) == 0
+    assert harness.shm.get("gateway-0", Cell.CONNECTIONS) == 0
 
 
 class Pair:
-    """A member with one gateway and a standby, at its beginning; both are balances."""
+    """The Balances of one gateway and its standby, in a member that has just started."""
 
     def __init__(self, shm: SharedTable, *, shares: bool = False) -> None:
         self.shm = shm
@@ -117,9 +119,9 @@ class Pair:
             shm.set(name, Cell.STATE, State.STARTING)
         self.gateway = Balance(shm, "gateway-0", [OTHER], shares=shares)
         self.standby = Balance(shm, OTHER, [OTHER], shares=shares)
-        self._look("gateway-0", OTHER)
+        self._tick("gateway-0", OTHER)
 
-    def _look(self, *living: str) -> None:
+    def _tick(self, *living: str) -> None:
         for balance, name in ((self.gateway, "gateway-0"), (self.standby, OTHER)):
             turns = self.shm.get(name, TURNS)
             balance.tick(self.now)
@@ -130,29 +132,29 @@ class Pair:
             self.shm.set(name, Cell.STATE, State.RUNNING)
         for _ in range(round(seconds / STEP)):
             self.now += STEP
-            self._look(*living)
+            self._tick(*living)
 
     @property
     def clients(self) -> tuple[bool, bool]:
-        """Whether the gateway and the standby take clients."""
+        """Whether the gateway and the standby accept clients."""
         return self.gateway.may_accept(1000), self.standby.may_accept(0)
 
     def arrive(self, clients: int) -> tuple[int, int]:
-        """Have clients come one by one; return who took how many, the standby asked first."""
+        """Connect clients one by one, standby first, and return how many each accepted."""
         at_gateway = at_standby = 0
         for _ in range(clients):
             if self.standby.may_accept(at_standby):
                 at_standby += 1
             else:
-                assert self.gateway.may_accept(at_gateway), "nobody takes a client"
+                assert self.gateway.may_accept(at_gateway), "no gateway accepts the client"
                 at_gateway += 1
             self.standby.may_accept(at_standby)
             self.gateway.may_accept(at_gateway)
         return at_gateway, at_standby
 
     @property
-    def pages(self) -> tuple[bool, bool]:
-        """Whether they take connections to addresses that serve pages alone."""
+    def http(self) -> tuple[bool, bool]:
+        """Whether the gateway and the standby accept on HTTP-only addresses."""
         return self.gateway.may_accept_http(), self.standby.may_accept_http()
 
 
@@ -163,7 +165,7 @@ def pair(tmp_path: Path) -> Pair:
 
 @pytest.fixture
 def sharing(tmp_path: Path) -> Pair:
-    """The same where both have a core; all is up."""
+    """A running pair on a machine with several cores."""
     pair = Pair(make_shm(tmp_path), shares=True)
     for name in ("gateway-0", OTHER):
         pair.shm.set(name, GatewayState.ready.cell, 1)
@@ -193,16 +195,14 @@ def test_the_gateway_leaves_further_clients_to_a_standby_that_has_fewer(sharing:
 
 
 @pytest.mark.parametrize(("cell", "value"), [(Cell.PID, 0), (GatewayState.ready.cell, 0)])
-def test_nobody_waits_for_a_standby_that_does_not_serve(
-    sharing: Pair, cell: int, value: int
-) -> None:
+def test_a_standby_that_does_not_serve_is_not_counted(sharing: Pair, cell: int, value: int) -> None:
     sharing.shm.set(OTHER, cell, value)
     sharing.pass_time(STEP, "gateway-0", OTHER)
 
     assert sharing.gateway.may_accept(1000)
 
 
-def test_nobody_waits_for_a_frozen_standby(sharing: Pair) -> None:
+def test_a_frozen_standby_is_not_counted(sharing: Pair) -> None:
     sharing.pass_time(2 * HEARTBEAT_TIMEOUT_SECONDS, "gateway-0")
 
     assert sharing.gateway.may_accept(1000)
@@ -215,11 +215,11 @@ def test_on_one_core_the_gateway_has_all_clients(pair: Pair) -> None:
     assert pair.arrive(100) == (100, 0)
 
 
-def test_clients_are_the_gateways_and_pages_the_standbys(pair: Pair) -> None:
+def test_the_gateway_accepts_clients_and_the_standby_accepts_http(pair: Pair) -> None:
     pair.pass_time(1.0, "gateway-0", OTHER)
 
     assert pair.clients == (True, False)
-    assert pair.pages == (False, True)
+    assert pair.http == (False, True)
 
 
 def test_a_standby_needs_no_published_member_to_see_that_the_gateway_lives(pair: Pair) -> None:
@@ -229,7 +229,7 @@ def test_a_standby_needs_no_published_member_to_see_that_the_gateway_lives(pair:
     assert pair.clients == (True, False)
 
 
-def test_the_standby_takes_clients_while_the_gateway_stands_still(pair: Pair) -> None:
+def test_the_standby_accepts_clients_while_the_gateway_is_frozen(pair: Pair) -> None:
     pair.pass_time(1.0, "gateway-0", OTHER)
 
     pair.pass_time(2 * HEARTBEAT_TIMEOUT_SECONDS, OTHER)
@@ -247,14 +247,14 @@ def test_the_standby_takes_clients_at_once_when_the_gateway_has_died(pair: Pair)
     assert pair.clients == (True, True)
 
 
-def test_the_gateway_takes_pages_while_the_standby_does_not_live(pair: Pair) -> None:
-    assert pair.pages == (True, True)
+def test_the_gateway_accepts_http_while_the_standby_is_down(pair: Pair) -> None:
+    assert pair.http == (True, True)
     pair.pass_time(1.0, "gateway-0", OTHER)
-    assert pair.pages == (False, True)
+    assert pair.http == (False, True)
 
     pair.pass_time(2 * HEARTBEAT_TIMEOUT_SECONDS, "gateway-0")
 
-    assert pair.pages == (True, True)
+    assert pair.http == (True, True)
 
 
 def test_a_standby_that_starts_with_the_member_waits_for_the_gateway(pair: Pair) -> None:
@@ -266,12 +266,12 @@ def test_a_standby_that_starts_with_the_member_waits_for_the_gateway(pair: Pair)
     assert pair.clients == (True, True)
 
 
-def test_a_standby_that_was_restarted_waits_for_nobody(pair: Pair) -> None:
+def test_a_restarted_standby_has_no_grace_period(pair: Pair) -> None:
     pair.shm.set(OTHER, Cell.INCARNATION, 2)
-    heir = Balance(pair.shm, OTHER, [OTHER])
-    heir.tick(pair.now)
+    restarted = Balance(pair.shm, OTHER, [OTHER])
+    restarted.tick(pair.now)
 
-    assert heir.may_accept(0)
+    assert restarted.may_accept(0)
 
 
 def test_the_clients_a_standby_has_do_not_keep_others_from_the_gateway(pair: Pair) -> None:

@@ -1,4 +1,4 @@
-"""A gateway's way to readiness, over a database that is two facts."""
+"""Publishing the member and becoming ready, tested against a fake database."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ URLS = ("http://127.0.0.1:2379",)
 
 
 class Database:
-    """What a view tells of members and the version."""
+    """A fake database with members and a cluster version."""
 
     def __init__(self) -> None:
         self.name = ""
@@ -45,8 +45,8 @@ class Database:
         return self.agreed_release
 
 
-class Stage:
-    """A publisher and everything around it."""
+class Harness:
+    """A Publisher with fake collaborators."""
 
     def __init__(self) -> None:
         self.database = Database()
@@ -77,7 +77,7 @@ class Stage:
         self.readied += 1
 
     def apply(self) -> None:
-        """Carry out what was proposed last."""
+        """Apply the last proposal."""
         batch = self.sent[-1]
         for request in batch.requests:
             self.database.name = msgpack.unpackb(request)[1]
@@ -85,126 +85,128 @@ class Stage:
 
 
 @pytest.fixture
-def stage() -> Stage:
-    return Stage()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_what_is_missing_is_proposed_and_readiness_follows_once_it_is_applied(stage: Stage) -> None:
-    stage.publisher.start(publish=True)
-    stage.proposals.flush(0.0)
-    early = stage.publisher.done
+def test_what_is_missing_is_proposed_and_readiness_follows_once_it_is_applied(
+    harness: Harness,
+) -> None:
+    harness.publisher.start(publish=True)
+    harness.proposals.flush(0.0)
+    early = harness.publisher.done
 
-    stage.apply()
-
-    assert not early
-    assert list(stage.sent[0].ops) == [Op.MEMBER_ATTRIBUTES]
-    assert stage.publisher.done
-    assert stage.readied == 1
-
-
-def test_a_member_alone_waits_for_the_version_that_it_decides_itself(stage: Stage) -> None:
-    stage.database.alone, stage.database.version = True, None
-    stage.publisher.start(publish=True)
-    stage.proposals.flush(0.0)
-    stage.apply()
-    early = stage.publisher.done
-
-    stage.database.version = CLUSTER_VERSION
-    stage.publisher.start(publish=True)
+    harness.apply()
 
     assert not early
-    assert stage.readied == 1
+    assert list(harness.sent[0].ops) == [Op.MEMBER_ATTRIBUTES]
+    assert harness.publisher.done
+    assert harness.readied == 1
 
 
-def test_a_silent_member_does_not_hold_up_the_readiness_of_others(stage: Stage) -> None:
-    stage.database.version = None
-    stage.publisher.start(publish=True)
-    stage.proposals.flush(0.0)
+def test_a_single_member_waits_for_the_version_that_it_decides_itself(harness: Harness) -> None:
+    harness.database.alone, harness.database.version = True, None
+    harness.publisher.start(publish=True)
+    harness.proposals.flush(0.0)
+    harness.apply()
+    early = harness.publisher.done
 
-    stage.apply()
+    harness.database.version = CLUSTER_VERSION
+    harness.publisher.start(publish=True)
 
-    assert stage.publisher.done
-
-
-def test_a_restarted_member_has_nothing_to_publish(stage: Stage) -> None:
-    stage.database.name, stage.database.version = "m1", CLUSTER_VERSION
-
-    stage.publisher.start(publish=True)
-    stage.publisher.start(publish=True)
-
-    assert stage.readied == 1
-    assert len(stage.proposals) == 0
+    assert not early
+    assert harness.readied == 1
 
 
-def test_what_is_known_is_what_the_member_would_publish(stage: Stage) -> None:
-    """After a restart with another name or other client URLs it is not."""
-    before = stage.publisher.is_known()
-    stage.database.name = "before"
-    renamed = stage.publisher.is_known()
-    stage.database.name = "m1"
+def test_a_silent_member_does_not_hold_up_the_readiness_of_others(harness: Harness) -> None:
+    harness.database.version = None
+    harness.publisher.start(publish=True)
+    harness.proposals.flush(0.0)
+
+    harness.apply()
+
+    assert harness.publisher.done
+
+
+def test_a_restarted_member_has_nothing_to_publish(harness: Harness) -> None:
+    harness.database.name, harness.database.version = "m1", CLUSTER_VERSION
+
+    harness.publisher.start(publish=True)
+    harness.publisher.start(publish=True)
+
+    assert harness.readied == 1
+    assert len(harness.proposals) == 0
+
+
+def test_what_is_known_is_what_the_member_would_publish(harness: Harness) -> None:
+    """After a restart with another name or other client URLs, the member is not known."""
+    before = harness.publisher.is_known()
+    harness.database.name = "before"
+    renamed = harness.publisher.is_known()
+    harness.database.name = "m1"
 
     assert not before
     assert not renamed
-    assert stage.publisher.is_known()
+    assert harness.publisher.is_known()
 
 
-def test_other_gateways_only_look(stage: Stage) -> None:
-    stage.publisher.start(publish=False)
-    early = stage.publisher.done
-    stage.database.name, stage.database.version = "m1", CLUSTER_VERSION
+def test_other_gateways_wait_and_do_not_propose(harness: Harness) -> None:
+    harness.publisher.start(publish=False)
+    early = harness.publisher.done
+    harness.database.name, harness.database.version = "m1", CLUSTER_VERSION
 
-    stage.publisher.start(publish=False)
+    harness.publisher.start(publish=False)
 
     assert not early
-    assert stage.publisher.done
-    assert len(stage.proposals) == 0
+    assert harness.publisher.done
+    assert len(harness.proposals) == 0
 
 
-def test_nothing_is_proposed_twice_while_the_first_is_under_way(stage: Stage) -> None:
-    stage.publisher.start(publish=True)
-    stage.publisher.start(publish=True)
+def test_nothing_is_proposed_while_a_proposal_is_in_flight(harness: Harness) -> None:
+    harness.publisher.start(publish=True)
+    harness.publisher.start(publish=True)
 
-    assert len(stage.proposals) == 1
+    assert len(harness.proposals) == 1
 
 
-def test_without_a_leader_proposals_do_not_pile_up(stage: Stage) -> None:
-    stage.publisher.start(publish=True)
-    stage.proposals.flush(0.0)
+def test_without_a_leader_proposals_do_not_pile_up(harness: Harness) -> None:
+    harness.publisher.start(publish=True)
+    harness.proposals.flush(0.0)
 
     for tick in range(200):
-        stage.proposals.late(7.0 + tick / 20)
+        harness.proposals.late(7.0 + tick / 20)
 
-    piled_up = len(stage.proposals)
-    stage.publisher.start(publish=True)
+    piled_up = len(harness.proposals)
+    harness.publisher.start(publish=True)
 
     assert piled_up == 1  # the batch that may still be applied, and nothing else
-    assert len(stage.proposals) == 2  # the next look tries again
+    assert len(harness.proposals) == 2  # the next `start` tries again
 
 
-def test_a_refused_proposal_is_made_again_at_the_next_look_and_not_at_once(stage: Stage) -> None:
-    stage.publisher.start(publish=True)
-    stage.proposals.flush(0.0)
+def test_a_refused_proposal_is_repeated_at_the_next_start_and_not_at_once(harness: Harness) -> None:
+    harness.publisher.start(publish=True)
+    harness.proposals.flush(0.0)
 
-    stage.proposals.applied(1, [-TIMEOUT.number])
-    at_once = len(stage.proposals)
-    stage.publisher.start(publish=True)
+    harness.proposals.applied(1, [-TIMEOUT.number])
+    at_once = len(harness.proposals)
+    harness.publisher.start(publish=True)
 
     assert at_once == 0
-    assert len(stage.proposals) == 1
+    assert len(harness.proposals) == 1
 
 
 @pytest.mark.parametrize("recorded", [True, False])
 def test_readiness_waits_a_while_for_the_leader_to_record_the_release(
-    stage: Stage, *, recorded: bool
+    harness: Harness, *, recorded: bool
 ) -> None:
-    stage.database.name, stage.lowest_release = "m1", RELEASE + 1
-    stage.publisher.start(publish=True)
-    assert not stage.publisher.done
+    harness.database.name, harness.lowest_release = "m1", RELEASE + 1
+    harness.publisher.start(publish=True)
+    assert not harness.publisher.done
 
     if recorded:
-        stage.database.agreed_release = RELEASE
+        harness.database.agreed_release = RELEASE
     else:
-        stage.now = AGREEMENT_SECONDS
-    stage.publisher.start(publish=True)
+        harness.now = AGREEMENT_SECONDS
+    harness.publisher.start(publish=True)
 
-    assert stage.publisher.done
+    assert harness.publisher.done

@@ -1,4 +1,4 @@
-"""Why a request timed out: leader and links as a board tells them."""
+"""The error for a timed-out request depends on the leader and the links in shared memory."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ ELECTION = 1.0
 class Member:
     """A member of three, whose links have been up since the beginning of time."""
 
-    def __init__(self, folder: Path) -> None:
-        self.shm = make_shm(folder)
+    def __init__(self, directory: Path) -> None:
+        self.shm = make_shm(directory)
         self._raft(RaftState.member_id, OWN)
         self.leads(OTHER)
         self.link(0, OTHER, 0.1)
@@ -35,14 +35,14 @@ class Member:
         status = SharedMemberStatus(self.shm, -1)
         self.timeouts = Timeouts(status, ELECTION)
 
-    def _raft(self, word: Slot | int, value: int) -> None:
-        self.shm.set("raft-node", cell_of(word), value)
+    def _raft(self, field: Slot | int, value: int) -> None:
+        self.shm.set("raft-node", cell_of(field), value)
 
     def leads(self, member: int) -> None:
         self._raft(RaftState.leader, member)
 
     def link(self, slot: int, member: int, since: float) -> None:
-        """`since` 0: it does not answer."""
+        """Set when a link came up. A `since` of 0 means that it is down."""
         since_ns = int(since * 1e9)
         set_peer(self.shm, slot, {PeerMetric.ID: member, PeerMetric.ACTIVE_SINCE_NS: since_ns})
 
@@ -57,7 +57,7 @@ def test_with_a_leader_and_its_link_all_the_time_it_is_a_plain_time_out(member: 
     assert member.timeouts.of_read(100.0) == TIMEOUT
 
 
-def test_a_leader_elected_within_the_requests_life_tells_of_the_one_before(member: Member) -> None:
+def test_a_leader_elected_during_the_request_means_leader_failure(member: Member) -> None:
     member.leads(0)
     lost = member.timeouts.check_leader(101.0)
     member.leads(THIRD)
@@ -77,20 +77,22 @@ def test_an_election_long_after_or_before_the_request_is_not_to_blame(member: Me
     assert member.timeouts.of_read(102.1) == TIMEOUT
 
 
-def test_a_follower_that_lost_its_leader_s_link_says_so(member: Member) -> None:
+def test_a_follower_that_lost_the_link_to_its_leader_reports_connection_lost(
+    member: Member,
+) -> None:
     member.link(0, OTHER, 101.0)
     come_back = member.timeouts.of_proposal(100.0)
     member.link(0, OTHER, 0.0)
     gone = member.timeouts.of_proposal(100.0)
     member.link(0, OTHER, 0.1)
     member.link(1, THIRD, 0.0)
-    somebody_else_s = member.timeouts.of_proposal(100.0)
+    other_link_down = member.timeouts.of_proposal(100.0)
 
     assert come_back == gone == TIMEOUT_DUE_TO_CONNECTION_LOST
-    assert somebody_else_s == TIMEOUT
+    assert other_link_down == TIMEOUT
 
 
-def test_a_leader_without_a_quorum_of_links_says_so(member: Member) -> None:
+def test_a_leader_without_links_to_a_quorum_reports_connection_lost(member: Member) -> None:
     member.leads(OWN)
     member.timeouts.check_leader(1.0)
 

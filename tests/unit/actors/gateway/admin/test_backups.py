@@ -1,4 +1,4 @@
-"""Backups for clients: real files by a real process, sent as the client reads, gone with it."""
+"""The Snapshot RPC with a real child process: streaming, backpressure and cleanup."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.e2e
 
 
 class Caller:
-    """A call that ends the loop when it ends."""
+    """A fake call that stops the event loop when it finishes."""
 
     peer = "client"
 
@@ -58,7 +58,7 @@ class Caller:
 
 
 class Log(Logger):
-    """Keeps what it is told."""
+    """A logger that records its messages."""
 
     def __init__(self) -> None:
         super().__init__(-1, "gateway-0")
@@ -135,7 +135,7 @@ def test_a_client_that_does_not_read_is_waited_for(
     assert call.outcome == (0, "")
 
 
-def test_nothing_is_left_of_a_client_that_hangs_up(
+def test_a_disconnect_leaves_no_process_or_file_behind(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backups, before = Backups(directory, loop, Log(), CpuWait()), children()
@@ -160,12 +160,12 @@ def test_nothing_is_left_of_a_client_that_hangs_up(
 
     assert len(backups) == 0
     until(loop, lambda: not children() - before)
-    assert set(waiting) == {"backup-close"}  # not this one: others' calls would wait too
+    assert set(waiting) == {"backup-close"}  # not the loop's thread, which must not block
     until(loop, lambda: set(os.listdir("/proc/self/fd")) == files)
     assert not [name for name in os.listdir(directory) if name.startswith("snapshot")]
 
 
-def test_too_many_at_once_wait_for_their_turn(
+def test_backups_over_the_limit_are_queued_and_then_refused(
     loop: asyncio.AbstractEventLoop, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trouped.actors.gateway.admin.backups.WAITING_MAX", 1)
@@ -177,16 +177,14 @@ def test_too_many_at_once_wait_for_their_turn(
 
     *running, waiting, refused = calls
     assert refused.outcome == REQUEST_TOO_MANY_REQUESTS
-    assert waiting.on_close is None  # not begun
+    assert waiting.on_close is None  # not started
     for call in running:
         call.hang_up()
     until(loop, lambda: waiting.on_close is not None)
     waiting.hang_up()
 
 
-def test_what_goes_wrong_is_told_in_one_line(
-    loop: asyncio.AbstractEventLoop, tmp_path: Path
-) -> None:
+def test_a_failure_is_reported_in_one_line(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
     log, call = Log(), Caller(loop)
     backups = Backups(tmp_path, loop, log, CpuWait())  # there is no database
 

@@ -1,4 +1,4 @@
-"""The leader's first gateway and the version of the cluster."""
+"""How the leader's gateway 0 sets, raises and lowers the cluster version."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from trouped.kv.errors import TIMEOUT
 from trouped.kv.version import CLUSTER_VERSION, MIN_CLUSTER_VERSION, VERSION, packed
 
 
-class Stage:
-    """A database, a log, a board and a monitor over them."""
+class Harness:
+    """A ClusterVersion with a fake database, Raft log and shared state."""
 
     def __init__(self) -> None:
         self.decided: str | None = None
@@ -46,7 +46,7 @@ class Stage:
         )
 
     @contextmanager
-    def view(self) -> Iterator[Stage]:
+    def view(self) -> Iterator[Harness]:
         yield self
 
     def cluster_version(self) -> str | None:
@@ -71,7 +71,7 @@ class Stage:
         return True
 
     def poll(self, now: float, *, leads: bool = True) -> list[str]:
-        """Look at a moment; return what was proposed."""
+        """Poll at time `now`, and return what was proposed."""
         before = len(self.sent)
         self.monitor.poll(now, leads=leads)
         self.proposals.flush(now)
@@ -88,45 +88,45 @@ class Stage:
 
 
 @pytest.fixture
-def stage() -> Stage:
-    return Stage()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_a_member_alone_decides_its_own_version_at_once(stage: Stage) -> None:
-    stage.members_known = 1
+def test_a_single_member_sets_its_own_version_at_once(harness: Harness) -> None:
+    harness.members_known = 1
 
-    assert stage.poll(0.0) == [CLUSTER_VERSION]
+    assert harness.poll(0.0) == [CLUSTER_VERSION]
 
 
-def test_a_downgrade_lowers_it_until_it_is_cancelled(stage: Stage) -> None:
-    stage.decided, stage.target, stage.lowest = CLUSTER_VERSION, "3.6.0", packed(VERSION)
+def test_a_downgrade_lowers_it_until_it_is_cancelled(harness: Harness) -> None:
+    harness.decided, harness.target, harness.lowest = CLUSTER_VERSION, "3.6.0", packed(VERSION)
 
-    lowered = stage.poll(0.0)
-    stage.apply()
-    kept = stage.poll(2 * POLL_SECONDS)
-    stage.target = ""
+    lowered = harness.poll(0.0)
+    harness.apply()
+    kept = harness.poll(2 * POLL_SECONDS)
+    harness.target = ""
 
     assert (lowered, kept) == (["3.6.0"], [])
-    assert stage.poll(4 * POLL_SECONDS) == [CLUSTER_VERSION]
+    assert harness.poll(4 * POLL_SECONDS) == [CLUSTER_VERSION]
 
 
-def test_only_a_leader_proposes(stage: Stage) -> None:
-    stage.lowest = packed(VERSION)
+def test_only_a_leader_proposes(harness: Harness) -> None:
+    harness.lowest = packed(VERSION)
 
-    assert stage.poll(0.0, leads=False) == []
-    assert stage.poll(0.1) == [CLUSTER_VERSION]
+    assert harness.poll(0.0, leads=False) == []
+    assert harness.poll(0.1) == [CLUSTER_VERSION]
 
 
 def test_a_silent_member_is_waited_for_and_then_the_oldest_version_is_set_and_raised_later(
-    stage: Stage,
+    harness: Harness,
 ) -> None:
-    early = [stage.poll(tenth / 10) for tenth in range(int(SILENCE_SECONDS * 10))]
+    early = [harness.poll(tenth / 10) for tenth in range(int(SILENCE_SECONDS * 10))]
 
-    late = stage.poll(SILENCE_SECONDS)
-    stage.apply()
-    still_silent = stage.poll(SILENCE_SECONDS + POLL_SECONDS)
-    stage.lowest = packed("3.7.1")
-    raised = stage.poll(SILENCE_SECONDS + 3 * POLL_SECONDS)
+    late = harness.poll(SILENCE_SECONDS)
+    harness.apply()
+    still_silent = harness.poll(SILENCE_SECONDS + POLL_SECONDS)
+    harness.lowest = packed("3.7.1")
+    raised = harness.poll(SILENCE_SECONDS + 3 * POLL_SECONDS)
 
     assert not any(early)
     assert late == [MIN_CLUSTER_VERSION]
@@ -134,49 +134,49 @@ def test_a_silent_member_is_waited_for_and_then_the_oldest_version_is_set_and_ra
     assert raised == ["3.7.0"]
 
 
-def test_nothing_is_proposed_twice_while_the_first_is_under_way(stage: Stage) -> None:
-    stage.lowest = packed("3.7.1")
-    stage.poll(0.0)
+def test_nothing_is_proposed_while_a_proposal_is_in_flight(harness: Harness) -> None:
+    harness.lowest = packed("3.7.1")
+    harness.poll(0.0)
 
-    assert stage.poll(0.1) == []
-
-
-def test_a_refused_version_is_proposed_again(stage: Stage) -> None:
-    stage.lowest = packed("3.7.1")
-    stage.poll(0.0)
-
-    stage.proposals.applied(1, [-TIMEOUT.number])
-
-    assert stage.poll(0.1) == ["3.7.0"]
-    assert "failed to update cluster version" in stage.logged
+    assert harness.poll(0.1) == []
 
 
-def test_a_decided_version_is_left_alone(stage: Stage) -> None:
-    stage.decided, stage.lowest = "3.7.0", packed("3.7.1")
+def test_a_refused_version_is_proposed_again(harness: Harness) -> None:
+    harness.lowest = packed("3.7.1")
+    harness.poll(0.0)
 
-    assert not any(stage.poll(second) for second in range(10))
+    harness.proposals.applied(1, [-TIMEOUT.number])
 
-
-def test_a_later_leader_raises_what_an_earlier_one_had_to_leave(stage: Stage) -> None:
-    stage.decided, stage.lowest = MIN_CLUSTER_VERSION, packed("3.7.1")
-
-    assert stage.poll(0.0, leads=False) == []
-    assert stage.poll(0.1) == ["3.7.0"]
+    assert harness.poll(0.1) == ["3.7.0"]
+    assert "failed to update cluster version" in harness.logged
 
 
-def test_what_all_members_can_do_is_told_when_all_were_heard() -> None:
-    stage = Stage()
-    stage.decided, stage.lowest, stage.known_release = CLUSTER_VERSION, packed(VERSION), 0
+def test_a_decided_version_is_left_alone(harness: Harness) -> None:
+    harness.decided, harness.lowest = "3.7.0", packed("3.7.1")
 
-    assert stage.poll(0.0) == []  # one is unknown
-    stage.lowest_release = 1
-    assert stage.poll(POLL_SECONDS) == []  # one is older
-    stage.lowest_release = 2
-    assert stage.poll(2 * POLL_SECONDS) == ["release 1"]
+    assert not any(harness.poll(second) for second in range(10))
 
 
-def test_an_older_member_takes_it_back() -> None:
-    stage = Stage()
-    stage.decided, stage.lowest, stage.lowest_release = CLUSTER_VERSION, packed(VERSION), 1
+def test_a_new_leader_raises_the_version_that_the_previous_one_set(harness: Harness) -> None:
+    harness.decided, harness.lowest = MIN_CLUSTER_VERSION, packed("3.7.1")
 
-    assert stage.poll(0.0) == ["release 0"]
+    assert harness.poll(0.0, leads=False) == []
+    assert harness.poll(0.1) == ["3.7.0"]
+
+
+def test_the_release_is_proposed_once_all_members_have_reported() -> None:
+    harness = Harness()
+    harness.decided, harness.lowest, harness.known_release = CLUSTER_VERSION, packed(VERSION), 0
+
+    assert harness.poll(0.0) == []  # one member has not reported
+    harness.lowest_release = 1
+    assert harness.poll(POLL_SECONDS) == []  # one member runs an older release
+    harness.lowest_release = 2
+    assert harness.poll(2 * POLL_SECONDS) == ["release 1"]
+
+
+def test_an_older_member_lowers_the_release() -> None:
+    harness = Harness()
+    harness.decided, harness.lowest, harness.lowest_release = CLUSTER_VERSION, packed(VERSION), 1
+
+    assert harness.poll(0.0) == ["release 0"]

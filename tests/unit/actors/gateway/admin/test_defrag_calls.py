@@ -1,4 +1,4 @@
-"""What clients are told of a defragmentation."""
+"""The health service's status during a defragmentation."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from trouped.actors.shared.compactor_state import CompactorState
 from trouped.transport.local.log import Logger
 
 
-def test_watchers_of_health_hear_of_a_run_once(tmp_path: Path) -> None:
+def test_health_changes_once_at_the_start_and_once_at_the_end_of_a_run(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
-    told: list[bool] = []
-    rests = DefragHealth(shm, Logger(2, "gateway-0"), lambda: told.append(rests.active))
+    changes: list[bool] = []
+    health = DefragHealth(shm, Logger(2, "gateway-0"), lambda: changes.append(health.active))
 
     for running in (0, 1, 1, 0, 0):
         shm.set("compactor", CompactorState.defrag_inflight.cell, running)
-        rests.poll()
+        health.poll()
 
-    assert told == [True, False]
+    assert changes == [True, False]

@@ -1,4 +1,4 @@
-"""MoveLeader: who is told when."""
+"""When and how a MoveLeader call is answered."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ OWN, OTHER = 7, 8
 TIMEOUT = 7.0
 
 
-class Stage:
-    """A leader's board, and what its raft node is ordered."""
+class Harness:
+    """A leader's shared state, and the messages sent to its raft node."""
 
-    def __init__(self, folder: Path) -> None:
-        self._shm = make_shm(folder)
+    def __init__(self, directory: Path) -> None:
+        self._shm = make_shm(directory)
         self._set(RaftState.member_id, OWN)
         self.leads(OWN)
-        self.ordered: list[TransferLeader] = []
+        self.sent: list[TransferLeader] = []
         self.logged: list[str] = []
         self.transfers = Transfers(
             SharedMemberStatus(self._shm, -1),
-            self.ordered.append,
+            self.sent.append,
             lambda revision: b"",
             self,  # type: ignore[arg-type]
             TIMEOUT,
@@ -40,8 +40,8 @@ class Stage:
     def info(self, msg: str, **fields: Any) -> None:
         self.logged.append(msg)
 
-    def _set(self, word: Slot | int, value: int) -> None:
-        self._shm.set("raft-node", cell_of(word), value)
+    def _set(self, field: Slot | int, value: int) -> None:
+        self._shm.set("raft-node", cell_of(field), value)
 
     def leads(self, member: int) -> None:
         self._set(RaftState.leader, member)
@@ -54,54 +54,54 @@ class Stage:
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Stage:
-    return Stage(tmp_path)
+def harness(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
-def test_a_caller_is_answered_when_the_target_leads(stage: Stage) -> None:
-    caller = stage.move(OTHER)
-    stage.leads(0)
-    stage.transfers.poll(100.1)
+def test_a_caller_is_answered_when_the_target_leads(harness: Harness) -> None:
+    caller = harness.move(OTHER)
+    harness.leads(0)
+    harness.transfers.poll(100.1)
     early = list(caller.outcomes)
 
-    stage.leads(OTHER)
-    stage.transfers.poll(100.2)
+    harness.leads(OTHER)
+    harness.transfers.poll(100.2)
 
-    assert stage.ordered == [TransferLeader(OTHER)]
+    assert harness.sent == [TransferLeader(OTHER)]
     assert early == []
     assert caller.outcomes == [b""]
-    assert len(stage.transfers) == 0
-    assert stage.logged == ["leadership transfer starting", "leadership transfer finished"]
+    assert len(harness.transfers) == 0
+    assert harness.logged == ["leadership transfer starting", "leadership transfer finished"]
 
 
-def test_a_transfer_that_takes_too_long_is_given_up(stage: Stage) -> None:
-    caller = stage.move(OTHER)
+def test_a_slow_transfer_times_out(harness: Harness) -> None:
+    caller = harness.move(OTHER)
 
-    stage.transfers.poll(100.0 + TIMEOUT)
+    harness.transfers.poll(100.0 + TIMEOUT)
 
     assert caller.outcomes == [(TIMEOUT_LEADER_TRANSFER.code, TIMEOUT_LEADER_TRANSFER.text)]
-    assert len(stage.transfers) == 0
+    assert len(harness.transfers) == 0
 
 
-def test_who_has_gone_is_not_waited_for(stage: Stage) -> None:
-    caller = stage.move(OTHER)
+def test_a_closed_call_is_dropped(harness: Harness) -> None:
+    caller = harness.move(OTHER)
     caller.closed = True
 
-    stage.transfers.poll(100.1)
+    harness.transfers.poll(100.1)
 
-    assert len(stage.transfers) == 0
+    assert len(harness.transfers) == 0
 
 
-def test_the_leader_itself_has_leadership_already(stage: Stage) -> None:
-    caller = stage.move(OWN)
+def test_a_transfer_to_the_leader_itself_succeeds_at_once(harness: Harness) -> None:
+    caller = harness.move(OWN)
 
     assert caller.outcomes == [b""]
-    assert stage.ordered == []
+    assert harness.sent == []
 
 
-def test_leadership_lost_between_question_and_order_is_said(stage: Stage) -> None:
-    stage.leads(OTHER)
+def test_a_member_that_has_lost_leadership_refuses(harness: Harness) -> None:
+    harness.leads(OTHER)
 
-    caller = stage.move(OTHER)
+    caller = harness.move(OTHER)
 
     assert caller.outcomes == [(NOT_LEADER.code, NOT_LEADER.text)]

@@ -1,4 +1,4 @@
-"""A client's change of the members, from the call to the answer."""
+"""Membership changes in the gateway, from the call to the response."""
 
 from __future__ import annotations
 
@@ -43,24 +43,24 @@ TIMEOUT_SECONDS = 7.0
 LONG_AGO = 1
 
 
-class Stage:
-    """Member 1 of three, of which all answer; `members` and `past` are its database."""
+class Harness:
+    """Member 1 of three, all connected. `members` and `past` are its database."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.members = {id_: Member(id_, f"m{id_}", (f"http://{id_}:1",)) for id_ in (1, 2, 3)}
         self.past = Past({})
-        self.shm = make_shm(folder)
+        self.shm = make_shm(directory)
         self.shm.set("raft-node", RaftState.member_id.cell, 1)
         self.shm.set("raft-node", RaftState.committed_index.cell, 100)
         for slot, member in enumerate((2, 3)):
             self.peer(slot, member)
         self.applied(1)
-        self.ordered: list[ProposeChange] = []
+        self.sent: list[ProposeChange] = []
         self.done: list[tuple[list[int], int]] = []
         self.changes = MemberChanges(
             self,  # type: ignore[arg-type]
             self.read,
-            self.ordered.append,
+            self.sent.append,
             SharedMemberStatus(self.shm, -1),
             lambda began: TIMEOUT,
             timeout=TIMEOUT_SECONDS,
@@ -69,12 +69,12 @@ class Stage:
         )
 
     def peer(self, slot: int, member: int, since: int = LONG_AGO, index: int = 100) -> None:
-        words = {
+        fields = {
             PeerMetric.ID: member,
             PeerMetric.ACTIVE_SINCE_NS: since,
             PeerMetric.APPLIED_INDEX: index,
         }
-        set_peer(self.shm, slot, words)
+        set_peer(self.shm, slot, fields)
 
     def applied(self, index: int) -> None:
         self.shm.set("applier", ApplierState.applied_index.cell, index)
@@ -105,43 +105,43 @@ class Stage:
         self.changes.begin(call, kind, member, done)
         return call  # type: ignore[no-any-return]
 
-    def order(self) -> tuple[ConfChange, MemberChange]:
-        """Return what was ordered last."""
-        order = self.ordered[-1]
-        change = decode(EntryType(order.kind), order.data)
+    def proposal(self) -> tuple[ConfChange, MemberChange]:
+        """Decode the last change that was sent to the raft node."""
+        proposal = self.sent[-1]
+        change = decode(EntryType(proposal.kind), proposal.data)
         asked = decode_member_change(change.context)
         assert isinstance(change, ConfChange)
         assert asked is not None
         return change, asked
 
-    def carry_out(self, change: MemberChange) -> None:
+    def apply(self, change: MemberChange) -> None:
         self.past = Past(self.past.removed, (*self.past.requests, change.request))
         change_members(self.members, change)
         self.applied(self.shm.get("applier", ApplierState.applied_index.cell) + 1)
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Stage:
-    return Stage(tmp_path)
+def harness(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
 NEW = Member(0, peer_urls=("http://new:1",))
 
 
-def test_who_asks_is_answered_when_the_change_is_applied(stage: Stage) -> None:
-    call = stage.ask("add", NEW)
-    change, asked = stage.order()
-    stage.changes.poll(time.monotonic())
+def test_the_call_is_answered_when_the_change_is_applied(harness: Harness) -> None:
+    call = harness.ask("add", NEW)
+    change, asked = harness.proposal()
+    harness.changes.poll(time.monotonic())
     early = list(call.outcomes)
 
-    stage.carry_out(asked)
-    stage.changes.poll(time.monotonic())
+    harness.apply(asked)
+    harness.changes.poll(time.monotonic())
 
     assert change.type is ConfChangeType.ADD_NODE
     assert change.node_id == asked.member.id != 0
     assert early == []
-    assert stage.done == [([1, 2, 3, asked.member.id], asked.member.id)]
-    assert len(stage.changes) == 0
+    assert harness.done == [([1, 2, 3, asked.member.id], asked.member.id)]
+    assert len(harness.changes) == 0
 
 
 @pytest.mark.parametrize(
@@ -152,114 +152,114 @@ def test_who_asks_is_answered_when_the_change_is_applied(stage: Stage) -> None:
         ("update", Member(2, peer_urls=("http://u:1",)), "UPDATE_NODE"),
     ],
 )
-def test_each_change_is_one_of_rafts(
-    stage: Stage, kind: Kind, member: Member, expected: str
+def test_each_kind_maps_to_a_raft_conf_change(
+    harness: Harness, kind: Kind, member: Member, expected: str
 ) -> None:
-    stage.ask(kind, member)
+    harness.ask(kind, member)
 
-    change, asked = stage.order()
+    change, asked = harness.proposal()
 
     assert change.type is ConfChangeType[expected]
     assert asked.kind == kind
 
 
-def test_what_does_not_fit_is_refused_and_not_proposed(stage: Stage) -> None:
-    unknown = stage.ask("remove", Member(9))
-    taken = stage.ask("add", Member(0, peer_urls=("http://2:1",)))
-    stage.peer(1, 3, since=time.monotonic_ns())  # only just connected
-    unhealthy = stage.ask("add", NEW)
+def test_an_invalid_change_is_refused_and_not_proposed(harness: Harness) -> None:
+    unknown = harness.ask("remove", Member(9))
+    taken = harness.ask("add", Member(0, peer_urls=("http://2:1",)))
+    harness.peer(1, 3, since=time.monotonic_ns())  # only just connected
+    unhealthy = harness.ask("add", NEW)
 
     assert [call.outcomes for call in (unknown, taken, unhealthy)] == [
         [(status.code, status.text)] for status in (MEMBER_NOT_FOUND, PEER_URL_EXIST, UNHEALTHY)
     ]
-    assert stage.ordered == []
+    assert harness.sent == []
 
 
-def test_a_learner_that_lags_is_not_promoted(stage: Stage) -> None:
-    stage.members[4] = Member(4, "m4", ("http://4:1",), is_learner=True)
-    stage.peer(2, 4, index=10)
+def test_a_learner_that_lags_is_not_promoted(harness: Harness) -> None:
+    harness.members[4] = Member(4, "m4", ("http://4:1",), is_learner=True)
+    harness.peer(2, 4, index=10)
 
-    call = stage.ask("promote", Member(4))
-    stage.changes.poll(time.monotonic() + READY_SECONDS)
+    call = harness.ask("promote", Member(4))
+    harness.changes.poll(time.monotonic() + READY_SECONDS)
 
     assert call.outcomes == [(LEARNER_NOT_READY.code, LEARNER_NOT_READY.text)]
-    assert stage.ordered == []
+    assert harness.sent == []
 
 
-def test_a_learner_is_promoted_when_it_tells_that_it_has_caught_up(stage: Stage) -> None:
-    stage.members[4] = Member(4, "m4", ("http://4:1",), is_learner=True)
-    stage.peer(2, 4, index=10)
+def test_a_learner_is_promoted_once_it_has_caught_up(harness: Harness) -> None:
+    harness.members[4] = Member(4, "m4", ("http://4:1",), is_learner=True)
+    harness.peer(2, 4, index=10)
 
-    stage.ask("promote", Member(4))
-    stage.changes.poll(time.monotonic())
-    before = len(stage.ordered)
-    stage.peer(2, 4, index=95)
-    stage.changes.poll(time.monotonic())
+    harness.ask("promote", Member(4))
+    harness.changes.poll(time.monotonic())
+    before = len(harness.sent)
+    harness.peer(2, 4, index=95)
+    harness.changes.poll(time.monotonic())
 
     assert before == 0
-    assert stage.order()[0].type is ConfChangeType.ADD_NODE
+    assert harness.proposal()[0].type is ConfChangeType.ADD_NODE
 
 
-def test_without_a_quorum_a_change_is_refused_at_once(stage: Stage) -> None:
-    """There is no linearizable read then."""
-    stage.changes._read = lambda call, serve: None
+def test_without_a_quorum_a_change_is_refused_at_once(harness: Harness) -> None:
+    """Without a quorum, the linearizable read would never return."""
+    harness.changes._read = lambda call, serve: None
     for slot, member in enumerate((2, 3)):
-        stage.peer(slot, member, since=0)
+        harness.peer(slot, member, since=0)
 
-    call = stage.ask("add", NEW)
+    call = harness.ask("add", NEW)
 
     assert call.outcomes == [(UNHEALTHY.code, UNHEALTHY.text)]
 
 
-def test_a_change_is_asked_for_again_with_the_same_number(stage: Stage) -> None:
-    stage.ask("remove", Member(3))
+def test_a_change_is_resent_with_the_same_request_id(harness: Harness) -> None:
+    harness.ask("remove", Member(3))
     began = time.monotonic()
 
     for seconds in (0.1, 0.6, 0.7, 1.7, 1.8):
-        stage.changes.poll(began + seconds)
-    stage.changes.ask_again()
-    stage.changes.poll(began + 1.9)
+        harness.changes.poll(began + seconds)
+    harness.changes.ask_again()
+    harness.changes.poll(began + 1.9)
 
-    assert len(stage.ordered) == 4
-    assert len({order.data for order in stage.ordered}) == 1
+    assert len(harness.sent) == 4
+    assert len({proposal.data for proposal in harness.sent}) == 1
 
 
-def test_it_fails_when_another_change_has_made_it_impossible(stage: Stage) -> None:
-    call = stage.ask("remove", Member(3))
+def test_it_fails_when_another_change_has_made_it_impossible(harness: Harness) -> None:
+    call = harness.ask("remove", Member(3))
 
-    stage.carry_out(MemberChange("remove", Member(3), 5))
-    stage.changes.poll(time.monotonic())
+    harness.apply(MemberChange("remove", Member(3), 5))
+    harness.changes.poll(time.monotonic())
 
     assert call.outcomes == [(MEMBER_NOT_FOUND.code, MEMBER_NOT_FOUND.text)]
 
 
-def test_what_another_change_has_overtaken_is_checked_as_if_it_were_new(stage: Stage) -> None:
-    """Four voters, one of them dead: either of two may go, not both."""
-    stage.members[4] = Member(4, "m4", ("http://4:1",))
-    stage.peer(2, 4, since=0)
-    call = stage.ask("remove", Member(3))
+def test_an_overtaken_change_is_validated_again(harness: Harness) -> None:
+    """With four voters and one of them dead, one live voter may be removed but not two."""
+    harness.members[4] = Member(4, "m4", ("http://4:1",))
+    harness.peer(2, 4, since=0)
+    call = harness.ask("remove", Member(3))
 
-    stage.carry_out(MemberChange("remove", Member(2), 5))
-    stage.changes.poll(time.monotonic())
+    harness.apply(MemberChange("remove", Member(2), 5))
+    harness.changes.poll(time.monotonic())
 
     assert call.outcomes == [(UNHEALTHY.code, UNHEALTHY.text)]
-    assert len(stage.ordered) == 1
+    assert len(harness.sent) == 1
 
 
-def test_what_still_fits_is_asked_for_at_once_on_the_new_ground(stage: Stage) -> None:
-    stage.ask("update", Member(3, peer_urls=("http://u:1",)))
-    before = stage.order()[1]
+def test_an_overtaken_change_that_is_still_valid_is_resent_at_once(harness: Harness) -> None:
+    harness.ask("update", Member(3, peer_urls=("http://u:1",)))
+    before = harness.proposal()[1]
 
-    stage.carry_out(MemberChange("update", Member(2, peer_urls=("http://v:1",)), 5))
-    stage.changes.poll(time.monotonic())
+    harness.apply(MemberChange("update", Member(2, peer_urls=("http://v:1",)), 5))
+    harness.changes.poll(time.monotonic())
 
-    assert stage.order()[1] == replace(before, after=5)
+    assert harness.proposal()[1] == replace(before, after=5)
 
 
-def test_it_fails_when_its_time_is_over(stage: Stage) -> None:
-    call = stage.ask("remove", Member(3))
+def test_a_change_times_out(harness: Harness) -> None:
+    call = harness.ask("remove", Member(3))
 
-    stage.changes.poll(time.monotonic() + TIMEOUT_SECONDS)
+    harness.changes.poll(time.monotonic() + TIMEOUT_SECONDS)
 
     assert call.outcomes == [(TIMEOUT.code, TIMEOUT.text)]
-    assert len(stage.changes) == 0
+    assert len(harness.changes) == 0

@@ -1,4 +1,4 @@
-"""Passwords are hashed by another process, which may die."""
+"""Password hashing in a child process: caching, limits and crashes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RIGHT = bcrypt.hashpw(b"right", bcrypt.gensalt(4))
 
 
 class Asker:
-    """Who asks, and what it was refused for."""
+    """A fake call that records the errors with which it fails."""
 
     def __init__(self, *, closed: bool = False) -> None:
         self.closed = closed
@@ -34,7 +34,7 @@ class Asker:
 
 
 class Log:
-    """Lines of a log."""
+    """A logger that records its errors."""
 
     def __init__(self) -> None:
         self.errors: list[str] = []
@@ -44,29 +44,29 @@ class Log:
 
 
 async def check(passwords: Passwords, password: str, hashed: bytes = RIGHT) -> bool:
-    told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-    passwords.check(password, hashed, told.set_result, Asker())
-    return await asyncio.wait_for(told, 20)
+    result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+    passwords.check(password, hashed, result.set_result, Asker())
+    return await asyncio.wait_for(result, 20)
 
 
-def with_passwords(scene: Callable[[Passwords], Any]) -> None:
-    async def play() -> None:
+def with_passwords(scenario: Callable[[Passwords], Any]) -> None:
+    async def run_scenario() -> None:
         log: Any = Log()
         passwords = Passwords(4, asyncio.get_running_loop(), log)
-        await scene(passwords)
+        await scenario(passwords)
         process = passwords._process
         if process is not None and process.stdin is not None:
             process.stdin.close()
             await asyncio.to_thread(process.wait)
 
-    asyncio.run(play())
+    asyncio.run(run_scenario())
 
 
-def test_a_password_is_hashed_as_etcd_does_and_known_again() -> None:
-    async def scene(passwords: Passwords) -> None:
-        told: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        passwords.hash("pässword", told.set_result, Asker())
-        hashed = await asyncio.wait_for(told, 20)
+def test_a_password_is_hashed_as_in_etcd_and_then_cached() -> None:
+    async def scenario(passwords: Passwords) -> None:
+        result: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        passwords.hash("pässword", result.set_result, Asker())
+        hashed = await asyncio.wait_for(result, 20)
         assert hashed.startswith(b"$2a$04$")
         assert await check(passwords, "pässword", hashed)
         assert not await check(passwords, "password", hashed)
@@ -75,14 +75,14 @@ def test_a_password_is_hashed_as_etcd_does_and_known_again() -> None:
         process: Any = passwords._process
         assert os.getpriority(os.PRIO_PROCESS, process.pid) == 19
         freeze_all([process.pid])
-        assert await check(passwords, "pässword", hashed)  # without it
+        assert await check(passwords, "pässword", hashed)  # served from the cache
         os.kill(process.pid, signal.SIGCONT)
 
-    with_passwords(scene)
+    with_passwords(scenario)
 
 
-def test_a_crowd_with_one_password_waits_and_is_not_hashed_one_by_one() -> None:
-    async def scene(passwords: Passwords) -> None:
+def test_many_checks_of_one_password_share_the_first_results() -> None:
+    async def scenario(passwords: Passwords) -> None:
         sent: list[bytes] = []
         send = passwords._send
         passwords._send = lambda job: (sent.append(job), send(job))  # type: ignore[assignment]
@@ -90,11 +90,11 @@ def test_a_crowd_with_one_password_waits_and_is_not_hashed_one_by_one() -> None:
         assert all(await asyncio.gather(*(check(passwords, "right") for _ in range(3000))))
         assert len(sent) == module.IN_FLIGHT_MAX
 
-    with_passwords(scene)
+    with_passwords(scenario)
 
 
-def test_what_a_killed_process_owes_another_does() -> None:
-    async def scene(passwords: Passwords) -> None:
+def test_the_jobs_of_a_killed_child_are_run_by_the_next() -> None:
+    async def scenario(passwords: Passwords) -> None:
         assert not await check(passwords, "wrong")
         process: Any = passwords._process
         freeze_all([process.pid])
@@ -105,53 +105,53 @@ def test_what_a_killed_process_owes_another_does() -> None:
 
         assert await asyncio.gather(*asked) == [False, True]
 
-    with_passwords(scene)
+    with_passwords(scenario)
 
 
-def test_only_so_many_wait_and_none_that_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_queue_is_bounded_and_skips_closed_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "WAITING_MAX", 3)
     monkeypatch.setattr(module, "IN_FLIGHT_MAX", 1)
 
-    async def scene(passwords: Passwords) -> None:
-        told: list[Any] = []
-        passwords.check("first", RIGHT, told.append, Asker())
+    async def scenario(passwords: Passwords) -> None:
+        result: list[Any] = []
+        passwords.check("first", RIGHT, result.append, Asker())
         for name in ("second", "third", "fourth"):
-            passwords.check(name, RIGHT, told.append, Asker(closed=True))
+            passwords.check(name, RIGHT, result.append, Asker(closed=True))
         late = Asker()
-        passwords.check("fifth", RIGHT, told.append, late)
+        passwords.check("fifth", RIGHT, result.append, late)
         assert late.refused == [REQUEST_TOO_MANY_REQUESTS]
 
-        while not told:
+        while not result:
             await asyncio.sleep(0.01)
         assert await check(passwords, "right")
-        assert told == [False]
+        assert result == [False]
 
-    with_passwords(scene)
+    with_passwords(scenario)
 
 
 @pytest.mark.parametrize("program", ["no.such.program", None])
-def test_who_waits_in_vain_is_told_so_and_the_gateway_lives(
+def test_jobs_fail_if_the_child_cannot_run_and_the_gateway_survives(
     monkeypatch: pytest.MonkeyPatch, program: str | None
 ) -> None:
     monkeypatch.setattr(module, "DEATHS_MAX", 2)
 
-    async def scene(passwords: Passwords) -> None:
+    async def scenario(passwords: Passwords) -> None:
         askers = [Asker(), Asker()]
-        told: list[Any] = []
+        result: list[Any] = []
         with pytest.MonkeyPatch.context() as patched:
             if program is None:
                 patched.setattr(module.sys, "executable", "/no/such/python")
             else:
                 patched.setattr(module, "PROGRAM", program)
             for asker in askers:
-                passwords.check("right", RIGHT, told.append, asker)
+                passwords.check("right", RIGHT, result.append, asker)
             while not all(asker.refused for asker in askers):
                 await asyncio.sleep(0.01)
 
-        assert ([each.refused for each in askers], told) == ([[TIMEOUT]] * 2, [])
+        assert ([each.refused for each in askers], result) == ([[TIMEOUT]] * 2, [])
         assert await check(passwords, "right")
 
-    with_passwords(scene)
+    with_passwords(scenario)
 
 
 def test_a_hash_that_is_too_long_does_not_run_into_the_password(

@@ -34,10 +34,10 @@ class World:
 
     open = True
 
-    def __init__(self, folder: Path, log: Logger) -> None:
-        driver = driver_over("sqlite", folder)
+    def __init__(self, directory: Path, log: Logger) -> None:
+        driver = driver_over("sqlite", directory)
         assert isinstance(driver, SqliteDriver)
-        self.folder, self.log, self.driver = folder, log, driver
+        self.directory, self.log, self.driver = directory, log, driver
         self.state = Managed(driver)
         self.now = 0.0
         self.gateways: list[Gateway] = []
@@ -71,13 +71,13 @@ class Gateway:
 
     def __init__(self, world: World, skew: int, *, has_run: bool = False) -> None:
         self.world, self.skew = world, skew
-        self.data_dir = world.folder / f"m{len(world.gateways)}"
+        self.data_dir = world.directory / f"m{len(world.gateways)}"
         (self.data_dir / "member").mkdir(parents=True)
         world.gateways.append(self)
         self.start(has_run=has_run)
 
     def start(self, *, has_run: bool = True) -> None:
-        """Start afresh, with a boot clock that has nothing to do with the one before."""
+        """Restart, with a boot clock that is unrelated to the previous one."""
         world: Any = self.world
         self.booted = world.now - 7
         self.tokens = SimpleTokens(TTL)
@@ -122,7 +122,7 @@ def test_a_token_lives_for_its_ttl_on_every_member(world: World, skew: int) -> N
     early, late = ([member.log_in() for member in members for _ in members] for _ in range(2))
 
     world.wait(TTL - 10)
-    assert all(members[place % 2].accepts(token) for place, token in enumerate(early))
+    assert all(members[position % 2].accepts(token) for position, token in enumerate(early))
     world.wait(20)
     assert not any(member.accepts(token) for token in late for member in members)
 
@@ -185,7 +185,7 @@ def test_an_upgrade_keeps_live_tokens_and_revives_no_expired_one(
 
 
 def test_stamps_are_wall_clock_times_where_clocks_agree(world: World) -> None:
-    """Members of release 0.2 read them so."""
+    """Members of release 0.2 interpret stamps as wall-clock times."""
     members = [Gateway(world, 0), Gateway(world, 0)]
 
     for tenth in range(20):

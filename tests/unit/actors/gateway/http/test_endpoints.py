@@ -1,4 +1,4 @@
-"""The HTTP pages: etcd's bodies, codes and content types."""
+"""The HTTP endpoints return etcd's bodies, status codes and content types."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ TEXT = "text/plain; charset=utf-8"
 
 
 class Database:
-    """A view's alarms and version."""
+    """A fake database with alarms and a cluster version."""
 
     def __init__(self) -> None:
         self.raised: list[tuple[int, int]] = []
@@ -46,7 +46,7 @@ class Database:
 
 
 class Request:
-    """One GET."""
+    """A fake GET request that records its responses."""
 
     def __init__(self, query: dict[str, list[str]]) -> None:
         self.query = query
@@ -58,10 +58,10 @@ class Request:
 
 
 class Site:
-    """The pages of a member; reads are served at once, or fail."""
+    """A member's endpoints, whose reads are served at once or fail."""
 
-    def __init__(self, folder: Path) -> None:
-        self.shm = make_shm(folder)
+    def __init__(self, directory: Path) -> None:
+        self.shm = make_shm(directory)
         self.shm.set("raft-node", RaftState.leader.cell, 7)
         self.database = Database()
         self.linearizable_fails = False
@@ -124,7 +124,7 @@ def test_version_names_server_cluster_and_storage(site: Site) -> None:
     )
 
 
-def test_an_undecided_version_is_said_to_be(site: Site) -> None:
+def test_an_undecided_version_is_reported_as_such(site: Site) -> None:
     site.database.version = None
 
     found = json.loads(site.get("/version").body)
@@ -192,7 +192,7 @@ def test_checks_are_counted_as_etcd_does(site: Site) -> None:
     assert counts % "error" in lines
 
 
-def test_readyz_tells_each_check_when_asked_to(site: Site) -> None:
+def test_verbose_readyz_lists_each_check(site: Site) -> None:
     plain = site.get("/readyz")
     verbose = site.get("/readyz", verbose=[""])
 
@@ -245,7 +245,7 @@ def test_metrics_are_in_prometheus_text_format(site: Site) -> None:
     assert b"# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 1\n" in response.body
 
 
-def test_metrics_are_compressed_for_who_takes_that(site: Site) -> None:
+def test_metrics_are_compressed_if_the_client_accepts_gzip(site: Site) -> None:
     response = site.get("/metrics", takes_gzip=True)
 
     assert response.headers == (("Content-Encoding", "gzip"),)

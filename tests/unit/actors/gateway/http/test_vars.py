@@ -1,4 +1,4 @@
-"""`/debug/vars` while the raft node is in every state that it can be asked in."""
+"""`/debug/vars` while the raft node is down, starting and running."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from trouped.transport.shm.table import Cell
 
 
 @pytest.mark.thorough
-def test_a_raft_node_that_only_starts_is_told_of_as_one_that_does_not_answer(
+def test_a_starting_raft_node_is_reported_as_not_answering(
     tmp_path: Path,
 ) -> None:
     paper, stats = Paper(tmp_path), dict[str, Any]()
     for name in ("root", "raft-node"):
         paper.shm.set(name, Cell.PID, os.getpid())
     with pytest.raises(ObserveError):
-        expvars(paper.view())  # nobody listens yet
+        expvars(paper.view())  # its control socket does not exist yet
 
     ControlServer(
         tmp_path / "raft-node.ctl", {"stats": lambda _: {"status": stats["made"]}}
     ).start()
     with pytest.raises(ObserveError):
-        expvars(paper.view())  # it has no core yet
+        expvars(paper.view())  # it has no Raft state yet
     stats["made"] = {"term": 5}
 
     assert expvars(paper.view())["raft.status"] == {"term": 5}

@@ -1,4 +1,4 @@
-"""A gateway's questions to the lessor: asked once a turn, again when lost, never for ever."""
+"""A gateway's requests to the lessor are batched, resent when lost, and time out."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class View:
         return object() if lease_id in self._leases else None
 
 
-class Desk:
+class Harness:
     def __init__(self) -> None:
         self.sent: list[LeaseAsk] = []
         self.reads: list[tuple[Any, Callable[[Any, Any], None]]] = []
@@ -63,7 +63,7 @@ class Desk:
         return True
 
     def ask(self, *leases: int, now: float = 0.0) -> list[int]:
-        """Ask for leases; return the questions' ids."""
+        """Request renewals, and return the requests' ids."""
         for lease in leases:
             self.calls.ask(LeaseKind.RENEW, lease, self.asker, f"lease {lease}")
         self.calls.flush(now)
@@ -75,8 +75,8 @@ class Desk:
         for call, serve in reads:
             serve(view, call)
 
-    def ring(self, now: float) -> None:
-        """Let all timers ring."""
+    def fire_timers(self, now: float) -> None:
+        """Fire all timers, then flush."""
         timers, self.timers = self.timers, []
         for timer in timers:
             timer()
@@ -84,141 +84,141 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_questions_of_a_turn_are_one_message_and_answers_settle_once(desk: Desk) -> None:
-    ids = desk.ask(5, 6, 7)
+def test_requests_of_one_iteration_share_a_message_and_settle_once(harness: Harness) -> None:
+    ids = harness.ask(5, 6, 7)
 
-    desk.calls.answered(ids, [10, 20, 30])
+    harness.calls.answered(ids, [10, 20, 30])
 
-    assert len(desk.sent) == 1
-    assert desk.sent[0].leases == [5, 6, 7]
-    assert desk.asker.answers == [("lease 5", 10), ("lease 6", 20), ("lease 7", 30)]
-    assert desk.asker.settled == 1
-    assert len(desk.calls) == 0
-
-
-def test_very_many_questions_go_in_several_messages(desk: Desk) -> None:
-    desk.ask(*range(1, BATCH_MAX + 2))
-
-    assert [len(message.ids) for message in desk.sent] == [BATCH_MAX, 1]
+    assert len(harness.sent) == 1
+    assert harness.sent[0].leases == [5, 6, 7]
+    assert harness.asker.answers == [("lease 5", 10), ("lease 6", 20), ("lease 7", 30)]
+    assert harness.asker.settled == 1
+    assert len(harness.calls) == 0
 
 
-def test_an_answer_that_comes_twice_counts_once(desk: Desk) -> None:
-    ids = desk.ask(5)
+def test_very_many_requests_are_split_into_several_messages(harness: Harness) -> None:
+    harness.ask(*range(1, BATCH_MAX + 2))
 
-    desk.calls.answered(ids, [10])
-    desk.calls.answered(ids, [10])
-
-    assert desk.asker.answers == [("lease 5", 10)]
+    assert [len(message.ids) for message in harness.sent] == [BATCH_MAX, 1]
 
 
-def test_unknown_is_believed_when_the_database_does_not_have_it_either(desk: Desk) -> None:
-    ids = desk.ask(5)
+def test_an_answer_that_comes_twice_counts_once(harness: Harness) -> None:
+    ids = harness.ask(5)
 
-    desk.calls.answered(ids, [UNKNOWN])
-    assert desk.asker.answers == []
-    desk.read(View())
+    harness.calls.answered(ids, [10])
+    harness.calls.answered(ids, [10])
 
-    assert desk.asker.answers == [("lease 5", UNKNOWN)]
-    assert desk.asker.settled == 1
-    assert len(desk.calls) == 0
+    assert harness.asker.answers == [("lease 5", 10)]
 
 
-def test_a_lease_that_the_database_has_is_asked_for_again(desk: Desk) -> None:
-    ids = desk.ask(5)
-    desk.calls.answered(ids, [UNKNOWN])
+def test_unknown_is_believed_when_the_database_does_not_have_it_either(harness: Harness) -> None:
+    ids = harness.ask(5)
 
-    desk.read(View(5))
-    desk.ring(0.1)
-    desk.calls.answered(desk.sent[-1].ids, [10])
+    harness.calls.answered(ids, [UNKNOWN])
+    assert harness.asker.answers == []
+    harness.read(View())
 
-    assert desk.asker.answers == [("lease 5", 10)]
-
-
-def test_a_lessor_that_is_not_primary_is_asked_again_until_the_timeout(desk: Desk) -> None:
-    desk.ask(5)
-    for turn in range(1, 80):
-        desk.calls.answered(desk.sent[-1].ids, [AGAIN])
-        desk.ring(turn / 10)
-        desk.calls.retry_overdue(turn / 10)
-
-    assert desk.asker.answers == [("lease 5", TIMEOUT)]
-    assert len(desk.calls) == 0
+    assert harness.asker.answers == [("lease 5", UNKNOWN)]
+    assert harness.asker.settled == 1
+    assert len(harness.calls) == 0
 
 
-def test_a_question_that_is_answered_again_at_once_and_again_is_given_up_without_a_leader(
-    desk: Desk,
+def test_a_lease_that_the_database_has_is_asked_for_again(harness: Harness) -> None:
+    ids = harness.ask(5)
+    harness.calls.answered(ids, [UNKNOWN])
+
+    harness.read(View(5))
+    harness.fire_timers(0.1)
+    harness.calls.answered(harness.sent[-1].ids, [10])
+
+    assert harness.asker.answers == [("lease 5", 10)]
+
+
+def test_a_lessor_that_is_not_primary_is_asked_again_until_the_timeout(harness: Harness) -> None:
+    harness.ask(5)
+    for tick in range(1, 80):
+        harness.calls.answered(harness.sent[-1].ids, [AGAIN])
+        harness.fire_timers(tick / 10)
+        harness.calls.retry_overdue(tick / 10)
+
+    assert harness.asker.answers == [("lease 5", TIMEOUT)]
+    assert len(harness.calls) == 0
+
+
+def test_repeated_again_responses_end_in_no_leader(
+    harness: Harness,
 ) -> None:
-    desk.leader = False
-    desk.ask(5)
-    for turn in range(1, 80):
-        if desk.asker.answers:
+    harness.leader = False
+    harness.ask(5)
+    for tick in range(1, 80):
+        if harness.asker.answers:
             break
-        desk.calls.answered(desk.sent[-1].ids, [AGAIN])
-        desk.ring(turn / 10)
+        harness.calls.answered(harness.sent[-1].ids, [AGAIN])
+        harness.fire_timers(tick / 10)
 
-    assert desk.asker.answers == [("lease 5", NO_LEADER)]
-    assert turn == 71
-    assert len(desk.calls) == 0
+    assert harness.asker.answers == [("lease 5", NO_LEADER)]
+    assert tick == 71
+    assert len(harness.calls) == 0
 
 
 @pytest.mark.parametrize(("leader", "status"), [(True, TIMEOUT), (False, NO_LEADER)])
-def test_without_an_answer_it_is_asked_again_and_given_up_in_the_end(
-    desk: Desk, leader: bool, status: Status
+def test_an_unanswered_request_is_resent_until_it_times_out(
+    harness: Harness, leader: bool, status: Status
 ) -> None:
-    desk.leader = leader
-    desk.ask(5)
-    for turn in range(80):
-        desk.calls.retry_overdue(turn / 10)
+    harness.leader = leader
+    harness.ask(5)
+    for tick in range(80):
+        harness.calls.retry_overdue(tick / 10)
 
-    assert len(desk.sent) == 14  # every half second of seven
-    assert desk.asker.answers == [("lease 5", status)]
-    assert len(desk.calls) == 0
-
-
-def test_a_new_lessor_is_asked_at_once(desk: Desk) -> None:
-    ids = desk.ask(5)
-
-    desk.calls.ask_again(0.1)
-    desk.calls.flush(0.1)
-
-    assert [message.ids for message in desk.sent] == [ids, ids]
+    assert len(harness.sent) == 14  # every half second for seven seconds
+    assert harness.asker.answers == [("lease 5", status)]
+    assert len(harness.calls) == 0
 
 
-def test_what_nobody_waits_for_is_forgotten(desk: Desk) -> None:
-    first, second, third = desk.ask(5, 6, 7)
-    desk.asker.closed = True
+def test_a_new_lessor_is_asked_at_once(harness: Harness) -> None:
+    ids = harness.ask(5)
 
-    desk.calls.answered([first], [AGAIN])
-    desk.calls.answered([second], [UNKNOWN])
-    desk.calls.retry_overdue(1.0)
-    desk.read(View(6))
+    harness.calls.ask_again(0.1)
+    harness.calls.flush(0.1)
 
-    assert len(desk.calls) == 0
-    assert len(desk.sent) == 1
+    assert [message.ids for message in harness.sent] == [ids, ids]
+
+
+def test_requests_of_closed_calls_are_dropped(harness: Harness) -> None:
+    first, second, third = harness.ask(5, 6, 7)
+    harness.asker.closed = True
+
+    harness.calls.answered([first], [AGAIN])
+    harness.calls.answered([second], [UNKNOWN])
+    harness.calls.retry_overdue(1.0)
+    harness.read(View(6))
+
+    assert len(harness.calls) == 0
+    assert len(harness.sent) == 1
     assert third
 
 
-def test_a_read_that_fails_ends_the_question(desk: Desk) -> None:
-    ids = desk.ask(5)
-    desk.calls.answered(ids, [UNKNOWN])
-    ((question, _),) = desk.reads
+def test_a_failed_database_read_fails_the_request(harness: Harness) -> None:
+    ids = harness.ask(5)
+    harness.calls.answered(ids, [UNKNOWN])
+    ((request, _),) = harness.reads
 
-    question.fail(TIMEOUT)
+    request.fail(TIMEOUT)
 
-    assert desk.asker.answers == [("lease 5", TIMEOUT)]
-    assert len(desk.calls) == 0
+    assert harness.asker.answers == [("lease 5", TIMEOUT)]
+    assert len(harness.calls) == 0
 
 
-def test_more_questions_than_there_is_room_for_are_refused(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_requests_over_the_limit_are_refused(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lease_calls, "WAITING_MAX", 2)
 
-    desk.ask(5, 6, 7)
+    harness.ask(5, 6, 7)
 
-    assert desk.asker.answers == [("lease 7", REQUEST_TOO_MANY_REQUESTS)]
-    assert desk.sent[0].leases == [5, 6]
+    assert harness.asker.answers == [("lease 7", REQUEST_TOO_MANY_REQUESTS)]
+    assert harness.sent[0].leases == [5, 6]

@@ -1,4 +1,4 @@
-"""A gateway's session: batches, credit, retries, the mark."""
+"""A gateway's proposals: batching, credit, retries, timeouts and the low-water mark."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def put_all(proposals: Proposals, count: int) -> list[Asker]:
     return askers
 
 
-def test_everything_of_a_turn_is_one_message(proposals: Proposals, wire: Wire) -> None:
+def test_requests_of_one_iteration_share_a_message(proposals: Proposals, wire: Wire) -> None:
     put_all(proposals, 10)
 
     proposals.flush(0.0)
@@ -56,7 +56,9 @@ def test_everything_of_a_turn_is_one_message(proposals: Proposals, wire: Wire) -
     assert wire.batches()[0].first_id == 1
 
 
-def test_who_was_answered_is_waited_for_to_ask_again(proposals: Proposals, wire: Wire) -> None:
+def test_a_batch_waits_for_the_clients_that_were_just_answered(
+    proposals: Proposals, wire: Wire
+) -> None:
     put_all(proposals, 4)
     proposals.flush(0.0)
     proposals.applied(1, [2, 3, 4, 5])
@@ -70,7 +72,7 @@ def test_who_was_answered_is_waited_for_to_ask_again(proposals: Proposals, wire:
     assert [message.count for message in wire.sent] == [4, 4]
 
 
-def test_a_revocation_takes_along_what_waits_for_more(proposals: Proposals, wire: Wire) -> None:
+def test_a_revocation_ends_the_batching_window(proposals: Proposals, wire: Wire) -> None:
     put_all(proposals, 4)
     proposals.flush(0.0)
     proposals.applied(1, [2, 3, 4, 5])
@@ -83,7 +85,7 @@ def test_a_revocation_takes_along_what_waits_for_more(proposals: Proposals, wire
     assert [message.count for message in wire.sent] == [4, 2]
 
 
-def test_results_reach_those_who_asked_in_order(proposals: Proposals) -> None:
+def test_results_reach_their_calls_in_order(proposals: Proposals) -> None:
     askers = put_all(proposals, 3)
     proposals.flush(0.0)
 
@@ -92,7 +94,7 @@ def test_results_reach_those_who_asked_in_order(proposals: Proposals) -> None:
     assert [asker.outcomes for asker in askers] == [[(2, b"")], [(3, b"body")], [COMPACTED]]
 
 
-def test_a_copy_of_an_answer_is_ignored(proposals: Proposals) -> None:
+def test_a_duplicate_result_is_ignored(proposals: Proposals) -> None:
     (asker,) = put_all(proposals, 1)
     proposals.flush(0.0)
     proposals.applied(1, [2])
@@ -123,7 +125,7 @@ def test_the_credit_bounds_what_is_outstanding(proposals: Proposals, wire: Wire)
     assert wire.sent[-1].count == 10
 
 
-def test_a_request_nobody_waits_for_is_not_proposed(proposals: Proposals, wire: Wire) -> None:
+def test_the_request_of_a_closed_call_is_not_proposed(proposals: Proposals, wire: Wire) -> None:
     first, second = put_all(proposals, 2)
     first.closed = True
 
@@ -155,7 +157,7 @@ def test_retries_become_rarer(proposals: Proposals) -> None:
     assert times == [0.5, 1.5, 3.5]
 
 
-def test_a_call_past_its_timeout_is_told_but_the_batch_stays(proposals: Proposals) -> None:
+def test_a_call_times_out_but_its_batch_stays_in_flight(proposals: Proposals) -> None:
     (asker,) = put_all(proposals, 1)
     proposals.flush(0.0)
 
@@ -165,11 +167,11 @@ def test_a_call_past_its_timeout_is_told_but_the_batch_stays(proposals: Proposal
     assert list(proposals.unanswered()) == [(1, 1)]
 
 
-def test_what_a_late_call_is_told_depends_on_when_it_came(wire: Wire) -> None:
-    told: list[float] = []
+def test_the_timeout_error_depends_on_the_arrival_time(wire: Wire) -> None:
+    starts: list[float] = []
 
     def timed_out(start: float) -> Status:
-        told.append(start)
+        starts.append(start)
         return TIMEOUT_DUE_TO_LEADER_FAIL
 
     proposals = Proposals(SESSION, wire, lambda *_: None, timeout=7.0, timed_out=timed_out)
@@ -183,7 +185,7 @@ def test_what_a_late_call_is_told_depends_on_when_it_came(wire: Wire) -> None:
     proposals.late(11.0)
 
     assert proposed.outcomes == queued.outcomes == [TIMEOUT_DUE_TO_LEADER_FAIL]
-    assert sorted(told) == [3.0, 4.0]
+    assert sorted(starts) == [3.0, 4.0]
 
 
 def test_the_mark_is_the_lowest_number_not_answered(proposals: Proposals, wire: Wire) -> None:
@@ -199,7 +201,7 @@ def test_the_mark_is_the_lowest_number_not_answered(proposals: Proposals, wire: 
     assert [batch.mark for batch in wire.batches()] == [1, 1, 2]
 
 
-def test_an_idle_session_tells_its_mark_once(proposals: Proposals, wire: Wire) -> None:
+def test_an_idle_session_proposes_its_mark_once(proposals: Proposals, wire: Wire) -> None:
     put_all(proposals, 1)
     proposals.flush(0.0)
     proposals.applied(1, [2])
@@ -227,7 +229,7 @@ def test_a_new_raft_node_is_sent_everything_unanswered_in_order(
     assert [message.first_id for message in wire.sent] == [1, 3]
 
 
-def test_a_session_that_was_closed_answers_nobody_and_says_so(proposals: Proposals) -> None:
+def test_a_closed_session_raises_and_answers_no_call(proposals: Proposals) -> None:
     askers = put_all(proposals, 2)
     proposals.flush(0.0)
 
@@ -259,9 +261,7 @@ def test_a_session_whose_opening_is_refused_is_not_used(proposals: Proposals) ->
         proposals.check([-SESSION_CLOSED.number])
 
 
-def test_a_call_that_never_left_the_queue_is_told_after_its_timeout(
-    proposals: Proposals, wire: Wire
-) -> None:
+def test_a_queued_call_times_out(proposals: Proposals, wire: Wire) -> None:
     proposals.open = False
     proposals.late(0.0)
     (asker,) = put_all(proposals, 1)
@@ -323,7 +323,7 @@ def test_the_queue_is_bounded_in_requests_and_in_bytes(proposals: Proposals) -> 
     assert not proposals.refuses(Op.PUT)
 
 
-def test_a_revocation_goes_before_everything_else_and_finds_room(
+def test_a_revocation_is_accepted_by_a_full_queue_and_goes_first(
     proposals: Proposals, wire: Wire
 ) -> None:
     proposals.open = False
@@ -338,7 +338,7 @@ def test_a_revocation_goes_before_everything_else_and_finds_room(
     assert wire.batches()[0].requests[:2] == [b"revoke", b"put 0"]
 
 
-def test_a_revocation_is_not_refused_for_what_is_not_carried_out_yet(proposals: Proposals) -> None:
+def test_a_revocation_is_accepted_while_overloaded(proposals: Proposals) -> None:
     assert proposals.refuses(Op.PUT, overloaded=True)
     assert not proposals.refuses(Op.LEASE_REVOKE, overloaded=True)
 
@@ -352,7 +352,7 @@ def test_revocations_are_bounded_too(proposals: Proposals) -> None:
     assert not proposals.refuses(Op.PUT)
 
 
-def test_a_revocation_that_never_left_the_queue_is_told_after_its_timeout(
+def test_a_queued_revocation_times_out(
     proposals: Proposals,
 ) -> None:
     proposals.open = False
@@ -370,7 +370,7 @@ def test_a_revocation_that_never_left_the_queue_is_told_after_its_timeout(
     assert revocation.outcomes == [TIMEOUT]
 
 
-def test_a_new_leader_is_asked_again_as_often_as_the_first(proposals: Proposals) -> None:
+def test_the_retry_backoff_is_reset_for_a_new_leader(proposals: Proposals) -> None:
     proposals.add(Op.PUT, b"put", Asker())
     proposals.flush(0.0)
     for second in range(60):

@@ -1,4 +1,4 @@
-"""The space quota of a gateway, over a database that is two numbers."""
+"""A gateway's space quota, tested against a fake database."""
 
 from __future__ import annotations
 
@@ -26,27 +26,27 @@ PUT = PutRequest(key=b"key", value=b"value").SerializeToString()
 
 
 class Asker:
-    """Waits for one result."""
+    """A fake call that records the errors with which it fails."""
 
     def __init__(self) -> None:
         self.closed = False
-        self.told: list[Status] = []
+        self.failures: list[Status] = []
 
     def answered(self, revision: int, body: bytes) -> None:
-        raise AssertionError("nobody carries it out")
+        raise AssertionError("the request must not be applied")
 
     def fail(self, status: Status) -> None:
         self.closed = True
-        self.told.append(status)
+        self.failures.append(status)
 
 
 class Database:
-    """How much is used, and which alarms are raised; the log that alarms go to."""
+    """A fake database with a size and alarms. It also records the proposals."""
 
     def __init__(self, limit: int = LIMIT) -> None:
         self.used = EMPTY_BYTES
         self.raised: list[tuple[int, int]] = []
-        self.looks = 0
+        self.measurements = 0
         self.proposed: list[tuple[int, bytes, Any]] = []
         self.quota = SpaceQuota(limit, self, self._propose, member_id=OWN)  # type: ignore[arg-type]
         self.quota.seen(self.used)
@@ -55,7 +55,7 @@ class Database:
         self.proposed.append((op, request, answer))
 
     def sizes(self) -> tuple[int, int]:
-        self.looks += 1
+        self.measurements += 1
         return LIMIT, self.used
 
     @contextmanager
@@ -79,7 +79,7 @@ def test_far_from_the_quota_the_database_is_not_even_asked(database: Database) -
     asker = Asker()
 
     assert not any(database.quota.refuses(Op.PUT, PUT, asker) for _ in range(1000))
-    assert (database.looks, database.proposed, asker.told) == (0, [], [])
+    assert (database.measurements, database.proposed, asker.failures) == (0, [], [])
 
 
 def test_near_the_quota_the_database_decides(database: Database) -> None:
@@ -87,26 +87,28 @@ def test_near_the_quota_the_database_decides(database: Database) -> None:
     database.quota.seen(database.used)
 
     assert not database.quota.refuses(Op.PUT, PUT, Asker())
-    assert database.looks == 1
+    assert database.measurements == 1
 
 
-def test_what_is_on_its_way_counts_until_the_database_is_seen_again(database: Database) -> None:
+def test_requests_in_flight_count_until_the_next_measurement(database: Database) -> None:
     database.used = LIMIT + EMPTY_BYTES - NEAR_BYTES - 10_000
     database.quota.seen(database.used)
 
-    asked = [(database.quota.refuses(Op.PUT, PUT, Asker()), database.looks) for _ in range(60)]
+    asked = [
+        (database.quota.refuses(Op.PUT, PUT, Asker()), database.measurements) for _ in range(60)
+    ]
 
     assert asked[0] == (False, 0)
     assert asked[-1][0] is False
     assert asked[-1][1] > 0
 
 
-def test_who_finds_no_room_is_told_when_the_alarm_is_in_the_log(database: Database) -> None:
+def test_a_refused_call_is_answered_once_the_alarm_is_applied(database: Database) -> None:
     database.fill()
     first, second = Asker(), Asker()
 
     refused = [database.quota.refuses(Op.PUT, PUT, asker) for asker in (first, second)]
-    early = first.told + second.told
+    early = first.failures + second.failures
     ((op, request, answer),) = database.proposed
     answer.answered(5, b"")
 
@@ -114,7 +116,7 @@ def test_who_finds_no_room_is_told_when_the_alarm_is_in_the_log(database: Databa
     assert refused == [True, True]
     assert early == []
     assert (op, AlarmRequest.FromString(request)) == (Op.ALARM, alarm)
-    assert first.told == second.told == [NO_SPACE]
+    assert first.failures == second.failures == [NO_SPACE]
 
 
 def test_an_alarm_that_could_not_be_raised_is_raised_for_the_next(database: Database) -> None:
@@ -125,7 +127,7 @@ def test_an_alarm_that_could_not_be_raised_is_raised_for_the_next(database: Data
     database.proposed[0][2].fail(TIMEOUT)
     database.quota.refuses(Op.PUT, PUT, Asker())
 
-    assert asker.told == [NO_SPACE]
+    assert asker.failures == [NO_SPACE]
     assert len(database.proposed) == 2
 
 
@@ -135,7 +137,7 @@ def test_an_alarm_that_is_raised_already_is_not_raised_again(database: Database)
     asker = Asker()
 
     assert database.quota.refuses(Op.PUT, PUT, asker)
-    assert (asker.told, database.proposed) == ([NO_SPACE], [])
+    assert (asker.failures, database.proposed) == ([NO_SPACE], [])
 
 
 def test_the_alarm_of_another_member_does_not_stand_for_ours(database: Database) -> None:
@@ -146,7 +148,7 @@ def test_the_alarm_of_another_member_does_not_stand_for_ours(database: Database)
     assert len(database.proposed) == 1
 
 
-def test_who_makes_room_is_never_refused(database: Database) -> None:
+def test_a_delete_is_never_refused(database: Database) -> None:
     database.fill()
     delete = RequestOp(request_delete_range=DeleteRangeRequest(key=b"key"))
 

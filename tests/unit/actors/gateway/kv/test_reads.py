@@ -1,4 +1,4 @@
-"""Reads wait for what makes them fresh, and for nothing else; a view and a clock are given."""
+"""Reads wait for their confirmed index and for nothing else. The database and clock are fakes."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ TIMEOUT_SECONDS = 7.0
 
 
 class View:
-    """A moment of the database."""
+    """A fake read transaction."""
 
     def __init__(self, applied_index: int) -> None:
         self.applied_index = applied_index
 
 
 class Reader:
-    """A database that is an applied index."""
+    """A fake database that consists only of an applied index."""
 
     def __init__(self) -> None:
         self.applied_index = 0
@@ -56,7 +56,7 @@ class Asker:
         self.outcomes.append(status)
 
 
-class Desk:
+class Harness:
     """Reads over a fake reader, and the ids it asked the raft node for."""
 
     def __init__(self) -> None:
@@ -69,8 +69,8 @@ class Desk:
         self.reads.add(asker, asker.serve, serializable=serializable)  # type: ignore[arg-type]
         return asker
 
-    def ask_alone(self) -> Asker:
-        """Ask for what a view alone can tell."""
+    def ask_speculatively(self) -> Asker:
+        """Queue a read that may be executed speculatively."""
         asker = Asker()
 
         def found(view: View) -> Any:
@@ -81,96 +81,98 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_all_reads_of_a_turn_share_one_index(desk: Desk) -> None:
-    askers = [desk.ask() for _ in range(5)]
+def test_reads_of_one_iteration_share_a_read_index(harness: Harness) -> None:
+    askers = [harness.ask() for _ in range(5)]
 
-    desk.reads.flush(0.0)
-    desk.reads.confirmed(desk.asked[0], 0)
+    harness.reads.flush(0.0)
+    harness.reads.confirmed(harness.asked[0], 0)
 
-    assert len(desk.asked) == 1
+    assert len(harness.asked) == 1
     assert [asker.outcomes for asker in askers] == [[0]] * 5
 
 
-def test_who_was_answered_is_waited_for_to_ask_again(desk: Desk) -> None:
+def test_a_round_waits_for_the_clients_that_were_just_answered(harness: Harness) -> None:
     for _ in range(2):
-        desk.ask()
-    desk.reads.flush(0.0)
-    desk.reads.confirmed(desk.asked[0], 0)
-    desk.reads.flush(0.001)
+        harness.ask()
+    harness.reads.flush(0.0)
+    harness.reads.confirmed(harness.asked[0], 0)
+    harness.reads.flush(0.001)
 
-    desk.ask()
-    now = desk.ask(serializable=True)
-    assert desk.reads.flush(0.001) == 0.0005
-    assert (len(desk.asked), now.outcomes) == (1, [0])
-    desk.ask()
-    assert desk.reads.flush(0.00125) == 0.0
+    harness.ask()
+    now = harness.ask(serializable=True)
+    assert harness.reads.flush(0.001) == 0.0005
+    assert (len(harness.asked), now.outcomes) == (1, [0])
+    harness.ask()
+    assert harness.reads.flush(0.00125) == 0.0
 
-    assert len(desk.asked) == 2
+    assert len(harness.asked) == 2
 
 
-def test_a_lone_read_is_carried_out_while_its_index_is_asked_for(desk: Desk) -> None:
-    before = desk.ask()
-    desk.reads.flush(0.0)
-    desk.reads.confirmed(desk.asked[-1], 0)
+def test_a_single_read_is_executed_while_its_read_index_is_in_flight(harness: Harness) -> None:
+    before = harness.ask()
+    harness.reads.flush(0.0)
+    harness.reads.confirmed(harness.asked[-1], 0)
 
-    lone = desk.ask_alone()
-    desk.reads.flush(1.0)
-    desk.reads.look_ahead()
-    waited = lone.outcomes[:]
-    desk.reads.confirmed(desk.asked[-1], 0)
+    single = harness.ask_speculatively()
+    harness.reads.flush(1.0)
+    harness.reads.look_ahead()
+    waited = single.outcomes[:]
+    harness.reads.confirmed(harness.asked[-1], 0)
 
     assert before.outcomes == [0]
     assert waited == []
-    assert lone.outcomes == ["found at 0"]
-    assert not len(desk.reads)
+    assert single.outcomes == ["found at 0"]
+    assert not len(harness.reads)
 
 
-def test_what_was_found_before_the_index_was_applied_is_no_answer(desk: Desk) -> None:
-    desk.ask()
-    desk.reads.flush(0.0)
-    desk.reads.confirmed(desk.asked[-1], 0)
-    lone = desk.ask_alone()
-    desk.reads.flush(1.0)
-    desk.reads.look_ahead()
+def test_a_speculative_result_older_than_the_confirmed_index_is_discarded(harness: Harness) -> None:
+    harness.ask()
+    harness.reads.flush(0.0)
+    harness.reads.confirmed(harness.asked[-1], 0)
+    single = harness.ask_speculatively()
+    harness.reads.flush(1.0)
+    harness.reads.look_ahead()
 
-    desk.reads.confirmed(desk.asked[-1], 7)
-    waited = lone.outcomes[:]
-    desk.reader.applied_index = 7
-    desk.reads.wake()
-    desk.ask_alone()
-    desk.reads.flush(2.0)
+    harness.reads.confirmed(harness.asked[-1], 7)
+    waited = single.outcomes[:]
+    harness.reader.applied_index = 7
+    harness.reads.wake()
+    harness.ask_speculatively()
+    harness.reads.flush(2.0)
 
     assert waited == []
-    assert lone.outcomes == [7]
-    assert not desk.reads.is_lone  # until the database has kept up once
+    assert single.outcomes == [7]
+    assert not harness.reads.is_lone  # until the database has kept up once
 
 
-def test_only_a_lone_read_is_carried_out_ahead(desk: Desk) -> None:
-    desk.ask()
-    desk.reads.flush(0.0)
-    desk.reads.confirmed(desk.asked[-1], 0)
+def test_only_a_single_read_is_executed_speculatively(harness: Harness) -> None:
+    harness.ask()
+    harness.reads.flush(0.0)
+    harness.reads.confirmed(harness.asked[-1], 0)
 
-    desk.ask_alone()
-    alone = desk.reads.is_lone  # nobody was asked yet
-    desk.ask_alone()
-    desk.reads.flush(1.0)
+    harness.ask_speculatively()
+    alone = harness.reads.is_lone  # no ReadIndex has been sent yet
+    harness.ask_speculatively()
+    harness.reads.flush(1.0)
 
-    assert (alone, desk.reads.is_lone) == (False, False)
-
-
-def test_a_serializable_read_asks_nobody(desk: Desk) -> None:
-    asker = desk.ask(serializable=True)
-
-    desk.reads.flush(0.0)
-
-    assert (desk.asked, asker.outcomes) == ([], [0])
+    assert (alone, harness.reads.is_lone) == (False, False)
 
 
-def test_who_brings_a_token_of_an_entry_to_come_is_read_for_again_at_once(desk: Desk) -> None:
+def test_a_serializable_read_sends_no_read_index(harness: Harness) -> None:
+    asker = harness.ask(serializable=True)
+
+    harness.reads.flush(0.0)
+
+    assert (harness.asked, asker.outcomes) == ([], [0])
+
+
+def test_a_read_with_a_token_newer_than_the_view_is_retried_as_linearizable(
+    harness: Harness,
+) -> None:
     asker = Asker()
 
     def serve(view: View, _: Any) -> None:
@@ -178,145 +180,149 @@ def test_who_brings_a_token_of_an_entry_to_come_is_read_for_again_at_once(desk: 
             raise TokenAheadError
         asker.serve(view, asker)
 
-    desk.reads.add(asker, serve, serializable=True)  # type: ignore[arg-type]
-    assert 0.0 < desk.reads.flush(0.0) < 0.01
-    desk.reader.applied_index = 5
-    desk.reads.flush(0.002)
-    desk.reads.confirmed(desk.asked[0], 5)
+    harness.reads.add(asker, serve, serializable=True)  # type: ignore[arg-type]
+    assert 0.0 < harness.reads.flush(0.0) < 0.01
+    harness.reader.applied_index = 5
+    harness.reads.flush(0.002)
+    harness.reads.confirmed(harness.asked[0], 5)
 
     assert asker.outcomes == [5]
 
 
-def test_a_read_waits_until_the_database_holds_its_index(desk: Desk) -> None:
-    asker = desk.ask()
-    desk.reads.flush(0.0)
+def test_a_read_waits_until_the_database_holds_its_index(harness: Harness) -> None:
+    asker = harness.ask()
+    harness.reads.flush(0.0)
 
-    desk.reads.confirmed(1, 10)
-    desk.reader.applied_index = 9
-    desk.reads.wake()
+    harness.reads.confirmed(1, 10)
+    harness.reader.applied_index = 9
+    harness.reads.wake()
     early = list(asker.outcomes)
-    desk.reader.applied_index = 12
-    desk.reads.wake()
+    harness.reader.applied_index = 12
+    harness.reads.wake()
 
     assert early == []
     assert asker.outcomes == [12]
 
 
-def test_an_index_confirmed_for_an_earlier_turn_serves_no_later_read(desk: Desk) -> None:
-    first = desk.ask()
-    desk.reads.flush(0.0)
-    second = desk.ask()
-    desk.reads.flush(0.1)
+def test_an_index_confirmed_for_an_earlier_round_serves_no_later_read(harness: Harness) -> None:
+    first = harness.ask()
+    harness.reads.flush(0.0)
+    second = harness.ask()
+    harness.reads.flush(0.1)
 
-    desk.reads.confirmed(desk.asked[0], 0)
+    harness.reads.confirmed(harness.asked[0], 0)
 
     assert (first.outcomes, second.outcomes) == ([0], [])
 
 
-def test_after_a_new_raft_node_the_old_ids_confirm_nothing_that_was_asked_again(desk: Desk) -> None:
-    asker = desk.ask()
-    desk.reads.flush(0.0)
+def test_after_a_new_raft_node_the_old_ids_confirm_nothing_that_was_asked_again(
+    harness: Harness,
+) -> None:
+    asker = harness.ask()
+    harness.reads.flush(0.0)
 
-    desk.reads.ask_again()
-    desk.reads.confirmed(desk.asked[0], 0)
+    harness.reads.ask_again()
+    harness.reads.confirmed(harness.asked[0], 0)
     early = list(asker.outcomes)
-    desk.reads.confirmed(desk.asked[1], 0)
+    harness.reads.confirmed(harness.asked[1], 0)
 
-    assert desk.asked == [1, 2]
+    assert harness.asked == [1, 2]
     assert (early, asker.outcomes) == ([], [0])
 
 
-def test_an_unanswered_index_is_asked_for_again_and_counted(desk: Desk) -> None:
-    desk.ask()
-    desk.reads.flush(0.0)
+def test_an_unanswered_index_is_asked_for_again_and_counted(harness: Harness) -> None:
+    harness.ask()
+    harness.reads.flush(0.0)
 
-    retries = [desk.reads.late(tenth / 10) for tenth in range(12)]
+    retries = [harness.reads.late(tenth / 10) for tenth in range(12)]
 
     assert sum(retries) == 2
-    assert desk.asked == [1, 2, 3]
+    assert harness.asked == [1, 2, 3]
 
 
-def test_a_read_past_its_timeout_is_told_and_forgotten(desk: Desk) -> None:
-    unconfirmed = desk.ask()
-    desk.reads.flush(0.0)
-    desk.reads.confirmed(1, 5)
-    parked_since = desk.ask()
-    desk.reads.flush(0.0)
+def test_a_read_past_its_timeout_fails_and_is_dropped(harness: Harness) -> None:
+    unconfirmed = harness.ask()
+    harness.reads.flush(0.0)
+    harness.reads.confirmed(1, 5)
+    parked_since = harness.ask()
+    harness.reads.flush(0.0)
 
-    desk.reads.late(TIMEOUT_SECONDS)
+    harness.reads.late(TIMEOUT_SECONDS)
 
     assert (unconfirmed.outcomes, parked_since.outcomes) == ([TIMEOUT], [TIMEOUT])
-    assert len(desk.reads) == 0
-    assert desk.reads.failed == 2
+    assert len(harness.reads) == 0
+    assert harness.reads.failed == 2
 
 
-def test_what_a_late_read_is_told_depends_on_when_it_was_asked(desk: Desk) -> None:
-    told: list[float] = []
+def test_the_timeout_error_depends_on_the_arrival_time(harness: Harness) -> None:
+    starts: list[float] = []
 
     def timed_out(start: float) -> Status:
-        told.append(start)
+        starts.append(start)
         return LEADER_CHANGED
 
-    desk.reads.timed_out = timed_out
-    asker = desk.ask()
-    desk.reads.flush(3.0)
+    harness.reads.timed_out = timed_out
+    asker = harness.ask()
+    harness.reads.flush(3.0)
 
-    desk.reads.late(3.0 + TIMEOUT_SECONDS)
+    harness.reads.late(3.0 + TIMEOUT_SECONDS)
 
-    assert (asker.outcomes, told) == ([LEADER_CHANGED], [3.0])
+    assert (asker.outcomes, starts) == ([LEADER_CHANGED], [3.0])
 
 
-def test_a_lost_word_of_the_applier_holds_up_no_read(desk: Desk) -> None:
-    asker = desk.ask()
-    desk.reads.flush(0.0)
-    desk.reads.confirmed(1, 5)
-    desk.reader.applied_index = 5  # and the message that says so is lost
+def test_a_lost_applied_message_does_not_block_a_read(harness: Harness) -> None:
+    asker = harness.ask()
+    harness.reads.flush(0.0)
+    harness.reads.confirmed(1, 5)
+    harness.reader.applied_index = 5  # and the message that says so is lost
 
-    desk.reads.late(0.05)
+    harness.reads.late(0.05)
 
     assert asker.outcomes == [5]
 
 
-def test_a_gateway_without_reads_opens_no_view(desk: Desk) -> None:
-    desk.reads.flush(0.0)
-    desk.reads.wake()
-    desk.reads.late(1.0)
+def test_a_gateway_without_reads_opens_no_view(harness: Harness) -> None:
+    harness.reads.flush(0.0)
+    harness.reads.wake()
+    harness.reads.late(1.0)
 
-    assert desk.reader.views == 0
+    assert harness.reader.views == 0
 
 
-def test_a_call_that_is_over_is_not_served(desk: Desk) -> None:
-    asker = desk.ask(serializable=True)
+def test_a_closed_call_is_not_served(harness: Harness) -> None:
+    asker = harness.ask(serializable=True)
     asker.closed = True
 
-    desk.reads.flush(0.0)
+    harness.reads.flush(0.0)
 
     assert asker.outcomes == []
 
 
-def test_a_refused_read_is_answered_with_its_status_and_the_others_are_served(desk: Desk) -> None:
+def test_a_refused_read_is_answered_with_its_status_and_the_others_are_served(
+    harness: Harness,
+) -> None:
     refused, other = Asker(), Asker()
 
     def refuse(view: Any, call: Any) -> None:
         raise EtcdError(COMPACTED)
 
-    desk.reads.add(refused, refuse, serializable=True)  # type: ignore[arg-type]
-    desk.reads.add(other, other.serve, serializable=True)  # type: ignore[arg-type]
-    desk.reads.flush(0.0)
+    harness.reads.add(refused, refuse, serializable=True)  # type: ignore[arg-type]
+    harness.reads.add(other, other.serve, serializable=True)  # type: ignore[arg-type]
+    harness.reads.flush(0.0)
 
     assert (refused.outcomes, other.outcomes) == ([COMPACTED], [0])
 
 
-def test_a_read_may_ask_for_another_while_it_is_served(desk: Desk) -> None:
+def test_a_read_may_ask_for_another_while_it_is_served(harness: Harness) -> None:
     second = Asker()
 
     def serve(view: Any, call: Any) -> None:
-        desk.reads.add(second, second.serve, serializable=True)  # type: ignore[arg-type]
+        harness.reads.add(second, second.serve, serializable=True)  # type: ignore[arg-type]
 
-    desk.reads.add(Asker(), serve, serializable=True)  # type: ignore[arg-type]
-    desk.reads.flush(0.0)
+    harness.reads.add(Asker(), serve, serializable=True)  # type: ignore[arg-type]
+    harness.reads.flush(0.0)
     early = list(second.outcomes)
-    desk.reads.flush(0.0)
+    harness.reads.flush(0.0)
 
     assert (early, second.outcomes) == ([], [0])
 

@@ -1,4 +1,4 @@
-"""What a gateway does with the results of writes."""
+"""A gateway drops large write responses that a client does not read."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ def written(size: int, count: int) -> Wire:
     return wire
 
 
-def test_results_that_a_client_does_not_read_are_dropped_when_they_are_too_many(
+def test_large_results_are_dropped_when_too_many_are_unread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Not those of one that has asked for much at once, and reads."""
+    """The limit is above the connection's queue size, so pipelining alone loses no result."""
     monkeypatch.setattr(backend, "UNREAD_BYTES_MAX", 40 * PIECE)
     wire = written(PIECE, 100)
 

@@ -1,4 +1,4 @@
-"""What a gateway does about proposals whose answers are late."""
+"""How a gateway retries proposals whose results are overdue."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from trouped.transport.shm.table import Cell
 LATE = 0.6
 
 
-def test_an_applier_is_at_work_that_is_in_one_message_for_a_while(tmp_path: Path) -> None:
+def test_the_applier_is_busy_after_a_while_in_one_message(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     shm.set("applier", Cell.SINCE_NS, 10 * 10**9)
 
@@ -28,7 +28,7 @@ def test_an_applier_is_at_work_that_is_in_one_message_for_a_while(tmp_path: Path
     assert (idle, soon, later) == (False, False, True)
 
 
-def test_a_late_batch_is_proposed_again_unless_the_applier_is_at_something(tmp_path: Path) -> None:
+def test_an_overdue_batch_is_proposed_again_unless_the_applier_is_busy(tmp_path: Path) -> None:
     driver, wire = filled(tmp_path), Wire()
     proposals = Proposals(SESSION, wire, lambda asker, r, b: asker.answered(r, b), timeout=7.0)
     proposals.open = True

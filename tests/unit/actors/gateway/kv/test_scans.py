@@ -1,4 +1,4 @@
-"""Scans take turns: one slice each, none while the client does not read."""
+"""Scans run round robin, one slice at a time, and stall while their client does not read."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from trouped.storage.read import scan as scan_module
 
 
 class Loop:
-    """An event loop whose turns are counted."""
+    """A fake event loop that runs one iteration at a time."""
 
     def __init__(self) -> None:
         self.due: deque[Callable[[], None]] = deque()
@@ -26,13 +26,13 @@ class Loop:
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.due.append(callback)
 
-    def turn(self) -> None:
+    def run_once(self) -> None:
         for _ in range(len(self.due)):
             self.due.popleft()()
 
 
 class Caller:
-    """A call."""
+    """A fake call that records its outcome."""
 
     path = b"/etcdserverpb.KV/Range"
 
@@ -61,7 +61,7 @@ class Caller:
 
 
 class Job:
-    """Work of a number of steps."""
+    """A fake job that takes a given number of steps."""
 
     def __init__(self, steps: int, error: EtcdError | None = None) -> None:
         self.steps = steps
@@ -86,7 +86,7 @@ class Job:
         self.closings += 1
 
 
-class Desk:
+class Harness:
     def __init__(self) -> None:
         self.loop = Loop()
         self.scans = Scans(None, None, self.loop.call_soon)  # type: ignore[arg-type]
@@ -98,117 +98,117 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_one_slice_is_worked_in_a_turn_of_the_loop(desk: Desk) -> None:
+def test_one_slice_runs_per_loop_iteration(harness: Harness) -> None:
     job = Job(3)
-    caller = desk.start(job)
+    caller = harness.start(job)
 
-    desk.loop.turn()
+    harness.loop.run_once()
     first = job.stepped, caller.outcome
-    desk.loop.turn()
-    desk.loop.turn()
+    harness.loop.run_once()
+    harness.loop.run_once()
 
     assert first == (1, None)
     assert caller.outcome == "done"
-    assert (job.closings, len(desk.scans), len(desk.loop.due)) == (1, 0, 0)
+    assert (job.closings, len(harness.scans), len(harness.loop.due)) == (1, 0, 0)
 
 
-def test_scans_take_turns(desk: Desk) -> None:
+def test_scans_run_round_robin(harness: Harness) -> None:
     jobs = [Job(5), Job(5)]
     for job in jobs:
-        desk.start(job)
+        harness.start(job)
 
     for _ in range(4):
-        desk.loop.turn()
+        harness.loop.run_once()
 
     assert [job.stepped for job in jobs] == [2, 2]
 
 
-def test_a_scan_nobody_waits_for_ends(desk: Desk) -> None:
+def test_the_scan_of_a_closed_call_ends(harness: Harness) -> None:
     job = Job(5)
-    caller = desk.start(job)
+    caller = harness.start(job)
     caller.closed = True
 
-    desk.loop.turn()
+    harness.loop.run_once()
 
-    assert (job.stepped, job.closings, len(desk.scans)) == (0, 1, 0)
+    assert (job.stepped, job.closings, len(harness.scans)) == (0, 1, 0)
 
 
-def test_an_error_answers_the_call(desk: Desk) -> None:
+def test_an_error_answers_the_call(harness: Harness) -> None:
     job = Job(5, EtcdError(COMPACTED))
-    caller = desk.start(job)
+    caller = harness.start(job)
 
-    desk.loop.turn()
+    harness.loop.run_once()
 
-    assert (caller.outcome, job.closings, len(desk.scans)) == (COMPACTED, 1, 0)
+    assert (caller.outcome, job.closings, len(harness.scans)) == (COMPACTED, 1, 0)
 
 
-def test_a_client_that_does_not_read_costs_no_turn_and_no_connection(desk: Desk) -> None:
+def test_a_stalled_scan_gets_no_slice_and_holds_no_connection(harness: Harness) -> None:
     job = Job(5)
-    desk.start(job)
+    harness.start(job)
     job.room = False
 
-    desk.loop.turn()
+    harness.loop.run_once()
 
-    assert len(desk.loop.due) == 0
+    assert len(harness.loop.due) == 0
     assert (job.stepped, job.closings) == (0, 1)
-    assert len(desk.scans) == 1
+    assert len(harness.scans) == 1
 
 
-def test_a_stalled_scan_goes_on_when_the_client_reads(desk: Desk) -> None:
+def test_a_stalled_scan_resumes_when_the_client_reads(harness: Harness) -> None:
     job = Job(1)
-    caller = desk.start(job)
+    caller = harness.start(job)
     job.room = False
-    desk.loop.turn()
+    harness.loop.run_once()
 
     job.room = True
     caller.drained()
-    desk.loop.turn()
+    harness.loop.run_once()
 
     assert caller.outcome == "done"
     assert (caller.on_drain, caller.on_close) == (None, None)
-    assert len(desk.scans) == 0
+    assert len(harness.scans) == 0
 
 
-def test_a_stalled_scan_ends_with_its_call(desk: Desk) -> None:
+def test_a_stalled_scan_ends_with_its_call(harness: Harness) -> None:
     job = Job(1)
-    caller = desk.start(job)
+    caller = harness.start(job)
     job.room = False
-    desk.loop.turn()
+    harness.loop.run_once()
 
     caller.closed = True
     assert caller.on_close is not None
     caller.on_close()
-    desk.loop.turn()
+    harness.loop.run_once()
 
-    assert (job.stepped, len(desk.scans), len(desk.loop.due)) == (0, 0, 0)
+    assert (job.stepped, len(harness.scans), len(harness.loop.due)) == (0, 0, 0)
 
 
-def stall(desk: Desk, count: int, connection: object) -> list[tuple[Caller, Job]]:
-    """Start jobs of a client that does not read, and let them find out."""
+def stall(harness: Harness, count: int, connection: object) -> list[tuple[Caller, Job]]:
+    """Start jobs for a client that does not read, and run them until they stall."""
     stalled = []
     for _ in range(count):
         job = Job(1)
         job.room = False
-        stalled.append((desk.start(job, connection), job))
-        desk.loop.turn()
+        stalled.append((harness.start(job, connection), job))
+        harness.loop.run_once()
     return stalled
 
 
-def test_scans_past_the_limit_wait_for_their_turn(desk: Desk) -> None:
+def test_scans_over_the_limit_are_queued(harness: Harness) -> None:
     for _ in range(SCANS_MAX):
-        desk.start(Job(3))
+        harness.start(Job(3))
     late = Job(1)
-    caller = desk.start(late)
+    caller = harness.start(late)
 
     for _ in range(2 * SCANS_MAX):
-        desk.loop.turn()
+        harness.loop.run_once()
     assert late.stepped == 0
     for _ in range(SCANS_MAX + 1):
-        desk.loop.turn()
+        harness.loop.run_once()
     assert caller.outcome == "done"
 
 
@@ -218,47 +218,47 @@ def small_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("small_backlog")
-def test_scans_past_the_backlog_are_refused(desk: Desk) -> None:
+def test_scans_past_the_backlog_are_refused(harness: Harness) -> None:
     for _ in range(2 * SCANS_MAX):
-        desk.start(Job(1))
+        harness.start(Job(1))
     refused = Job(1)
 
     with pytest.raises(EtcdError) as caught:
-        desk.start(refused)
+        harness.start(refused)
 
     assert caught.value.status == REQUEST_TOO_MANY_REQUESTS
     assert refused.closings == 1
 
 
 @pytest.mark.usefixtures("small_backlog")
-def test_a_client_that_does_not_read_takes_no_place_from_others(desk: Desk) -> None:
-    stalled = stall(desk, SCANS_MAX + 5, "deaf")
+def test_stalled_scans_do_not_count_against_other_clients(harness: Harness) -> None:
+    stalled = stall(harness, SCANS_MAX + 5, "deaf")
 
-    other = desk.start(Job(1), "other")
-    desk.loop.turn()
+    other = harness.start(Job(1), "other")
+    harness.loop.run_once()
 
     assert other.outcome == "done"
-    assert len(desk.scans) == SCANS_MAX
+    assert len(harness.scans) == SCANS_MAX
     failed = [job for caller, job in stalled if caller.outcome == REQUEST_TOO_MANY_REQUESTS]
     assert [job.closings for job in failed] == [1] * 5
 
 
 @pytest.mark.usefixtures("small_backlog")
-def test_a_client_that_reads_again_has_its_places_back(desk: Desk) -> None:
-    for caller, job in stall(desk, SCANS_MAX, "slow"):
+def test_resumed_scans_no_longer_count_against_their_connection(harness: Harness) -> None:
+    for caller, job in stall(harness, SCANS_MAX, "slow"):
         job.room = True
         caller.drained()
-    other = desk.start(Job(1), "other")
+    other = harness.start(Job(1), "other")
     for _ in range(SCANS_MAX + 1):
-        desk.loop.turn()
+        harness.loop.run_once()
 
-    again = stall(desk, SCANS_MAX, "slow")
+    again = stall(harness, SCANS_MAX, "slow")
 
     assert other.outcome == "done"
     assert not [caller for caller, _ in again if caller.outcome]
 
 
-def test_the_loop_turns_while_a_txn_reads_everything(
+def test_the_loop_keeps_running_while_a_txn_reads_everything(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scan_module, "STEP_SECONDS", 0.0)
@@ -271,13 +271,13 @@ def test_the_loop_turns_while_a_txn_reads_everything(
 
     with driver.reader.view() as view:
         scans.start_txn(caller, request, view)  # type: ignore[arg-type]
-    turns = 0
+    iterations = 0
     while not caller.closed:
-        loop.turn()
-        turns += 1
+        loop.run_once()
+        iterations += 1
 
     response = TxnResponse.FromString(caller.outcome)
-    assert turns >= 500
+    assert iterations >= 500
     assert (response.header.member_id, response.header.revision) == (2, 501)
     assert len(response.responses[0].response_range.kvs) == 500
     driver.close()
@@ -294,13 +294,13 @@ def test_a_range_of_a_client_that_does_not_read_is_not_even_begun(tmp_path: Path
         with driver.reader.view() as view:
             scans.start_range(caller, request, view, stream=False)  # type: ignore[arg-type]
     for _ in range(SCANS_MAX):
-        loop.turn()
+        loop.run_once()
 
     stalled = len(scans), len(loop.due), [caller.outcome for caller in callers if caller.outcome]
     callers[7].room = True
     callers[7].drained()
     while callers[7].outcome is None:
-        loop.turn()
+        loop.run_once()
 
     assert stalled == (SCANS_MAX, 0, [])
     assert RangeResponse.FromString(callers[7].outcome).count == 2

@@ -1,4 +1,4 @@
-"""Long answers of the v2 API leave as fast as they are read, and share a bound."""
+"""Large v2 responses are sent as fast as they are read, and share one memory limit."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ class Get:
             self.on_room()
 
 
-class Stage:
+class Harness:
     """A directory of a megabyte, and the listings of one gateway."""
 
-    def __init__(self, folder: Path) -> None:
-        self.tree = TreeDriver("sqlite", folder)
+    def __init__(self, directory: Path) -> None:
+        self.tree = TreeDriver("sqlite", directory)
         for number in range(FILES):
             self.tree.set(f"/{number:02}", value="v" * FILE_BYTES)
         self.due: deque[Callable[[], None]] = deque()
@@ -73,11 +73,11 @@ class Stage:
             self.due.popleft()()
 
     def want_reset(self) -> None:
-        """Ask long reads to rest, as the applier does when the SQLite WAL is too long."""
+        """Ask long reads to pause, as the applier does when the SQLite WAL is too long."""
         self.rest_until_ns = int((self.now + 1) * 1e9)
 
     def ask(self, get: Any, *, run: bool = True) -> list[V2Error]:
-        """Have a request answered as far as that goes; return why it was refused."""
+        """Start a listing and, with `run`, run it until it blocks. Return its errors."""
         refusals: list[V2Error] = []
         self.listings.start(
             get,
@@ -92,19 +92,19 @@ class Stage:
 
 
 @pytest.fixture(params=[0.0, 60.0], ids=["many steps", "one step"])
-def stage(
+def harness(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Stage]:
+) -> Iterator[Harness]:
     monkeypatch.setattr(scan, "STEP_SECONDS", request.param)
-    made = Stage(tmp_path)
+    made = Harness(tmp_path)
     yield made
     made.tree.driver.close()
 
 
-def test_an_answer_leaves_piece_by_piece(stage: Stage) -> None:
+def test_a_response_is_sent_in_pieces(harness: Harness) -> None:
     get = Get()
 
-    assert stage.ask(get) == []
+    assert harness.ask(get) == []
     pieces = 1
     while not get.closed:
         get.take()
@@ -114,69 +114,69 @@ def test_an_answer_leaves_piece_by_piece(stage: Stage) -> None:
     assert pieces == -(-len(get.received) // listings.PIECE_BYTES)
 
 
-def test_what_nobody_reads_leaves_less_room_for_others(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+def test_an_unread_response_counts_against_the_shared_limit(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listings, "BYTES_MAX", 3 * FILES * FILE_BYTES // 2)
     lazy, refused, served = Get(reads=False), Get(), Get()
 
-    assert stage.ask(lazy) == []
-    (error,) = stage.ask(refused)
+    assert harness.ask(lazy) == []
+    (error,) = harness.ask(refused)
     assert lazy.on_close is not None
     lazy.on_close()
 
     assert error.cause == b"etcdserver: too many requests"
-    assert (refused.received, stage.ask(served)) == (b"", [])
+    assert (refused.received, harness.ask(served)) == (b"", [])
     assert served.received
 
 
 def test_what_is_too_long_by_itself_is_refused(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listings, "BYTES_MAX", FILES * FILE_BYTES // 2)
 
-    (error,) = stage.ask(Get())
+    (error,) = harness.ask(Get())
 
     assert error.cause == b"etcdserver: response is too large"
 
 
-def test_listings_in_progress_end_and_new_ones_wait_for_the_wal_reset(stage: Stage) -> None:
+def test_listings_in_progress_end_and_new_ones_wait_for_the_wal_reset(harness: Harness) -> None:
     started, waiting = Get(), Get()
-    stage.ask(started, run=False)
-    stage.due.popleft()()
-    stage.want_reset()
+    harness.ask(started, run=False)
+    harness.due.popleft()()
+    harness.want_reset()
 
-    stage.ask(waiting)
+    harness.ask(waiting)
     assert started.received
     assert not waiting.received
 
-    stage.rest_until_ns = 0
-    stage.timers.pop()()
-    stage.run()
+    harness.rest_until_ns = 0
+    harness.timers.pop()()
+    harness.run()
     assert waiting.received
 
 
-def test_listings_wait_only_part_of_the_time_if_the_wal_cannot_be_reset(stage: Stage) -> None:
+def test_listings_wait_only_part_of_the_time_if_the_wal_cannot_be_reset(harness: Harness) -> None:
     closed = []
     for seconds in (0, HOLD_SECONDS - 1, HOLD_SECONDS, HOLD_EVERY_SECONDS):
-        stage.now = 100.0 + seconds
-        stage.want_reset()
-        closed.append(stage.gate.is_closed())
-    stage.now += 10  # the applier has stopped asking
+        harness.now = 100.0 + seconds
+        harness.want_reset()
+        closed.append(harness.gate.is_closed())
+    harness.now += 10  # the applier has stopped asking
 
     assert closed == [True, True, False, True]
-    assert not stage.gate.is_closed()
+    assert not harness.gate.is_closed()
 
 
-def test_listings_past_the_limit_wait_for_their_turn(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+def test_listings_over_the_limit_are_queued_and_then_refused(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listings, "RUNNING_MAX", 1)
     monkeypatch.setattr(listings, "WAITING_MAX", 2)
     gets = [Get() for _ in range(4)]
 
-    refusals = [len(stage.ask(get, run=False)) for get in gets]
-    stage.run()
+    refusals = [len(harness.ask(get, run=False)) for get in gets]
+    harness.run()
 
     assert refusals == [0, 0, 0, 1]
     assert [bool(get.received) for get in gets] == [True, True, True, False]

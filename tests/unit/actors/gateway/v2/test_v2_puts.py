@@ -1,4 +1,4 @@
-"""A put that goes straight into the log is the one that a full look at its request would make."""
+"""The fast path for plain v2 puts behaves exactly like the general request parser."""
 
 from __future__ import annotations
 
@@ -55,15 +55,17 @@ OTHERS = (
 
 
 class Client:
-    """A client of a gateway that takes plain puts as they are, or else looks at all in full."""
+    """A client of a gateway with the fast path enabled (`quick`) or disabled."""
 
     def __init__(self, *, quick: bool, **status: Any) -> None:
-        words = SimpleNamespace(applier=lambda word: 0, **READY | status)
-        self.backend = Backend(status=words)
-        nobody: Any = None
-        door = V2Routes(self.backend, nobody, words, nobody, lambda word: None, unguarded=False)  # type: ignore[arg-type]
+        shared_status = SimpleNamespace(applier=lambda slot: 0, **READY | status)
+        self.backend = Backend(status=shared_status)
+        unused: Any = None
+        v2_routes = V2Routes(
+            self.backend, unused, shared_status, unused, lambda slot: None, unguarded=False
+        )  # type: ignore[arg-type]
         self._routes = HttpRoutes(origins=ANY_HOST)
-        door.add_to(self._routes)
+        v2_routes.add_to(self._routes)
         self.took: list[bool] = []
         take: Any = self._routes.quick
         self._routes.quick = (
@@ -74,7 +76,7 @@ class Client:
         )
 
     def put(self, path: bytes, body: bytes, form: bytes = FORM) -> None:
-        """Put twice: the first time nobody knows the head yet."""
+        """Send a put twice, because the first one only fills the header cache."""
         head = b"Host: x:1\r\n%bContent-Length: %d\r\n" % (form, len(body))
         request = b"PUT /v2/keys%b HTTP/1.1\r\n%b\r\n%b" % (path, head, body)
         Http1Connection(self._routes, Limits(), lambda: 0.0).receive(request)
@@ -82,7 +84,7 @@ class Client:
         self.connection.receive(request)
 
     def proposed(self) -> list[V2Request]:
-        """Return what went into the log, without its time."""
+        """Return the proposed requests, without their timestamps."""
         found = [decode_request(data) for _, data, _ in self.backend.proposed]
         for each in found:
             object.__setattr__(each, "now", 0)
@@ -112,7 +114,7 @@ def test_what_would_be_refused_is_not_proposed(status: dict[str, Any]) -> None:
     assert b"errorCode" in client.connection.data_to_send()
 
 
-def test_a_value_that_is_no_form_is_none() -> None:
+def test_a_body_that_is_not_a_form_gives_an_empty_value() -> None:
     client = Client(quick=True)
 
     client.put(*PLAIN[0], form=b"Content-Type: text/plain\r\n")
@@ -146,7 +148,7 @@ def test_the_answer_is_the_same_too(result: bytes | None, status: int, ends: boo
     assert answers[0][1] is ends
 
 
-def test_who_has_gone_waits_for_nothing() -> None:
+def test_a_disconnect_closes_the_pending_put() -> None:
     client = Client(quick=True)
     client.put(*PLAIN[0])
     [(_, _, put)] = client.backend.proposed

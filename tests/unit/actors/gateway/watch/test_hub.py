@@ -1,4 +1,4 @@
-"""The hub: every watcher is told everything it asked for, once and in order, whatever happens."""
+"""The watch hub delivers each matching event to each watcher, once and in order."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.actors.gateway_watch_bench import Bench, Client
 from trouped.actors.gateway.watch.history_scan import SLICE_ROWS_MIN
-from trouped.actors.gateway.watch.hub import LIVE_STEPS, PAUSE_SECONDS
+from trouped.actors.gateway.watch.hub import LIVE_STEPS, PAUSE_SECONDS, WatcherState
 from trouped.kv.watch import NO_DELETE, NO_PUT, PREV_KV, Watcher
 
 
@@ -15,7 +15,7 @@ def bench() -> Bench:
     return Bench()
 
 
-def test_a_watcher_is_told_what_happens_after_it_came(bench: Bench) -> None:
+def test_a_watcher_receives_the_events_after_its_creation(bench: Bench) -> None:
     bench.write(a=b"1")
     watcher = bench.watch(b"a")
     bench.loop.run()
@@ -28,7 +28,7 @@ def test_a_watcher_is_told_what_happens_after_it_came(bench: Bench) -> None:
 
 
 class Keeper(Client):
-    """Keeps what it is given as it is."""
+    """A client that keeps the encoded events unchanged."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -40,7 +40,9 @@ class Keeper(Client):
 
 
 @pytest.mark.parametrize("options", [0, PREV_KV])
-def test_events_are_encoded_once_for_all_who_ask_alike(bench: Bench, options: int) -> None:
+def test_events_are_encoded_once_for_watchers_with_the_same_options(
+    bench: Bench, options: int
+) -> None:
     bench.client = Keeper()
     watchers = [bench.watch(b"a", options=options) for _ in range(3)]
     bench.loop.run()
@@ -52,7 +54,7 @@ def test_events_are_encoded_once_for_all_who_ask_alike(bench: Bench, options: in
     assert all(events is first for events in others)
 
 
-def test_what_nobody_watches_is_not_read(bench: Bench) -> None:
+def test_nothing_is_read_without_watchers(bench: Bench) -> None:
     for _ in range(3):
         bench.write(a=b"1")
 
@@ -94,12 +96,12 @@ def test_the_events_of_a_revision_come_together_however_many(bench: Bench) -> No
 
     revision = bench.write(**{f"k{number:02}": b"x" for number in range(11)})
 
-    ((_, told, events),) = bench.client.responses
-    assert told == revision
+    ((_, received, events),) = bench.client.responses
+    assert received == revision
     assert len(events) == len(bench.client.seen(watcher)) == 11
 
 
-def test_a_new_watcher_does_not_lose_what_a_big_revision_under_way_has(bench: Bench) -> None:
+def test_a_watcher_added_during_a_large_revision_receives_all_of_it(bench: Bench) -> None:
     first = bench.watch(b"k", b"l")
     bench.loop.run()
     bench.history.write(**{f"k{number}": b"x" for number in range(9)})
@@ -114,7 +116,7 @@ def test_a_new_watcher_does_not_lose_what_a_big_revision_under_way_has(bench: Be
     assert len(bench.client.seen(second)) == 9
 
 
-def test_a_client_that_does_not_read_costs_its_place_only(bench: Bench) -> None:
+def test_a_blocked_watcher_keeps_only_its_position(bench: Bench) -> None:
     slow = Client()
     slow.room = 1
     watcher = bench.watch(b"a", client=slow)
@@ -137,7 +139,29 @@ def test_a_client_that_does_not_read_costs_its_place_only(bench: Bench) -> None:
     assert bench.hub.slowest(5) == []
 
 
-def test_cursors_in_the_same_place_share_their_reads(bench: Bench) -> None:
+def test_a_watcher_passes_through_all_four_states(bench: Bench) -> None:
+    watcher = bench.watch(b"a", start=3)
+    states = [bench.hub.state_of(watcher)]
+    bench.write(a=b"x")
+    states.append(bench.hub.state_of(watcher))
+    bench.client.room = 0
+    bench.write(a=b"x")
+    states.append(bench.hub.state_of(watcher))
+    bench.client.room = 1
+    bench.hub.resume(bench.client)
+    states.append(bench.hub.state_of(watcher))
+    bench.loop.run()
+
+    assert states == [
+        WatcherState.WAITING,
+        WatcherState.SYNCED,
+        WatcherState.BLOCKED,
+        WatcherState.CATCHING_UP,
+    ]
+    assert bench.hub.state_of(watcher) is WatcherState.SYNCED
+
+
+def test_cursors_at_the_same_revision_share_their_reads(bench: Bench) -> None:
     for _ in range(40):
         bench.write(a=b"x")
     watchers = [bench.watch(b"a", start=2) for _ in range(20)]
@@ -160,7 +184,7 @@ def test_the_event_loop_runs_between_slices(bench: Bench) -> None:
     assert bench.loop.due
 
 
-def test_a_start_that_is_compacted_is_told_so(bench: Bench) -> None:
+def test_a_compacted_start_cancels_the_watcher(bench: Bench) -> None:
     for _ in range(10):
         bench.write(a=b"x")
     bench.history.compact(8)
@@ -174,7 +198,7 @@ def test_a_start_that_is_compacted_is_told_so(bench: Bench) -> None:
     assert len(bench.hub) == 1
 
 
-def test_a_compaction_passes_a_parked_watcher_and_is_told_when_it_reads(bench: Bench) -> None:
+def test_a_blocked_watcher_overtaken_by_compaction_is_cancelled_on_resume(bench: Bench) -> None:
     slow = Client()
     slow.room = 0
     watcher = bench.watch(b"a", client=slow)
@@ -215,7 +239,7 @@ def test_a_synced_watcher_whose_history_is_pruned_is_cancelled(bench: Bench) -> 
     assert bench.client.compactions == [(watcher, 4)]
 
 
-def test_what_must_not_be_pruned_is_told(bench: Bench) -> None:
+def test_the_next_revision_of_synced_watchers_is_held_from_pruning(bench: Bench) -> None:
     held: list[int] = []
     bench.hold_pruning = held.append
 
@@ -235,17 +259,17 @@ def test_filters_and_previous_pairs(bench: Bench) -> None:
     bench.write(a=None)
     bench.write(a=b"3")
 
-    told = [
+    received = [
         (watcher is deletes, event.type, event.kv.version, event.prev_kv.value)
         for watcher, _, events in bench.client.responses
         for event in events
     ]
 
-    assert told == [(False, 0, 2, b"1"), (True, 1, 0, b"2"), (False, 0, 1, b"")]
+    assert received == [(False, 0, 2, b"1"), (True, 1, 0, b"2"), (False, 0, 1, b"")]
     assert len(bench.client.seen(puts)) == 2
 
 
-def test_a_pair_that_was_compacted_is_not_told(bench: Bench) -> None:
+def test_a_compacted_previous_value_is_omitted(bench: Bench) -> None:
     for number in range(5):
         bench.write(a=b"%d" % number)
     bench.history.compact(5, prune=False)
@@ -257,7 +281,7 @@ def test_a_pair_that_was_compacted_is_not_told(bench: Bench) -> None:
     assert [event.prev_kv.value for event in events] == [b"", b"3"]
 
 
-def test_a_removed_watcher_is_told_nothing_wherever_it_was(bench: Bench) -> None:
+def test_a_removed_watcher_receives_nothing_in_any_state(bench: Bench) -> None:
     slow = Client()
     slow.room = 0
     for _ in range(9):
@@ -290,7 +314,7 @@ def test_cancelled_watchers_of_the_future_are_not_kept(bench: Bench) -> None:
     assert len(bench.hub._waiting._heap) < 200
 
 
-def test_a_sink_may_add_watchers_when_it_is_told(bench: Bench) -> None:
+def test_a_sink_may_add_watchers_when_it_is_flushed(bench: Bench) -> None:
     class Chain(Client):
         def flush(self) -> None:
             if len(self.responses) == 1:
@@ -308,7 +332,7 @@ def test_a_sink_may_add_watchers_when_it_is_told(bench: Bench) -> None:
 # --- in time, or too late -----------------------------------------------------------------------
 
 
-def test_a_watcher_that_came_before_what_it_wants_is_not_cancelled(bench: Bench) -> None:
+def test_a_watcher_added_before_its_start_is_not_cancelled(bench: Bench) -> None:
     bench.watch(b"other")
     for _ in range(9):
         bench.write(a=b"x")
@@ -367,7 +391,7 @@ def test_a_watcher_that_came_after_the_compaction_is_too_late_though_the_hub_lag
     assert not bench.client.seen(late)
 
 
-def test_a_big_revision_takes_along_who_waits_for_it(bench: Bench) -> None:
+def test_a_waiting_watcher_joins_the_scan_of_a_large_revision(bench: Bench) -> None:
     bench.watch(b"other")
     watcher = bench.watch(b"k", b"l", start=3)
     bench.history.write(a=b"x")
@@ -380,7 +404,7 @@ def test_a_big_revision_takes_along_who_waits_for_it(bench: Bench) -> None:
     assert len(bench.client.seen(watcher)) == 9
 
 
-def test_who_waits_only_because_the_hub_lags_is_behind(bench: Bench) -> None:
+def test_a_watcher_that_waits_only_because_the_hub_lags_is_behind(bench: Bench) -> None:
     bench.watch(b"other")
     bench.history.write(a=b"x")
     since_now = bench.watch(b"a")
@@ -393,10 +417,10 @@ def test_who_waits_only_because_the_hub_lags_is_behind(bench: Bench) -> None:
     assert bench.hub.is_synced(since_now)
 
 
-# --- rests --------------------------------------------------------------------------------------
+# --- pauses -------------------------------------------------------------------------------------
 
 
-def test_the_hub_rests_while_nobody_watches_what_is_written(bench: Bench) -> None:
+def test_the_hub_pauses_while_writes_match_no_watcher(bench: Bench) -> None:
     bench.watch(b"watched")
     bench.history.write(a=b"x")
     bench.hub.notice()
@@ -408,15 +432,15 @@ def test_the_hub_rests_while_nobody_watches_what_is_written(bench: Bench) -> Non
         bench.hub.notice()
         bench.hub.read_now()
         bench.loop.turn()
-    rested = bench.history.slices - before
+    slices_while_paused = bench.history.slices - before
     bench.loop.run()
 
-    assert rested == 0
+    assert slices_while_paused == 0
     assert bench.loop.now <= 4 * PAUSE_SECONDS
     assert bench.hub.revision == bench.history.revision_now
 
 
-def test_the_hub_does_not_rest_while_somebody_watches_what_is_written(bench: Bench) -> None:
+def test_the_hub_does_not_pause_while_writes_match_a_watcher(bench: Bench) -> None:
     watcher = bench.watch(b"a")
 
     for _ in range(10):
@@ -428,7 +452,7 @@ def test_the_hub_does_not_rest_while_somebody_watches_what_is_written(bench: Ben
     assert bench.loop.now == 0
 
 
-def test_a_rest_delays_what_is_watched_by_a_few_milliseconds(bench: Bench) -> None:
+def test_a_pause_delays_an_event_by_a_few_milliseconds(bench: Bench) -> None:
     watcher = bench.watch(b"watched")
     bench.history.write(a=b"x")
     bench.hub.notice()
@@ -446,16 +470,16 @@ def test_a_rest_delays_what_is_watched_by_a_few_milliseconds(bench: Bench) -> No
     assert bench.loop.now <= 0.005
 
 
-@pytest.mark.parametrize("who", ["new watcher", "progress request"])
-def test_who_comes_during_a_rest_ends_it(bench: Bench, who: str) -> None:
+@pytest.mark.parametrize("trigger", ["new watcher", "progress request"])
+def test_a_new_watcher_or_a_progress_request_ends_a_pause(bench: Bench, trigger: str) -> None:
     bench.watch(b"watched")
     for _ in range(2):
         bench.history.write(a=b"x")
         bench.hub.notice()
         bench.loop.turn()
-    assert bench.loop.timers, "the hub must rest for this test"
+    assert bench.loop.timers, "the hub must pause for this test"
 
-    if who == "new watcher":
+    if trigger == "new watcher":
         bench.watch(b"a")
     else:
         bench.hub.hurry()
@@ -463,10 +487,10 @@ def test_who_comes_during_a_rest_ends_it(bench: Bench, who: str) -> None:
 
     assert bench.hub.revision == bench.history.revision_now
     assert bench.loop.now == 0
-    assert len(bench.loop.timers) == 1, "one rest at a time"
+    assert len(bench.loop.timers) == 1, "one pause at a time"
 
 
-def test_a_rest_that_has_nothing_to_wait_for_ends_for_a_new_watcher(bench: Bench) -> None:
+def test_a_new_watcher_ends_a_pause_even_with_nothing_unread(bench: Bench) -> None:
     bench.watch(b"watched")
     bench.history.write(a=b"x")
     bench.hub.notice()
@@ -480,7 +504,7 @@ def test_a_rest_that_has_nothing_to_wait_for_ends_for_a_new_watcher(bench: Bench
     assert bench.client.seen(watcher) == [(3, b"a")]
 
 
-def test_cursors_rest_while_writes_go_on_and_they_gain_on_them(bench: Bench) -> None:
+def test_cursors_pause_while_they_gain_on_ongoing_writes(bench: Bench) -> None:
     for _ in range(40):
         bench.write(a=b"x")
     bench.watch(b"a", start=2)
@@ -488,7 +512,7 @@ def test_cursors_rest_while_writes_go_on_and_they_gain_on_them(bench: Bench) -> 
         bench.history.write(a=b"x")
         bench.hub.notice()
         bench.loop.turn()
-    assert bench.loop.timers, "cursors must rest for this test"
+    assert bench.loop.timers, "cursors must pause for this test"
     before = bench.client.responses[-1][1]
 
     bench.hub.notice()
@@ -501,7 +525,7 @@ def test_cursors_rest_while_writes_go_on_and_they_gain_on_them(bench: Bench) -> 
     assert bench.client.responses[-1][1] > before
 
 
-def test_cursors_do_not_rest_when_writes_come_faster_than_they_read(bench: Bench) -> None:
+def test_cursors_do_not_pause_when_writes_outpace_them(bench: Bench) -> None:
     for _ in range(40):
         bench.write(a=b"x")
     watcher = bench.watch(b"a", start=2)
@@ -522,7 +546,7 @@ def test_cursors_do_not_rest_when_writes_come_faster_than_they_read(bench: Bench
 
 
 def read_at_once(bench: Bench, rows: int, value: bytes) -> int:
-    """Write revisions, let the hub read once, return how many that was."""
+    """Write `rows` revisions, let the hub read once, and return how many it read."""
     before = bench.hub.revision
     for _ in range(rows):
         bench.history.write(a=value)
@@ -532,7 +556,7 @@ def read_at_once(bench: Bench, rows: int, value: bytes) -> int:
 
 
 @pytest.mark.thorough
-def test_a_slice_for_many_watchers_is_cut_after_what_a_turn_takes() -> None:
+def test_a_slice_for_many_watchers_is_cut_at_the_byte_limit() -> None:
     bench = Bench(slice_rows=512)
     watchers = [bench.watch(b"a") for _ in range(2000)]
 
@@ -551,7 +575,7 @@ def test_a_slice_of_big_values_for_many_watchers_is_a_single_revision() -> None:
     assert read_at_once(bench, 10, bytes(10_000)) == LIVE_STEPS
 
 
-def test_watchers_that_a_row_is_not_for_make_no_slice_smaller() -> None:
+def test_watchers_that_do_not_match_do_not_shrink_a_slice() -> None:
     bench = Bench(slice_rows=512)
     for number in range(3000):
         bench.watch(b"k%05d" % number)
@@ -561,7 +585,7 @@ def test_watchers_that_a_row_is_not_for_make_no_slice_smaller() -> None:
     assert read_at_once(bench, 900, bytes(100)) == 900
 
 
-def test_after_a_cut_no_more_rows_are_read_than_a_turn_takes() -> None:
+def test_after_a_cut_the_next_slice_reads_fewer_rows() -> None:
     bench = Bench(slice_rows=512)
     for _ in range(2000):
         bench.watch(b"a")

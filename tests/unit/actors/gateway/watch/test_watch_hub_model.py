@@ -1,4 +1,4 @@
-"""The hub, everything at random, against what the history says."""
+"""A randomised test of the watch hub against a model of the history."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RANGES = [(b"a", b""), (b"b", b""), (b"a", b"c"), (b"b", b"d"), (b"b", b"\0"), (
 
 
 class Model:
-    """What every watcher has to be told, and the hub that tells it."""
+    """Drives a hub with random steps, and tracks what each watcher must receive."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -25,7 +25,7 @@ class Model:
         self.clients = [Client() for _ in range(3)]
         self.all_rows: list[HistoryRow] = []
         self.watchers: list[tuple[Watcher, int]] = []
-        self.in_time: set[Watcher] = set()  # and its client always reads
+        self.in_time: set[Watcher] = set()  # added before their start, and never blocked
         self.too_late: set[Watcher] = set()
         self.held = 0
         self.bench.hold_pruning = self._holds
@@ -78,8 +78,8 @@ class Model:
         self.bench.loop.run(100_000)
 
     def check(self, every: list[HistoryRow]) -> int:
-        """Compare what was told with the history; return the number of events."""
-        told = 0
+        """Compare the delivered events with the history, and return their number."""
+        received = 0
         for watcher, start in self.watchers:
             client = watcher.sink
             assert isinstance(client, Client)
@@ -101,12 +101,12 @@ class Model:
                 assert all(revision < cancelled[0] for revision, _ in seen)
             else:
                 assert seen == wanted
-            told += len(seen)
+            received += len(seen)
             self._check_headers(watcher, client)
-        return told
+        return received
 
     def _check_headers(self, watcher: Watcher, client: Client) -> None:
-        """A response has all up to its revision and nothing above it."""
+        """Assert that each response's revision covers its events and precedes the next one's."""
         before = 0
         for other, revision, events in client.responses:
             if other is watcher:
@@ -116,7 +116,7 @@ class Model:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_every_watcher_is_told_all_of_its_events_once_and_in_order(seed: int) -> None:
+def test_every_watcher_receives_all_its_events_once_and_in_order(seed: int) -> None:
     model = Model(seed)
     every: dict[int, HistoryRow] = {}
 
@@ -125,4 +125,4 @@ def test_every_watcher_is_told_all_of_its_events_once_and_in_order(seed: int) ->
         every |= {row[0]: row for row in model.bench.history.rows[-8:]}
     model.finish()
 
-    assert model.check([every[place] for place in sorted(every)]) > 20
+    assert model.check([every[position] for position in sorted(every)]) > 20
