@@ -1,1 +1,1 @@
-"""What the raft node and the transport both need in order to talk to peers."""
+"""Peer-related code that the raft node and the transport share: codec, TLS and joining."""

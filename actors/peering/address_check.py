@@ -1,4 +1,4 @@
-"""Checks by DNS that a peer connects from an address that a name in its certificate has.
+"""Uses DNS to check that a peer's source address matches a host name in its certificate.
 
 The rule and the order are etcd's (`isHostInDNS`): first the PTR records of the address, then the
 addresses of each name. One match is enough, so a slow lookup need not hold up the next one: each
@@ -20,14 +20,14 @@ from trouped.transport.peers.address import look_up
 
 HEAD_START_SECONDS: Final = 0.25
 TIMEOUT_SECONDS: Final = 25.0
-"""Below the time for which the dialling member waits for an answer (Timing.dial_seconds)."""
+"""The limit for all lookups of one check; shorter than the peer's Timing.dial_seconds."""
 MATCH_SECONDS: Final = 30.0
 """How long a match is cached: a peer opens several connections, one after the other."""
 MATCHES_MAX: Final = 256
 
 Lookup = Callable[[str], Sequence[str]]
 
-# Root forks after it has contacted its peers; a child must not inherit a half-imported module.
+# The supervisor forks after contacting peers; a child must not inherit a half-imported module.
 _importing: Final = threading.Lock()
 os.register_at_fork(
     before=_importing.acquire, after_in_parent=_importing.release, after_in_child=_importing.release
@@ -57,7 +57,7 @@ def ptr_names(address: str) -> list[str]:
 
 
 class AddressCheck:
-    """Matches addresses with host names. Any thread may call it, and waits for DNS."""
+    """Checks whether an IP address belongs to a host name. Thread-safe; calls block on DNS."""
 
     def __init__(
         self, reverse: Sequence[Lookup] = (system_names, ptr_names), forward: Lookup = look_up

@@ -1,17 +1,19 @@
-"""Whether a member may take part: not if it has lost its data, and not after it was removed.
+"""Keeps a member out of Raft if it has lost its data or has been removed from the cluster.
 
-A member that begins anew with the name and URLs of one that has been up has lost its data: with its
-vote somebody could be elected who lacks what it had acknowledged. So it asks first, as etcd does.
-The answer to its transport's first ping tells whether the cluster knows it (wire.Standing),
-and until then nothing of raft is heard or said and raft's clock stands still. Members of a new
-cluster find each other so.
+A member that starts empty, with the name and URLs of one that has run before, has lost its data.
+Its vote could elect a leader that lacks entries which this member once acknowledged. So, as in
+etcd, a member without history first checks with its peers. The response to its transport's first
+ping says whether the cluster has seen it run (`MembershipStatus`). Until then it neither sends nor
+handles Raft messages, and Raft's clock does not tick. The members of a new cluster find each other
+in the same way.
 
-A history is a term: nobody is elected in the first one, which the configuration was made in. The
-founder of a cluster that has grown since knows of nobody to ask; he ends when the others find him
-(actors/transport/actor.py).
+A member has history if its term is past the first one, in which the initial configuration is
+written and no leader is elected. The sole initial member of a cluster that has since grown knows no
+peer to check with. It exits when the other members contact it (actors/transport/actor.py).
 
-A member learns of its own removal from its database, or from a peer if it was away meanwhile. It
-ends a moment later: the client that had it removed may be one of its own.
+A member learns of its own removal from its database, or from a peer if it was down at the time. In
+the first case it exits after a short delay, because the client that removed it may be connected to
+it.
 """
 
 from __future__ import annotations
@@ -27,42 +29,43 @@ LEAVE_SECONDS: Final = 1.0
 
 
 class MemberRemovedError(Exception):
-    """The member was removed from its cluster, for ever."""
+    """The member has been permanently removed from its cluster."""
 
     def __init__(self) -> None:
         super().__init__("the member has been permanently removed from the cluster")
 
 
 class Admission:
-    """See the module docstring. Times are given, CLOCK_MONOTONIC in seconds."""
+    """Decides whether a member may take part in Raft. Times are CLOCK_MONOTONIC in seconds."""
 
-    def __init__(self, member_id: int, standing: Callable[[], int], *, asks: bool) -> None:
-        """`standing()` is what the transport has heard, `asks` says that there is no history."""
+    def __init__(self, member_id: int, status: Callable[[], int], *, asks: bool) -> None:
+        """`status()` returns this member's MembershipStatus as its peers report it.
+
+        `asks` is true if the member has no history, and so must wait for that status.
+        """
         self._member_id = member_id
-        self._standing = standing
-        self._asks = asks
+        self._status = status
+        self._awaits_status = asks
         self._leave_at: float | None = None
 
     def granted(self) -> bool:
-        """Tell whether it may take part by now. Raises LostDataError if it never may."""
-        if self._asks:
-            standing = self._standing()
-            if standing == MembershipStatus.BOOTSTRAPPED:
+        """Return whether the member may take part in Raft yet. Raises LostDataError if never."""
+        if self._awaits_status:
+            status = self._status()
+            if status == MembershipStatus.BOOTSTRAPPED:
                 raise LostDataError(
                     f"member {self._member_id:x} has already been bootstrapped: this data "
                     "directory is not the one it had. With --unsafe-rejoin it takes part all the "
                     "same, and what was acknowledged with its help may be lost"
                 )
-            self._asks = standing == MembershipStatus.UNKNOWN
-        return not self._asks
+            self._awaits_status = status == MembershipStatus.UNKNOWN
+        return not self._awaits_status
 
     def removed(self, now: float) -> None:
-        """The database says that this member was removed."""
+        """Schedule the exit, because the database shows that this member has been removed."""
         self._leave_at = now + LEAVE_SECONDS
 
     def look(self, now: float) -> None:
-        """Raise MemberRemovedError when it is time to go."""
-        if self._standing() == MembershipStatus.REMOVED or (
-            self._leave_at and now >= self._leave_at
-        ):
+        """Raise MemberRemovedError if the member has been removed and should exit now."""
+        if self._status() == MembershipStatus.REMOVED or (self._leave_at and now >= self._leave_at):
             raise MemberRemovedError

@@ -1,7 +1,8 @@
-"""raft's messages between members, as bytes. Transports carry them unread.
+"""Serialises the Raft messages that members exchange. The transport treats the bytes as opaque.
 
-A message is a MessagePack array [tag, to, from, term, field, ...]; entries travel as columns. Tags
-are never reused and messages only grow at their end: an older member ignores what it does not know.
+A message is a MessagePack array [tag, to, from, term, field, ...], and entries are encoded as
+parallel arrays. Tags are never reused and fields are only appended, so an older member can ignore
+the fields that it does not know.
 """
 
 from __future__ import annotations
@@ -70,16 +71,16 @@ _CONTROL: Final = int(Lane.CONTROL)
 
 
 class PeerMessageError(ValueError):
-    """What another member sent is not a message of raft."""
+    """A payload from a peer is not a valid Raft message."""
 
 
 def lane_of(message: PeerMessage) -> int:
-    """Return the Lane of a message: nothing small ever waits behind entries."""
+    """Return the Lane for a message, so that small messages never queue behind Raft log entries."""
     return _APPEND if type(message) in _BULKY else _CONTROL
 
 
 def encode_peer(message: PeerMessage) -> bytes:
-    """Return a message as bytes."""
+    """Serialise a Raft message."""
     if type(message) in _FIELDS:
         return _codec.encode(message)
     if isinstance(message, MsgApp):
@@ -104,7 +105,7 @@ def encode_peer(message: PeerMessage) -> bytes:
 
 
 def decode_peer(data: bytes) -> PeerMessage:
-    """Return the message that encode_peer was given. Raises PeerMessageError."""
+    """Decode and type-check a Raft message. Raises PeerMessageError."""
     try:
         fields = msgpack.unpackb(data, use_list=False)
         tag = fields[0]
@@ -129,20 +130,20 @@ def decode_peer(data: bytes) -> PeerMessage:
         _check_types(fields_of(message), kinds)
         _check_numbers(_NUMBERS[type(message)](message))
     except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
-        raise PeerMessageError(f"not a message of raft: {error}") from error
+        raise PeerMessageError(f"invalid Raft message: {error}") from error
     return message
 
 
-_PASSED_ON: Final = frozenset({MsgProp, MsgReadIndex, MsgTransferLeader})
+_FORWARDED: Final = frozenset({MsgProp, MsgReadIndex, MsgTransferLeader})
 _WITHOUT_TERM: Final = frozenset({MsgProp, MsgReadIndex})
 
 
 def read_peer(sender: int, receiver: int, data: bytes) -> PeerMessage | None:
-    """Return the message that `sender` sent to `receiver`; None if it is not that.
+    """Decode a Raft message from peer `sender`; return None if it is malformed or misaddressed.
 
-    A snapshot never comes this way: its file has to be here first. Who has just stopped leading
-    passes on what others passed on to it, in their names, and of a transfer in that of who is to
-    lead.
+    MsgSnap is rejected, because a snapshot is accepted only after its file has arrived. Three types
+    may name another member in `from_`. A former leader forwards proposals and ReadIndex requests in
+    their originator's name, and MsgTransferLeader names the transferee.
     """
     try:
         received = decode_peer(data)
@@ -151,7 +152,7 @@ def read_peer(sender: int, receiver: int, data: bytes) -> PeerMessage | None:
     kind = type(received)
     if received.to != receiver or kind is MsgSnap:
         return None
-    if received.from_ != sender and kind not in _PASSED_ON:
+    if received.from_ != sender and kind not in _FORWARDED:
         return None
     if kind is MsgProp:
         proposed = received.entries  # type: ignore[union-attr]
@@ -160,7 +161,7 @@ def read_peer(sender: int, receiver: int, data: bytes) -> PeerMessage | None:
 
 
 def _may_be_proposed(entry: Entry) -> bool:
-    """Tell whether an entry is what its type says."""
+    """Return False for a configuration change entry whose data cannot be decoded."""
     if entry.type != EntryType.NORMAL:
         try:
             decode(entry.type, entry.data)
@@ -170,7 +171,7 @@ def _may_be_proposed(entry: Entry) -> bool:
 
 
 def columns(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[bytes]]:
-    """Return terms, types and data of entries, as they travel."""
+    """Return the terms, types and data of entries as three parallel lists."""
     terms, kinds, datas = [], [], []
     for entry in entries:
         terms.append(entry.term)
@@ -185,23 +186,23 @@ def _check_types(values: Sequence[object], kinds: tuple[type, ...]) -> None:
 
 
 def _check_numbers(values: Sequence[Any]) -> None:
-    """Indexes, terms and ids are whole and not negative."""
+    """Raise PeerMessageError unless every index, term or id is a non-negative integer."""
     for value in values:
         if type(value) is not int or value < 0:
-            raise PeerMessageError(f"{value!r:.40} is no index, term or id")
+            raise PeerMessageError(f"{value!r:.40} is not a valid index, term or id")
 
 
 def _entries(
     terms: Sequence[int], kinds: Sequence[int], datas: Sequence[bytes], *, first_index: int
 ) -> tuple[Entry, ...]:
-    """Return entries; those of a proposal have no index yet (first_index 0)."""
+    """Build entries from parallel lists. `first_index` is 0 for proposals, which have no index."""
     entries = []
     index, step = first_index, 1 if first_index else 0
     for term, kind, data in zip(terms, kinds, datas, strict=True):
         if type(term) is not int or term < 0 or type(data) is not bytes:
-            raise PeerMessageError("an entry without a term, or without data")
+            raise PeerMessageError("an entry has an invalid term or invalid data")
         if type(kind) is not int or kind not in _KINDS:
-            raise PeerMessageError(f"an entry of the type {kind!r:.40}")
+            raise PeerMessageError(f"an entry has the unknown type {kind!r:.40}")
         entries.append(Entry(term, index, data, kind))
         index += step
     return tuple(entries)

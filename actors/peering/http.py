@@ -1,4 +1,4 @@
-"""What a member's peer port answers to HTTP: the pages of etcd's that are not for members alone."""
+"""The HTTP endpoints of the peer port: /members and /version, as etcd serves them."""
 
 from __future__ import annotations
 
@@ -15,31 +15,34 @@ _NOT_FOUND: Final = b"404 page not found\n"
 
 
 class PeerPages:
-    """Answers from what it was told last; one thread tells, any may ask."""
+    """Serves cached responses for the peer port. One thread updates them; any thread may read."""
 
     def __init__(self) -> None:
-        self._pages: dict[str, tuple[bytes, str]] = {}
+        self._responses: dict[str, tuple[bytes, str]] = {}
 
     def tell(self, cluster_id: int, cluster_version: str, members: Iterable[PeerMember]) -> None:
-        """Say what is to be shown from now on; `cluster_version` is "" before it is decided."""
-        listed = [_shown(member) for member in sorted(members, key=lambda one: one.id)]
+        """Rebuild the responses. `cluster_version` is "" until the cluster has decided on one."""
+        listed = [_member_json(member) for member in sorted(members, key=lambda one: one.id)]
         versions = {
             "etcdserver": VERSION,
             "etcdcluster": cluster_version or "not_decided",
             "storage": cluster_version or "unknown",
         }
-        self._pages = {
+        self._responses = {
             "/members": (_json(listed) + b"\n", f"X-Etcd-Cluster-Id: {cluster_id:x}\r\n"),
             "/version": (_json(versions), ""),
         }
 
     def answer(self, head: bytes) -> bytes:
-        """Return the response to a request; the connection ends with it."""
+        """Return the response to a request, given its headers.
+
+        The caller then closes the socket.
+        """
         method, _, rest = head.partition(b"\r\n")[0].decode("latin-1").partition(" ")
         path = rest.partition(" ")[0].partition("?")[0]
-        if path not in self._pages:
+        if path not in self._responses:
             return _response(404, _NOT_FOUND, method=method)
-        body, fields = self._pages[path]
+        body, fields = self._responses[path]
         if method != "GET":
             return _response(405, b"Method Not Allowed\n", "Allow: GET\r\n", method=method)
         return _response(200, body, fields, "application/json")
@@ -59,15 +62,15 @@ def _response(
     return head.encode() + (b"" if method == "HEAD" else body)
 
 
-def _shown(member: PeerMember) -> dict[str, Any]:
-    shown: dict[str, Any] = {"id": member.id, "peerURLs": member.urls}
+def _member_json(member: PeerMember) -> dict[str, Any]:
+    fields: dict[str, Any] = {"id": member.id, "peerURLs": member.urls}
     if member.is_learner:
-        shown["isLearner"] = True
+        fields["isLearner"] = True
     if member.name:
-        shown["name"] = member.name
+        fields["name"] = member.name
     if member.client_urls:
-        shown["clientURLs"] = member.client_urls
-    return shown
+        fields["clientURLs"] = member.client_urls
+    return fields
 
 
 def _json(value: object) -> bytes:

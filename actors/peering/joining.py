@@ -1,9 +1,10 @@
-"""Joining a running cluster: what a new member was told of itself, and where that is kept.
+"""Stores the identity of a member that joins a running cluster (`JoinInfo`).
 
-Root has asked the cluster and written it down as `member/invitation` before any actor starts
-(supervisor/bootstrap/join.py). The raft node begins an empty log in this name; all else comes from the
-leader. Until the member's own database lists it, links go to whoever says to be a member: without
-them nobody could be answered.
+Before any actor starts, the supervisor queries the cluster and writes the result to
+`member/invitation` (supervisor/bootstrap/join.py). The raft node starts an empty Raft log under
+that identity and receives everything else from the leader. Until the member's own database lists
+it, the transport links to every member that announces itself; otherwise it could not respond to the
+leader.
 """
 
 from __future__ import annotations
@@ -20,28 +21,28 @@ FILE: Final = "invitation"
 
 
 def is_invited(data_dir: Path) -> bool:
-    """Tell whether a member has joined a running cluster, or is about to."""
+    """Return whether the data directory belongs to a member that joins or has joined a cluster."""
     return (data_dir / "member" / FILE).exists()
 
 
-def invite(data_dir: Path, invitation: JoinInfo) -> None:
-    """Write down who a member is; an earlier word is replaced."""
-    write_durably(data_dir / "member" / FILE, invitation.encode(), default_files())
+def invite(data_dir: Path, join_info: JoinInfo) -> None:
+    """Write the join information durably, replacing any earlier record."""
+    write_durably(data_dir / "member" / FILE, join_info.encode(), default_files())
 
 
 def read_invitation(data_dir: Path) -> JoinInfo:
-    """Return what was written down. Raises LostDataError if nothing was."""
+    """Read the join information. Raises LostDataError if the file is missing."""
     try:
         return JoinInfo.decode((data_dir / "member" / FILE).read_bytes())
     except FileNotFoundError:
-        raise LostDataError("the log is gone, and nothing says who this member is") from None
+        raise LostDataError("the Raft log is missing and the member's id is unknown") from None
 
 
 def forget_invitation(data_dir: Path) -> None:
-    """Found a cluster after all: a start that was to join another got no further than this."""
+    """Delete the join information of an abandoned join, before bootstrapping a new cluster."""
     (data_dir / "member" / FILE).unlink(missing_ok=True)
 
 
 def log_directory(context: ActorContext) -> Path:
-    """Return where a member keeps its log."""
+    """Return the directory of the member's Raft log."""
     return Path(context.config.wal_dir or context.data_dir / "member" / "wal")

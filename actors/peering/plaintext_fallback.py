@@ -33,16 +33,16 @@ def mark(data_dir: Path, marker: Path = TLS_ONLY) -> None:
     """Create the marker file durably. Raises OSError."""
     path = data_dir / marker
     os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
-    folder = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
+    directory = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(folder)
+        os.fsync(directory)
     finally:
-        os.close(folder)
+        os.close(directory)
 
 
 def may_fall_back(data_dir: Path) -> bool:
     """Return whether, by this member's own data, a member of release 0.1 may be in the cluster."""
-    from trouped.storage.db.database import exists  # root imports this module, and needs no SQLite
+    from trouped.storage.db.database import exists  # deferred: the supervisor needs no SQLite
     from trouped.storage.read.reader import Reader
 
     database = data_dir / "member" / "db"

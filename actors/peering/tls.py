@@ -1,7 +1,7 @@
-"""What members show each other by TLS: etcd's flags, and the checks of certificates.
+"""Peer TLS (mTLS): builds TLS contexts from etcd's --peer-* flags and checks certificates.
 
-Files are checked before each handshake, as for clients (net/tls/certificates.py). The rules
-for plaintext are in plaintext_fallback.py.
+The certificate files are checked for changes before each handshake, as they are for clients
+(net/tls/certificates.py). The rules for plaintext are in plaintext_fallback.py.
 """
 
 from __future__ import annotations
@@ -38,33 +38,33 @@ from trouped.transport.peers.zeromq.tls_tunnel import TunnelSettings
 def sort_listeners(
     descriptors: Iterable[int], speaks: Iterable[str]
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return which sockets are for plaintext and which for TLS; `speaks` is root's word on each.
+    """Split listening sockets into (plaintext, TLS) by the protocol that `speaks` gives for each.
 
-    Nobody else can listen on the way to a Unix socket: there is no TLS on it.
+    Unix sockets are always plaintext, because their traffic cannot be intercepted.
     """
     plain: list[int] = []
     secure: list[int] = []
-    for descriptor, spoken in zip(descriptors, speaks, strict=True):
+    for descriptor, protocol in zip(descriptors, speaks, strict=True):
         with socket.socket(fileno=os.dup(descriptor)) as listener:
             is_local = listener.family == socket.AF_UNIX
-        (plain if is_local or spoken == "plaintext" else secure).append(descriptor)
+        (plain if is_local or protocol == "plaintext" else secure).append(descriptor)
     return tuple(plain), tuple(secure)
 
 
 def settings_of(config: ActorConfig) -> tuple[TlsSettings, TlsSettings]:
-    """Return what guests are shown and have to show, and the same for who is dialled.
+    """Return the TLS settings for (inbound, outbound) peer connections.
 
-    With --peer-auto-tls everybody has made a certificate himself: none is checked, as in etcd.
+    With --peer-auto-tls every certificate is self-signed, so none is verified, as in etcd.
     """
     if config.peer_auto_tls:
-        made = TlsSettings(
+        self_signed = TlsSettings(
             cert_file=config.peer_cert_file,
             key_file=config.peer_key_file,
             cipher_suites=config.cipher_suites,
             tls_min_version=config.tls_min_version,
             tls_max_version=config.tls_max_version,
         )
-        return made, made
+        return self_signed, self_signed
 
     def with_pair(cert_file: str, key_file: str, *, client_cert_auth: bool) -> TlsSettings:
         return TlsSettings(
@@ -98,41 +98,47 @@ def _required_server_name(config: ActorConfig) -> str:
     return config.discovery_srv if is_found_in_dns and not config.peer_trusted_ca_file else ""
 
 
-def _context_for_guests(settings: TlsSettings) -> ssl.SSLContext:
+def _inbound_context(settings: TlsSettings) -> ssl.SSLContext:
     context = make_context(settings)
-    context.set_alpn_protocols(["http/1.1"])  # for pages; members ask for nothing
+    context.set_alpn_protocols(["http/1.1"])  # for HTTP clients; members do not use ALPN
     return context
 
 
 class PeerTls:
-    """Implements transport.peers.zeromq.tls_tunnel.Security. Any thread may ask."""
+    """Wraps peer connections in TLS and checks their certificates. Thread-safe.
+
+    Implements transport.peers.security.Security.
+    """
 
     def __init__(self, config: ActorConfig, log: Logger) -> None:
         self.pages = PeerPages()
         self._log = log
-        self._said = ""
+        self._last_logged = ""
         self._common_names = () if config.peer_auto_tls else config.peer_cert_allowed_cn
         self._checks_address = not config.peer_skip_client_san_verification
         self._addresses = AddressCheck()
         self._server_name = _required_server_name(config)
-        for_guests, for_dialling = settings_of(config)
-        self._guests = Certificates(for_guests, self._told, _context_for_guests)
-        self._dialled = Certificates(for_dialling, self._told, make_dialling_context)
+        inbound, outbound = settings_of(config)
+        self._inbound = Certificates(inbound, self._log_reload, _inbound_context)
+        self._outbound = Certificates(outbound, self._log_reload, make_dialling_context)
         self._lock = threading.Lock()
 
-    def _told(self, msg: str, error: str) -> None:
-        """Say it once: the same files are read for both directions."""
-        if msg + error != self._said:
-            self._said = msg + error
+    def _log_reload(self, msg: str, error: str) -> None:
+        """Log a certificate reload or its failure once, although both directions report it."""
+        if msg + error != self._last_logged:
+            self._last_logged = msg + error
             if error:
                 self._log.warning(msg, error=error)
             else:
                 self._log.info(msg)
 
     def wrap(self, connection: socket.socket, host: str) -> ssl.SSLSocket:
-        """Begin TLS with the server `host`, or with a client if that is "". Raises RefusedError."""
+        """Wrap a socket as a TLS client of `host`, or as a TLS server if `host` is empty.
+
+        Raises RefusedError while the member has no usable certificate.
+        """
         with self._lock:
-            context = (self._dialled if host else self._guests).context
+            context = (self._outbound if host else self._inbound).context
         if context is None:
             raise RefusedError("the member has no certificate that can be used")
         name = host and (self._server_name or host).partition("%")[0].removesuffix(".")
@@ -144,11 +150,11 @@ class PeerTls:
         )
 
     def refusal(self, tls: ssl.SSLSocket, host: str) -> str:
-        """Return why somebody is not trusted although the handshake has succeeded, or ""."""
+        """Check the peer's certificate after the handshake; return why it is rejected, or ""."""
         if tls.context.verify_mode == ssl.CERT_NONE:
             return ""
         try:
-            refusal = (self._dialled if host else self._guests).refusal(tls)
+            refusal = (self._outbound if host else self._inbound).refusal(tls)
             if not refusal and self._common_names and common_name(tls) not in self._common_names:
                 refusal = f"{WRONG_NAME}: common name {quote(common_name(tls))} is not allowed"
             if not refusal and not host and self._checks_address:
@@ -158,22 +164,22 @@ class PeerTls:
         return refusal
 
     def reason(self, error: OSError) -> str:
-        """Say in words why TLS has failed; "" if the connection has only ended."""
+        """Describe a TLS failure for the log; return "" if the connection was merely closed."""
         is_refusal = isinstance(error, ssl.SSLError) and not isinstance(error, DISCONNECT_ERRORS)
         return reason_of(error) if is_refusal else ""
 
     def http_response(self, head: bytes) -> bytes:
-        """Return the answer to an HTTP request."""
+        """Return the response to an HTTP request, given its request line and headers."""
         return self.pages.answer(head)
 
 
 def tunnel_settings(
-    tls: PeerTls, config: ActorConfig, data_dir: Path, folder: Path, secure: tuple[int, ...]
+    tls: PeerTls, config: ActorConfig, data_dir: Path, socket_dir: Path, secure: tuple[int, ...]
 ) -> TunnelSettings:
-    """Return how a member speaks TLS; `secure` are the sockets on which it listens for it."""
+    """Return the settings of the member's TLS tunnel; `secure` are its TLS listening sockets."""
     is_unsafe = config.unsafe_peer_plaintext
     return TunnelSettings(
-        socket_dir=folder,
+        socket_dir=socket_dir,
         security=tls,
         descriptors=secure,
         plaintext=is_unsafe or may_fall_back(data_dir),
@@ -183,9 +189,9 @@ def tunnel_settings(
 
 
 def _wrong_address(tls: ssl.SSLSocket, addresses: AddressCheck) -> str:
-    """Return why a client can't have its certificate at the address it comes from, or "".
+    """Return why a client's certificate does not match its source address, or "" if it does.
 
-    As etcd does: an address in the certificate, or one that a name in it has.
+    As in etcd, the certificate must contain that IP address or a DNS name that resolves to it.
     """
     names = subject_names(tls)
     address = str(tls.getpeername()[0]).removeprefix("::ffff:")

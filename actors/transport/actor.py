@@ -1,18 +1,19 @@
-"""Links to the other members; what goes over them is forwarded unread.
+"""The transport actor, which forwards opaque payloads between local actors and peers.
 
-Owns      all connections to and from peers (none are dialled in a cluster of one).
+Owns      the peer port and all ZeroMQ peer connections (a single member dials none).
 Receives  PeerMessages from the raft node, the snapshotter, the lessor and the compactor;
-          PeersChanged from the raft node, when the list of members in the database is another.
-Sends     PeerReceived to these four, one per batch and actor; PeerLinks to the raft node: which
-          peers missed something, at most once a tick, and which have closed their connection;
-          PeerPlaces to it: whose raft nodes it can dial itself.
-Crashes   on a message of any other type, on an address it can't listen on, on keys it can't read.
-          Links are rebuilt within milliseconds: root keeps the listening socket, raft retries.
+          PeersChanged from the raft node, when the member list in the database changes.
+Sends     PeerReceived to those four actors, one per batch and actor. PeerLinks to the raft node,
+          naming the peers that have missed messages (at most once a tick) or are gone. PeerPlaces
+          to the raft node, with the addresses for direct connections.
+Crashes   on any other message, on an address that it cannot bind, and on unreadable keys. Links
+          recover within milliseconds, because the supervisor holds the listening socket and Raft
+          retries.
 
-Who this member is comes from the raft node's words on the board, who the others are from the
-database; until both are there nothing is dialled and what is to be sent is dropped. Who joins a
-running cluster is told by its members first (joining.py). Members that the database does not list
-yet say so themselves.
+The member and cluster ids come from the raft node's shared memory, and the member list from the
+database. Until both are available, nothing is dialled and outgoing payloads are dropped. A joining
+member starts with the list that the cluster gave it (actors/peering/joining.py). Members that the
+database does not list yet announce themselves (transport/peers/membership/announce.py).
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ from trouped.transport.shm.table import slots_of
 if TYPE_CHECKING:
     from trouped.actors.peering.tls import PeerTls
 
-SOON_SECONDS: Final = 0.01
+RETRY_SECONDS: Final = 0.01
 MEMBERS_SECONDS: Final = 1.0
 UNHEALTHY_SECONDS: Final = 5.0
 ACTOR_OF_LANE: Final = {
@@ -84,15 +85,15 @@ _COUNTED: Final = (
 
 
 _DIRECT: Final = (DirectMetric.SENT_BYTES, DirectMetric.RECEIVED_BYTES, DirectMetric.DROPPED)
-"""What the raft node counts of the first of these."""
+"""The raft node's direct-connection counters, which are added to the first three of _COUNTED."""
 
 
 class FaultsDisabledError(ValueError):
-    """Links are only cut on a member that was started with --enable-faults."""
+    """A fault was requested on a member that was started without --enable-faults."""
 
 
 class Transport(Actor):
-    """See the module docstring."""
+    """The actor that connects this member's other actors to its peers."""
 
     def __init__(self, context: ActorContext) -> None:
         config = context.config
@@ -101,35 +102,35 @@ class Transport(Actor):
         )
         self.tick_seconds = self._timing.heartbeat_seconds  # type: ignore[misc]  # per member
         super().__init__(context)
-        self._directory = context.data_dir / "member" / "db"
+        self._database_path = context.data_dir / "member" / "db"
         self._reader: Reader | None = None
         self._peers: Peers | None = None
         self._tls: PeerTls | None = None
         self._markers = {one for one in (NO_FALLBACK, TLS_ONLY) if is_marked(context.data_dir, one)}
-        self._shown: tuple[int, str, list[PeerMember]] = (0, "", [])
+        self._http_state: tuple[int, str, list[PeerMember]] = (0, "", [])
         self._wanted_index = 0
         self._shared = TransportStateWriter(self.shm)
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
         self._next_members = 0.0
-        self._places: list[Place] = []
+        self._direct_addresses: list[Place] = []
         self._next_warning = time.monotonic() + UNHEALTHY_SECONDS
         self._round_trips = round_trips(self.shm)
         self._direct = DirectStatus(self.shm)
         self._faults_lock = threading.Lock()
-        self._told = [0] * (len(_COUNTED) + len(Reason))
-        self._shown_names: dict[int, str] = {}
+        self._published_totals = [0] * (len(_COUNTED) + len(Reason))
+        self._published_names: dict[int, str] = {}
         self._shared.active_peers = self._shared.standing = self._shared.faults = 0
 
     def control_verbs(self) -> dict[str, Handler]:
-        """Return `peers` and the faults of links, see `_fault`."""
+        """Return the control commands: `peers` for statistics, and the link faults."""
         return {
             "peers": lambda _: self.stats(),
             "cut": self._fault(
                 lambda request: {
                     side: True
-                    for side, word in (("cut_in", "in"), ("cut_out", "out"))
-                    if request.get("direction", "both") in (word, "both")
+                    for side, value in (("cut_in", "in"), ("cut_out", "out"))
+                    if request.get("direction", "both") in (value, "both")
                 }
             ),
             "pause": self._fault(lambda _: {"paused": True}),
@@ -152,7 +153,7 @@ class Transport(Actor):
 
     @handles(PeerMessages)
     def forward(self, message: PeerMessages) -> None:
-        """Hand on to the peers named; what can't go now waits a little, or is dropped."""
+        """Send payloads to peers. One that cannot be sent now is queued briefly or dropped."""
         if self._peers is None:
             self.count(TransportMetric.DROPPED, len(message.payloads))
             return
@@ -160,7 +161,7 @@ class Transport(Actor):
 
     @handles(PeersChanged)
     def peers_changed(self, message: PeersChanged) -> None:
-        """Look at the members as soon as the database has that index."""
+        """Reread the member list as soon as the database has applied the message's index."""
         self._wanted_index = max(self._wanted_index, message.index)
         self._next_members = 0.0
         self.actor_inbox.wake_at(0.0)
@@ -169,18 +170,18 @@ class Transport(Actor):
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
-        """Hand on what has come, one message per actor; tell at once who is gone."""
+        """Deliver received payloads, one message per actor, and report lost peers immediately."""
         if self._peers is None:
             return
         received = self._peers.take()
         if received.payloads:
             self._deliver(received)
         if self._peers.lost:
-            self._tell_links([], self._peers.take_lost())
+            self._report_links([], self._peers.take_lost())
 
     def _deliver(self, received: Received) -> None:
         if max(received.lanes) <= Lane.APPEND:
-            self._hand_on("raft-node", received)
+            self._send_to_actor("raft-node", received)
             return
         parts: dict[str, Received] = {}
         for sender, lane, payload in zip(
@@ -191,30 +192,30 @@ class Transport(Actor):
             part.lanes.append(lane)
             part.payloads.append(payload)
         for actor, part in parts.items():
-            self._hand_on(actor, part)
+            self._send_to_actor(actor, part)
 
-    def _hand_on(self, actor: str, part: Received) -> None:
+    def _send_to_actor(self, actor: str, part: Received) -> None:
         message = PeerReceived(part.senders, part.lanes, part.payloads)
         if not self.links.is_open(actor) or not self.send(actor, message, len(part.payloads)):
             self.count(TransportMetric.UNDELIVERED, len(part.payloads))
 
-    def _tell_links(self, unreachable: list[int], lost: list[int]) -> None:
+    def _report_links(self, unreachable: list[int], lost: list[int]) -> None:
         for peer in lost:
             self.log.warning("lost connection with peer", **{"remote-peer-id": f"{peer:x}"})
         if self.links.is_open("raft-node"):
             self.send("raft-node", PeerLinks(unreachable, lost))
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """A new raft node knows of nobody who can be dialled."""
+        """Resend the direct-connection addresses when the raft node opens a new stream."""
         if receiver == "raft-node":
-            self._places = []
+            self._direct_addresses = []
         return []
 
-    def _tell_places(self) -> None:
-        """Tell the raft node whom it can dial itself, when that changes."""
+    def _send_direct_addresses(self) -> None:
+        """Send the raft node the addresses for direct connections, if they have changed."""
         assert self._peers is not None
         places = self._peers.places()
-        if places == self._places or not self.links.is_open("raft-node"):
+        if places == self._direct_addresses or not self.links.is_open("raft-node"):
             return
         columns = (
             [place.member for place in places],
@@ -224,23 +225,26 @@ class Transport(Actor):
             [place.is_secure for place in places],
         )
         if self.send("raft-node", PeerPlaces(*columns)):
-            self._places = places
+            self._direct_addresses = places
 
-    def _tell_faults(self, now: float) -> None:
-        """Have the raft node send by here alone while links are broken on purpose. Any thread."""
+    def _publish_faults(self, now: float) -> None:
+        """Publish whether faults are injected. Any thread may call this.
+
+        While they are, the raft node sends only through the transport, where the faults apply.
+        """
         assert self._peers is not None
         with self._faults_lock:
             faults = self._peers.faults.table.values()
             broken = self.links.faults is not None or any(now < fault.until for fault in faults)
             self._shared.faults = int(broken)
 
-    # ---- time ----
+    # ---- timers ----
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
-        """Start once it is known who is who; keep links and words up to date."""
+        """Refresh the member list, run the links' timers and publish their state."""
         now = message.now
-        if now >= self._next_members or (self._peers is not None and self._peers.has_strangers):
+        if now >= self._next_members or (self._peers is not None and self._peers.needs_member_list):
             self._read_members(now)
         if self._peers is None:
             return
@@ -248,30 +252,30 @@ class Transport(Actor):
         self._peers.tick(now)
         unreachable = self._peers.take_unreachable()
         if unreachable:
-            self._tell_links(unreachable, [])
-        self._tell_places()
-        self._tell_faults(now)
+            self._report_links(unreachable, [])
+        self._send_direct_addresses()
+        self._publish_faults(now)
         if now >= self._next_warning:
             self._next_warning = now + UNHEALTHY_SECONDS
-            self._tell_unhealthy()
+            self._log_unhealthy()
         self._publish()
 
-    def _tell_unhealthy(self) -> None:
-        """Say which peers do not answer, in the words of etcd's prober."""
+    def _log_unhealthy(self) -> None:
+        """Log the peers that do not answer pings, with the message of etcd's prober."""
         assert self._peers is not None
         for link in self._peers.links.values():
             if link.active_since is None:
                 self.log.warning(
                     "prober detected unhealthy status",
                     **{"remote-peer-id": f"{link.member.id:x}"},
-                    error=link.trouble,
+                    error=link.last_error,
                 )
 
     def _read_members(self, now: float) -> None:
-        """Read who the members are; again soon if the database is behind what was told."""
-        self._next_members = now + SOON_SECONDS
-        if self._reader is None and exists(self._directory):
-            self._reader = Reader(self._directory)
+        """Read the member list from the database; retry soon if it is behind PeersChanged."""
+        self._next_members = now + RETRY_SECONDS
+        if self._reader is None and exists(self._database_path):
+            self._reader = Reader(self._database_path)
         if self._reader is not None:
             self._reader.reopen()
             with self._reader.view() as view:
@@ -291,24 +295,25 @@ class Transport(Actor):
             if self._peers is None and (members or is_invited(self.context.data_dir)):
                 self._start()
             if self._peers is not None:
-                strangers = self._strangers(members, past.removed, now)
+                strangers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0
                 self._peers.set_members(members, past.removed, index=index, strangers=strangers)
-                self._shown = self._peers.settings.cluster_id, version or "", members
+                self._http_state = self._peers.settings.cluster_id, version or "", members
                 if self._tls is not None:
-                    self._tls.pages.tell(*self._shown)
+                    self._tls.pages.tell(*self._http_state)
                 self._limit_plaintext(release)
                 if index >= self._wanted_index:
                     self._next_members = now + MEMBERS_SECONDS
         self.actor_inbox.wake_at(self._next_members)
 
-    def _strangers(
+    def _accepted_unknown_peers(
         self, members: list[PeerMember], removed: Iterable[int], now: float
     ) -> list[PeerMember]:
-        """Return which members by their own word are to be heard. Raises LostDataError.
+        """Return the announced but unlisted members that should get a link.
 
-        All of them by who joins. By others after a while: mostly the database lists them then, and
-        to the only voter there can't be any.
+        A joining member accepts them at once. Any other member waits for one election timeout, by
+        which time the database usually lists them. A sole voter cannot have unknown peers unless it
+        has lost its data, so it raises LostDataError.
         """
         assert self._peers is not None
         found = self._peers.strangers({member.id for member in members} | set(removed))
@@ -318,8 +323,8 @@ class Transport(Actor):
                 "that this member had. Remove it from the cluster and add it again"
             )
         own = self._peers.settings.member_id
-        patience = self._timing.election_seconds if own in {one.id for one in members} else 0.0
-        return [stranger.member for stranger in found if now >= stranger.since + patience]
+        delay = self._timing.election_seconds if own in {one.id for one in members} else 0.0
+        return [unknown.member for unknown in found if now >= unknown.since + delay]
 
     def _limit_plaintext(self, release: int) -> None:
         """End each use of plaintext for good once no member needs it; see plaintext_fallback.py."""
@@ -344,7 +349,7 @@ class Transport(Actor):
         return True
 
     def _start(self) -> None:
-        """Listen, if the raft node has said who this member is."""
+        """Start listening, once the raft node has published the member and cluster ids."""
         member_id = self._raft.member_id
         cluster_id = self._raft.cluster_id
         if member_id and cluster_id:
@@ -371,49 +376,49 @@ class Transport(Actor):
             timing=self._timing,
             keys=Keys(Path(secret), Path(allowed)) if secret and allowed else None,
             run_dir=self.context.run_dir if is_direct else None,
-            page=self._page,
+            http_handler=self._http_response,
         )
 
-    def _page(self, head: bytes) -> bytes:
-        """Answer who asks the peer port for a page in plaintext."""
-        from trouped.actors.peering.http import PeerPages  # few do
+    def _http_response(self, head: bytes) -> bytes:
+        """Return the response to a plaintext HTTP request on the peer port."""
+        from trouped.actors.peering.http import PeerPages  # imported late: rarely needed
 
         pages = PeerPages()
-        pages.tell(*self._shown)
+        pages.tell(*self._http_state)
         return pages.answer(head)
 
     def _with_tls(self, settings: PeerSettings) -> PeerSettings:
-        # Here, because members without TLS need none of it.
+        # Imported late, because members without TLS do not need it.
         from trouped.actors.peering.tls import PeerTls, sort_listeners, tunnel_settings
 
         own, config = self.context, self.context.config
         plain, secure = sort_listeners(settings.descriptors, config.speaks["peer"])
         self._tls = tls = PeerTls(config, self.log)
-        door = tunnel_settings(tls, config, own.data_dir, own.run_dir, secure)
-        if door.plaintext and not door.keeps_plaintext:
+        tunnel = tunnel_settings(tls, config, own.data_dir, own.run_dir, secure)
+        if tunnel.plaintext and not tunnel.keeps_plaintext:
             self.log.warning("plaintext is allowed while a member may still run release 0.1")
-        elif secure and door.accepts_http_peers and not door.keeps_plaintext:
+        elif secure and tunnel.accepts_http_peers and not tunnel.keeps_plaintext:
             self.log.warning("plaintext is accepted while a member runs at an http:// peer URL")
-        return replaced(settings, descriptors=plain, tls=replaced(door, run_dir=settings.run_dir))
+        return replaced(settings, descriptors=plain, tls=replaced(tunnel, run_dir=settings.run_dir))
 
     def _publish(self) -> None:
-        """Bring this actor's words up to date."""
+        """Write the links' state and metrics to shared memory."""
         peers = self._peers
         assert peers is not None
         self._shared.active_peers = len(peers.active())
         self._shared.lowest_version = peers.lowest_version()
         self._shared.lowest_release = peers.lowest_release()
-        self._shared.standing = peers.standing
-        words: list[int] = [word for word, _ in _COUNTED]
-        words += [TransportMetric.REJECTED + reason for reason in Reason]
+        self._shared.standing = peers.membership_status
+        cells: list[int] = [cell for cell, _ in _COUNTED]
+        cells += [TransportMetric.REJECTED + reason for reason in Reason]
         totals = [getattr(peers, name) for _, name in _COUNTED] + peers.rejected
         direct_totals = self._direct.totals()
-        for place, counted in enumerate(_DIRECT):
-            totals[place] += direct_totals[counted]
-        for word, total, told in zip(words, totals, self._told, strict=True):
-            if total != told:
-                self.count(word, total - told)
-        self._told = totals
+        for index, counted in enumerate(_DIRECT):
+            totals[index] += direct_totals[counted]
+        for cell, total, published in zip(cells, totals, self._published_totals, strict=True):
+            if total != published:
+                self.count(cell, total - published)
+        self._published_totals = totals
         links = list(peers.links.values())[:PEER_SLOTS]
         statuses = [
             PeerStatus(
@@ -447,21 +452,21 @@ class Transport(Actor):
             self.metric(first + PeerMetric.DROPPED, link.dropped + direct[DirectMetric.DROPPED])
             self.metric(first + PeerMetric.VERSION, link.version)
             self.metric(first + PeerMetric.APPLIED_INDEX, link.applied_index)
-            if self._shown_names.get(slot) != link.member.name:
-                self._show_name(slot, link.member.name)
+            if self._published_names.get(slot) != link.member.name:
+                self._publish_name(slot, link.member.name)
             self.metric(first + PeerMetric.ID, link.member.id)
 
-    def _show_name(self, slot: int, name: str) -> None:
-        """Put as much of a peer's name on the board as there is room for."""
+    def _publish_name(self, slot: int, name: str) -> None:
+        """Write a peer's name to shared memory, truncated to fit its slots."""
         first = TransportMetric.PEER_NAMES + slot * PEER_NAME_SLOTS
-        for place, word in enumerate(slots_of(name, PEER_NAME_SLOTS)):
-            self.metric(first + place, word)
-        self._shown_names[slot] = name
+        for offset, value in enumerate(slots_of(name, PEER_NAME_SLOTS)):
+            self.metric(first + offset, value)
+        self._published_names[slot] = name
 
     # ---- the control mailbox, on its own thread ----
 
     def stats(self) -> dict[str, Any]:
-        """Return a table of all links."""
+        """Return the statistics of all links, including the raft node's direct connections."""
         if self._peers is None:
             return {"peers": []}
         stats = self._peers.stats()
@@ -476,10 +481,11 @@ class Transport(Actor):
         return stats
 
     def _fault(self, change: Callable[[dict[str, Any]], dict[str, Any] | None]) -> Handler:
-        """Return a handler that changes the fault of links.
+        """Return a control handler that applies `change` to the injected faults of some links.
 
-        A request may name `peer` (member id as a number or in hexadecimal, or a name; all peers
-        without) and `for` (seconds, as for every fault). A change of None mends.
+        A request may contain `peer` (a member id, as a number or in hexadecimal, or a name; the
+        default is all peers) and `for` (the duration in seconds). If `change` returns None, the
+        faults are removed.
         """
 
         def handle(request: dict[str, Any]) -> dict[str, Any]:
@@ -496,14 +502,14 @@ class Transport(Actor):
             if peers is None:
                 if fields is None:
                     return {"peers": []}
-                raise LookupError("no links yet")
+                raise LookupError("the transport has no peer links yet")
             chosen = peers.find(request.get("peer"))
             for peer in chosen:
                 if fields is None:
                     peers.faults.mend(peer)
                 else:
                     peers.faults.change(peer, now, **fields)
-            self._tell_faults(now)
+            self._publish_faults(now)
             return {"peers": [f"{peer:x}" for peer in chosen]}
 
         return handle

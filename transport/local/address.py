@@ -1,7 +1,8 @@
-"""Where an actor's mailbox listens.
+"""The ZeroMQ address of an actor's mailbox.
 
-The address carries the receiver's incarnation: what was sent to a dead process can never reach its
-successor. Kernel limit for a unix socket path: 107 bytes; the run directory is kept short for it.
+The address includes the receiver's incarnation, so a message sent to a dead process can never reach
+its successor. The kernel limits a Unix socket path to 107 bytes, which is why the run directory
+must be short.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Messages as MessagePack arrays: [tag, field, ...].
+"""Serialises messages as MessagePack arrays: [tag, field, ...].
 
-The table of tags is the caller's, because it is the whole wire contract. Tags are never reused,
-and a message may only grow at its end, with a default: an older peer ignores what it does not
-know, a newer one fills in what is missing. Fields are flat (numbers, bytes, text, lists of these):
-hot messages are columns, a list per field and never an object per request.
+The caller supplies the table of tags, which is the whole wire contract. Tags are never reused, and
+a field may only be appended, with a default. An older process then ignores unknown fields, and a
+newer one fills in missing ones. Fields are flat: numbers, bytes, text, and lists of these. Messages
+on the hot path are columnar, with one list per field instead of one object per request.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from trouped.base.records import field_names
 
 
 class UnknownTagError(ValueError):
-    """The sender speaks a newer protocol than this process."""
+    """A message has an unknown tag, because its sender uses a newer protocol."""
 
 
 class Codec:
@@ -28,32 +28,35 @@ class Codec:
         assert len(set(wire.values())) == len(wire), "a class has two tags"
         self._wire = dict(wire)
         self.tags = {cls: tag for tag, cls in wire.items()}
-        """By class."""
+        """The tag of each message class."""
         self._fields = {cls: _getter(cls) for cls in wire.values()}
         self._width = {tag: 1 + len(field_names(cls)) for tag, cls in wire.items()}
         self._pack = msgpack.Packer().pack
 
     def tag(self, message: object) -> int:
-        """Return the tag of a message; KeyError if it has none (a local message)."""
+        """Return the tag of a message.
+
+        Raises KeyError for a process-local message, which has none.
+        """
         return self.tags[type(message)]
 
     def name(self, tag: int) -> str:
-        """Return the class name behind a tag, for people."""
+        """Return the name of the message class with this tag, for display."""
         cls = self._wire.get(tag)
         return cls.__name__ if cls else f"?{tag}"
 
     def encode(self, message: object) -> bytes:
-        """Serialise one message of the table."""
+        """Serialise a message."""
         cls = type(message)
         packed: bytes = self._pack((self.tags[cls], *self._fields[cls](message)))
         return packed
 
     def decode(self, data: bytes | memoryview) -> Any:
-        """Rebuild a message from what `encode` made of it."""
+        """Deserialise a message."""
         return self.rebuilt(msgpack.unpackb(data))
 
     def rebuilt(self, fields: Sequence[Any]) -> Any:
-        """Rebuild a message from the array it was packed as."""
+        """Build a message from an already unpacked array."""
         tag = fields[0]
         try:
             cls = self._wire[tag]

@@ -1,4 +1,4 @@
-"""What a child process is told when it starts."""
+"""The startup arguments that the supervisor passes to an actor process."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from trouped.base.records import frozen
 
 @frozen(kw_only=True)
 class ActorContext:
-    """Everything an actor's `main` gets from root.
+    """Everything that an actor's `main` receives from the supervisor.
 
     `sockets` holds inherited listening descriptors by purpose ("client", "metrics"). `lock_fd` is
-    the lock on the data directory, held by whoever may write there; -1 for others. `log_fd` is the
-    write end of the log pipe.
+    the lock on the data directory for actors that write there, and -1 for the others. `log_fd` is
+    the write end of the log pipe.
     """
 
     name: str

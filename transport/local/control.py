@@ -1,7 +1,7 @@
-"""The control mailbox: questions to an actor that are answered while it is busy or stuck.
+"""The control mailbox, through which an actor can be inspected even while it is busy or stuck.
 
-A ROUTER socket at `<run-dir>/<name>.ctl`, served by a thread of its own that does little per turn.
-A request is a MessagePack map with `cmd`; the answer is a map, with `error` if it was refused.
+It is a ROUTER socket at `<run-dir>/<name>.ctl`, served by a separate thread. A request is a
+MessagePack map with a `cmd` key. The response is a map, with an `error` key if the request failed.
 """
 
 from __future__ import annotations
@@ -17,18 +17,19 @@ import zmq
 
 Handler = Callable[[dict[str, Any]], dict[str, Any]]
 REQUEST_BYTES_MAX: Final = 64 << 10
-LOOK_SECONDS: Final = 0.05
+POLL_SECONDS: Final = 0.05
 
 
 class ControlTimeoutError(Exception):
-    """Nobody answered in time: the process is frozen, dead or not up yet."""
+    """A control request got no response in time: the process is frozen, dead or still starting."""
 
 
 class ControlServer:
-    """Answers requests on a daemon thread. `ping` is built in.
+    """Serves an actor's control requests on a daemon thread. `ping` is built in.
 
-    A handler runs on that thread: it reads, or hands a request to the actor's own thread, and
-    takes at most a millisecond. It may find the actor half made: that is answered with an error.
+    Handlers run on that thread and must finish within a millisecond. They only read state, or pass
+    a request to the actor's own thread. If a handler finds the actor partly constructed, the client
+    gets an error.
     """
 
     def __init__(self, path: Path, handlers: Mapping[str, Handler]) -> None:
@@ -37,7 +38,7 @@ class ControlServer:
         self._thread = threading.Thread(target=self._serve, name="control", daemon=True)
 
     def start(self) -> None:
-        """Bind (an old socket file of the same name goes) and serve."""
+        """Bind the socket, replacing any old socket file, and start the thread."""
         self._path.unlink(missing_ok=True)
         self._socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
         self._socket.setsockopt(zmq.LINGER, 0)
@@ -55,7 +56,7 @@ class ControlServer:
             try:
                 self._socket.send_multipart([peer, b"", self._answer(body)], zmq.NOBLOCK)
             except zmq.Again:
-                continue  # the one who asked does not read
+                continue  # the client is not reading
 
     def _answer(self, body: bytes) -> bytes:
         try:
@@ -68,7 +69,7 @@ class ControlServer:
         try:
             return self._pack(handler(request))
         except (RuntimeError, AttributeError, LookupError, TypeError, ValueError) as error:
-            # The actor's thread changed what was being looked at, or has not made it yet.
+            # The actor's thread has just changed the inspected state, or has not created it yet.
             return self._pack({"error": f"try again: {error}"})
 
     @staticmethod
@@ -78,7 +79,7 @@ class ControlServer:
 
 
 class ControlClient:
-    """Asks one actor. Not shared between threads."""
+    """Sends control requests to one actor. Not thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self._socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
@@ -86,7 +87,7 @@ class ControlClient:
         self._socket.connect(f"ipc://{path}")
 
     def tell(self, cmd: str, **arguments: Any) -> None:
-        """Ask without waiting for an answer; never blocks."""
+        """Send a request without blocking or waiting for the response."""
         try:
             self._socket.send_multipart([b"", self._request(cmd, arguments)], zmq.NOBLOCK)
         except zmq.Again:
@@ -100,13 +101,13 @@ class ControlClient:
         may_answer: Callable[[], bool] = lambda: True,
         **arguments: Any,
     ) -> dict[str, Any]:
-        """Return the answer. Raises ControlTimeoutError after `timeout` seconds.
+        """Send a request and return the response.
 
-        Or as soon as it is seen that whoever was asked can answer no more: `may_answer()`.
+        Raises ControlTimeoutError after `timeout` seconds, or as soon as `may_answer()` is false.
         """
         self.tell(cmd, **arguments)
         until = time.monotonic() + timeout
-        while not self._socket.poll(int(min(LOOK_SECONDS, timeout) * 1000)):
+        while not self._socket.poll(int(min(POLL_SECONDS, timeout) * 1000)):
             timeout = until - time.monotonic()
             if timeout <= 0.0 or not may_answer():
                 raise ControlTimeoutError(cmd)
@@ -114,7 +115,7 @@ class ControlClient:
         return answer
 
     def close(self) -> None:
-        """Close without waiting."""
+        """Close the socket and discard unsent requests."""
         self._socket.close(linger=0)
 
     @staticmethod

@@ -1,8 +1,9 @@
-"""Faults of edges, for tests: frames that are dropped, doubled, held back or swapped.
+"""Fault injection between actors: drops, duplicates, delays or reorders frames on an edge.
 
-They act between the sequence number and the socket, so the receiver sees what a broken pipe would
-do: a gap, a copy, a late message. Streams must heal all of it. `Links` has none of this unless a
-rule was set; every rule ends by itself.
+An edge is the one-way path from one actor to another. Faults apply after a frame has its sequence
+number and before it reaches the socket. The receiver therefore sees a gap, a duplicate or a late
+message, and the stream protocol (streams.py) must recover. `Links` bypasses this module unless a
+rule is set, and every rule expires.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ Transmit = Callable[[bytes], None]
 
 @frozen
 class Rule:
-    """What happens to messages for `receiver` ("" for all) of type `tag` (0 for all).
+    """A fault for the messages to `receiver` ("" for all) with type `tag` (0 for all).
 
-    A share `ratio` of them is hit; a delay holds them for `seconds`. It ends at `until`
-    (CLOCK_MONOTONIC, seconds).
+    It affects the fraction `ratio` of them, and a delay lasts `seconds`. The rule expires at
+    `until` (CLOCK_MONOTONIC, in seconds).
     """
 
     verb: Verb
@@ -44,7 +45,10 @@ class _Held:
 
 
 class EdgeFaults:
-    """The faults of one actor's outgoing edges; its own thread sends, any thread sets rules."""
+    """The faults injected on one actor's outgoing edges.
+
+    Only the actor's thread may send; any thread may set `rules`.
+    """
 
     def __init__(self, clock: Callable[[], float], chance: Callable[[], float]) -> None:
         self._clock = clock
@@ -55,16 +59,16 @@ class EdgeFaults:
 
     @property
     def idle(self) -> bool:
-        """Whether there is nothing left to do."""
+        """Whether all rules have expired and no frame is held back."""
         return not self._held and all(rule.until <= self._clock() for rule in self.rules)
 
     @property
     def next_due(self) -> float | None:
-        """When a held frame wants to go; None if none is held."""
+        """When the next held frame is due, or None if no frame is held."""
         return min((held[0].due for held in self._held.values()), default=None)
 
     def send(self, receiver: str, tag: int, stream: int, frame: bytes, transmit: Transmit) -> None:
-        """Send a frame, as far as the rules let it."""
+        """Send a frame, applying the first rule that matches it."""
         now = self._clock()
         self.release(now, {receiver: stream})
         rule = self._rule(receiver, tag, now)
@@ -91,7 +95,10 @@ class EdgeFaults:
                     held.transmit(held.frame)
 
     def release(self, now: float, streams: dict[str, int]) -> None:
-        """Send what was held long enough, without rules all; of streams that are over, nothing."""
+        """Send the held frames that are due, or all of them if no rule is left.
+
+        `streams` gives each receiver's current stream. Frames of earlier streams are discarded.
+        """
         if not self.rules:
             now = float("inf")
         for receiver, stream in streams.items():

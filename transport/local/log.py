@@ -1,8 +1,8 @@
-"""One JSON object a line, into the pipe that root reads. Never waits.
+"""A non-blocking logger that writes one JSON object per line to the supervisor's log pipe.
 
-A line is one write(2) of at most LINE_BYTES_MAX bytes, so lines of several processes never mix.
-When the pipe is full (a frozen root must not freeze the troupe) the line is dropped and counted;
-the next line that gets through says how many were lost.
+Each line is a single write(2) of at most LINE_BYTES_MAX bytes, so lines from different processes
+never interleave. A frozen supervisor must not block the actors, so a line is dropped when the pipe
+is full. The next line that is written reports how many were dropped.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def timestamp(seconds: float) -> str:
 
 
 class Logger:
-    """Writes lines on behalf of `caller`, an actor's name."""
+    """Writes structured log lines for one actor, whose name is `caller`."""
 
     def __init__(self, descriptor: int, caller: str) -> None:
         self._descriptor = descriptor
@@ -31,23 +31,23 @@ class Logger:
         self.dropped = 0
 
     def debug(self, msg: str, **fields: Any) -> None:
-        """Tell a developer something."""
+        """Log a detail for developers."""
         self._write("debug", msg, fields)
 
     def info(self, msg: str, **fields: Any) -> None:
-        """Tell an operator something."""
+        """Log a normal event for operators."""
         self._write("info", msg, fields)
 
     def warning(self, msg: str, **fields: Any) -> None:
-        """Something is not as it should be, and goes on."""
+        """Log a problem that does not stop the member."""
         self._write("warn", msg, fields)
 
     def error(self, msg: str, **fields: Any) -> None:
-        """Something failed."""
+        """Log a failure."""
         self._write("error", msg, fields)
 
     def write(self, level: str, msg: str, **fields: Any) -> None:
-        """Tell something at a level: debug, info, warn or error."""
+        """Log at the given level: debug, info, warn or error."""
         self._write(level, msg, fields)
 
     def _write(self, level: str, msg: str, fields: dict[str, Any]) -> None:
@@ -57,7 +57,7 @@ class Logger:
             line["lines_dropped"] = self.dropped
         data = json.dumps(line, default=str, separators=(",", ":")).encode()
         if len(data) > LINE_BYTES_MAX:
-            data = _cut(line)
+            data = _truncate(line)
         try:
             os.write(self._descriptor, data + b"\n")
         except BlockingIOError:
@@ -66,8 +66,8 @@ class Logger:
             self.dropped = 0
 
 
-def _cut(line: dict[str, Any]) -> bytes:
-    """Return a line of few enough bytes: texts are cut, a stack keeps its end."""
+def _truncate(line: dict[str, Any]) -> bytes:
+    """Shorten a line to LINE_BYTES_MAX, keeping the message's start and the stack trace's end."""
     kept = 2048
     while True:
         short = {"level": line["level"], "ts": line["ts"], "caller": line["caller"]}

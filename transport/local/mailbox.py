@@ -1,18 +1,18 @@
-"""A pykka inbox over the streams of one actor.
+"""An actor's mailbox: a pykka inbox that reads the actor's incoming streams.
 
-The actor's own thread polls the socket, so a message from another process costs no extra thread
+The actor's own thread polls the socket, so a message from another process needs no extra thread
 hop, and the actor still handles one message at a time. Frames are drained eagerly into a bounded
-queue of our own: libzmq cannot tell how many messages it holds.
+queue, because libzmq cannot report how many messages it holds.
 
-Whenever the inbox runs dry, or after BATCH_MAX messages, the actor is handed a Flush: the moment to
-commit, fsync and send what the batch has produced. Group commit comes from here, not from a timer.
-Timers are messages too: a Tick at least every `tick_seconds`, but never two in one batch: an actor
-whose Tick takes longer than that still handles what it is sent.
+The actor receives a Flush whenever the inbox is empty, or after BATCH_MAX messages. That is when it
+commits, fsyncs and sends the batch's output, so group commit needs no timer. Timers are messages
+too: a Tick arrives at least every `tick_seconds`. There is at most one Tick per batch, so an actor
+with a slow Tick handler still handles its other messages.
 
-Waiting is one epoll over the descriptors of all sockets: zmq_poll asks every socket each time, and
-an actor looks several times a batch. A socket's descriptor tells only that something has changed
-since the socket was asked last (ZMQ_FD), so a socket is asked until it has nothing more: that of
-the mailbox before the actor waits, and not within a batch, where the board tells it for less.
+The mailbox waits with one epoll over all descriptors, because zmq_poll would query every socket on
+each of the several polls per batch. A ZeroMQ descriptor (ZMQ_FD) is edge-triggered, so a socket
+must be read until it is empty. The mailbox's own socket is emptied before the actor blocks. Within
+a batch, the counters in shared memory show more cheaply whether more frames have been sent.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Flush:
 
 @message
 class Tick:
-    """Time has passed; `now` is CLOCK_MONOTONIC in seconds. Never crosses a process boundary."""
+    """A timer message; `now` is CLOCK_MONOTONIC in seconds. Never crosses a process boundary."""
 
     now: float
 
@@ -57,7 +57,7 @@ _INTERESTS: Final = {
 
 
 class _Watched(NamedTuple):
-    """A source that somebody waits for."""
+    """A watched socket or descriptor, and the callback to run when it is ready."""
 
     source: int | zmq.Socket[Any]
     callback: Callable[[], None]
@@ -67,8 +67,8 @@ class _Watched(NamedTuple):
 class Mailbox:
     """Implements pykka's ActorInbox over the PULL socket of `links` and a local queue.
 
-    Invariant: when it waits, every socket was asked and had nothing since its descriptor told of
-    something.
+    Invariant: before the mailbox blocks, every socket has been found empty since its descriptor
+    last signalled.
     """
 
     def __init__(self, links: Links, shm: SharedTable, name: str, *, tick_seconds: float) -> None:
@@ -89,17 +89,17 @@ class Mailbox:
         self._socket = int(links.socket.getsockopt(zmq.FD))
         self._epoll.register(self._socket, select.EPOLLIN)
         self._watched: dict[int, _Watched] = {}  # by descriptor
-        self._dry = False  # the socket was asked and had nothing more
-        self._ready: set[int] = set()  # descriptors of watched sockets that may have more
+        self._socket_empty = False  # the socket was empty when it was last checked
+        self._ready: set[int] = set()  # descriptors of watched sockets that may still be ready
         self._since_flush = 0
         self._flushed = True
         self._ticked = False
         self.lingers = False
-        """Whether to wait awake for what should come soon, as it did the last time (`_linger`)."""
+        """Whether to busy-wait if the last message arrived quickly; see `_busy_wait`."""
         self._came_soon = False
 
     def put(self, envelope: Envelope[Any], /) -> None:
-        """Queue a local message (stop requests, tests); any thread may."""
+        """Queue a process-local message, such as a stop request. Any thread may call this."""
         self._local.append(envelope)
         os.eventfd_write(self._wake, 1)
 
@@ -119,7 +119,7 @@ class Mailbox:
                 return self._take()
             if not self._flushed:
                 if self._watched:
-                    self._look(0.0)
+                    self._poll(0.0)
                 elif self.links.owed():
                     self._drain()
                 if self._queue and self._since_flush < BATCH_MAX:
@@ -130,10 +130,10 @@ class Mailbox:
                 self._shm_slots[self._batches] += 1
                 return _FLUSH
             self._since_flush = 0
-            if not self._dry:
-                self._ask()
+            if not self._socket_empty:
+                self._read_until_empty()
             elif self._ready:
-                self._look(0.0)
+                self._poll(0.0)
             elif not self._queue:
                 self._wait(now)
 
@@ -154,7 +154,7 @@ class Mailbox:
             self._ready.add(descriptor)
 
     def unwatch(self, source: int | zmq.Socket[Any]) -> None:
-        """Forget a source, before it is closed."""
+        """Stop watching `source`. Call this before closing it."""
         for descriptor, watched in self._watched.items():
             if watched.source is source or descriptor == source:
                 del self._watched[descriptor]
@@ -163,16 +163,16 @@ class Mailbox:
                 return
 
     def wake_at(self, when: float) -> None:
-        """Hand out the next Tick at `when` (CLOCK_MONOTONIC) if that is sooner than planned."""
+        """Schedule the next Tick for time `when` (CLOCK_MONOTONIC) at the latest."""
         if when < self._next_tick:
             self._next_tick = when
 
     def empty(self) -> bool:
-        """Tell whether local messages are left to refuse after a stop."""
+        """Return whether no process-local message is queued; pykka rejects these after a stop."""
         return not self._local
 
     def peek(self) -> list[Received]:
-        """Return what is drained and not yet handled; any thread may ask."""
+        """Return the queued messages that have not been handled yet. Any thread may call this."""
         return list(self._queue)
 
     def _take(self) -> Envelope[Any]:
@@ -184,46 +184,46 @@ class Mailbox:
         self._shm_slots[self._items] += received[2]
         return Envelope(received[1])
 
-    def _look(self, seconds: float) -> None:
-        """Take in what has come and call back for what is ready; wait that long for something."""
+    def _poll(self, seconds: float) -> None:
+        """Wait up to `seconds`, queue the received frames, and run the callbacks that are ready."""
         ready = self._ready
-        came = False
+        readable = False
         for descriptor, _ in self._epoll.poll(seconds):
             if descriptor == self._socket:
-                came = True
+                readable = True
             elif descriptor == self._wake:
                 os.eventfd_read(self._wake)
             else:
                 ready.add(descriptor)
-        if came or (not self._dry and self.links.owed()):
+        if readable or (not self._socket_empty and self.links.owed()):
             self._drain()
         for descriptor in tuple(ready) if ready else ():
             self._call_back(descriptor)
 
-    def _ask(self) -> None:
-        """Take in what else the socket has, if there is room, until it has nothing."""
+    def _read_until_empty(self) -> None:
+        """Read the socket until it is empty or the queue is full."""
         while len(self._queue) < QUEUE_MAX:
             if not has_more(self.links.socket):
-                self._dry = True
+                self._socket_empty = True
                 return
             self._drain()
 
     def _drain(self) -> None:
-        """Take in a frame that should have come, and what else the board says was sent."""
+        """Read one frame, and continue while shared memory shows that more have been sent."""
         links = self.links
         receive, queue = links.socket.recv, self._queue
-        self._dry = False
+        self._socket_empty = False
         try:
             for _ in range(QUEUE_MAX - len(queue)):
                 accepted = links.accept(receive(zmq.NOBLOCK))
                 if accepted is not None:
                     queue.append(accepted)
                 else:
-                    self._flushed = False  # a stream may be open: what waited for it may go
+                    self._flushed = False  # a stream may have opened; a Flush sends its backlog
                 if not links.owed():
                     return
         except zmq.Again:
-            self._dry = True
+            self._socket_empty = True
 
     def _call_back(self, descriptor: int) -> None:
         watched = self._watched.get(descriptor)
@@ -246,19 +246,21 @@ class Mailbox:
             until = min(until, hello)
         if self.lingers:
             soon = now + LINGER_SECONDS
-            self._look(max(0.0, until - now) if not self._came_soon else self._linger(soon, until))
+            self._poll(
+                max(0.0, until - now) if not self._came_soon else self._busy_wait(soon, until)
+            )
             self._came_soon = bool(self._queue) and time.monotonic() < soon
         else:
-            self._look(max(0.0, until - now))
+            self._poll(max(0.0, until - now))
         if hello is not None:
             self.links.tick(time.monotonic())
         self._shm_slots[self._loops] += 1
 
-    def _linger(self, soon: float, until: float) -> float:
-        """Look in a loop until `soon`; return for how long to sleep then, 0.0 if something came.
+    def _busy_wait(self, soon: float, until: float) -> float:
+        """Poll until `soon`; return how long to block afterwards, or 0.0 if an event has arrived.
 
-        A processor that sleeps takes 25 us to wake, and whoever answers a lone client is woken a
-        dozen times. All others on this processor go first.
+        Waking a sleeping CPU takes about 25 us, and the request of a single client involves about a
+        dozen wake-ups. The loop yields to every other runnable process on this CPU.
         """
         poll, end = self._epoll.poll, min(soon, until)
         while not poll(0.0):

@@ -1,9 +1,9 @@
-"""Where a running member keeps its sockets and counters, and how to find it from outside.
+"""The run directory, which holds a running member's sockets and shared memory, and its lookup.
 
-Layout: a base folder (`--run-dir`, else the first usable of `bases`) holds one private folder per
-running member; `ROOT_FILE` in it says who runs there. The root process keeps an exclusive flock on
-that file for its whole life, so "is it alive?" needs no process id and can't mistake another
-process for it. `<data-dir>/member/run` names the folder.
+A base directory (`--run-dir`, or else the first usable one of `bases`) holds one private directory
+per running member. `ROOT_FILE` in it identifies the member. The supervisor holds an exclusive flock
+on that file for its whole life, so a liveness check needs no process id and cannot be fooled by a
+reused one. The file `<data-dir>/member/run` contains the run directory's path.
 """
 
 from __future__ import annotations
@@ -20,28 +20,28 @@ from trouped.base.redaction import printable, printable_lines
 
 ROOT_FILE: Final = "root.json"
 INFO_FILE: Final = "info.json"
-"""What root writes for troupectl: names, URLs, what the board's words mean."""
+"""Written by the supervisor for troupectl: names, URLs and the layout of shared memory."""
 SHM_FILE: Final = "board"
 KEY_FILE: Final = "faults.key"
-"""Of a member with --enable-faults: who can read it may break it over HTTP."""
+"""With --enable-faults, holds the secret that authorises fault injection over HTTP."""
 POINTER: Final = Path("member", "run")
 SYSTEM_BASE: Final = Path("/run/trouped")
 ROOT_FILE_BYTES_MAX: Final = 64 << 10
 _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
-"""Root opens the ROOT_FILE of other users, who may have replaced it with a symlink or a FIFO."""
+"""The superuser opens other users' ROOT_FILE, which they may have made a symlink or a FIFO."""
 
 
 class RunDirectoryError(Exception):
-    """No run directory can be used; the text says which were looked at and why not."""
+    """No usable run directory was found; the message lists the candidates and their problems."""
 
     def __init__(self, text: str) -> None:
         super().__init__(printable_lines(text))  # it quotes paths from the member's files
 
 
 def bases(environ: Mapping[str, str], run_dir: str = "") -> tuple[Path, ...]:
-    """Return the base folders in the order they are tried; with `run_dir` it alone.
+    """Return the candidate base directories in order of preference, or only `run_dir` if set.
 
-    `$XDG_RUNTIME_DIR/trouped`, `/run/trouped`, `<temporary folder>/trouped-<uid>`.
+    The defaults are `$XDG_RUNTIME_DIR/trouped`, `/run/trouped` and `<temp dir>/trouped-<uid>`.
     """
     chosen = run_dir or environ.get("ETCD_RUN_DIR", "")
     if chosen:
@@ -54,34 +54,38 @@ def bases(environ: Mapping[str, str], run_dir: str = "") -> tuple[Path, ...]:
 
 
 def _temporary(environ: Mapping[str, str]) -> str:
-    """Return the first folder for temporary files that can be written, as tempfile would."""
-    places = (environ.get("TEMP"), environ.get("TMP"), "/tmp", "/var/tmp", "/usr/tmp")
-    usable = (place for place in places if place and os.access(place, os.W_OK | os.X_OK))
+    """Return the first writable temporary directory, in the order that `tempfile` uses."""
+    candidates = (environ.get("TEMP"), environ.get("TMP"), "/tmp", "/var/tmp", "/usr/tmp")
+    usable = (
+        candidate
+        for candidate in candidates
+        if candidate and os.access(candidate, os.W_OK | os.X_OK)
+    )
     return next(usable, "/tmp")
 
 
-def check_private(folder: Path, *, any_owner: bool = False) -> None:
-    """Raise RunDirectoryError unless nobody else can put or swap files in this folder.
+def check_private(directory: Path, *, any_owner: bool = False) -> None:
+    """Raise RunDirectoryError if another user could create or replace files in a directory.
 
-    It must be ours without access for group or others, or root's such that others can't write
-    or can't touch what isn't theirs (sticky, as /tmp and a container's tmpfs are). With `any_owner`
-    it may be another user's.
+    The directory must belong to the current user and deny access to group and others. Or it may
+    belong to the superuser, if others cannot write to it or it is sticky (like /tmp or a
+    container's tmpfs). With `any_owner`, it may belong to any user.
     """
-    found = folder.stat(follow_symlinks=False)
+    found = directory.stat(follow_symlinks=False)
     mode = stat.S_IMODE(found.st_mode)
     if not stat.S_ISDIR(found.st_mode):
-        raise RunDirectoryError(f"{folder} is not a directory")
+        raise RunDirectoryError(f"{directory} is not a directory")
     if found.st_uid not in (0, os.geteuid()) and not any_owner:
-        raise RunDirectoryError(f"{folder} belongs to user {found.st_uid}, not to us")
+        raise RunDirectoryError(f"{directory} belongs to user {found.st_uid}, not to this user")
     guarded = found.st_uid == 0 and (bool(mode & stat.S_ISVTX) or not mode & 0o022)
     if mode & 0o077 and not guarded:
-        raise RunDirectoryError(f"{folder} has mode {mode:04o}: others have access, want 0700")
+        raise RunDirectoryError(f"{directory} has mode {mode:04o}: others have access, want 0700")
 
 
-def is_living(folder: Path) -> bool:
-    """Whether the root process that made this folder still runs."""
+def is_living(directory: Path) -> bool:
+    """Return whether the supervisor that created this run directory is still running."""
     try:
-        descriptor = os.open(folder / ROOT_FILE, _READ_FLAGS)
+        descriptor = os.open(directory / ROOT_FILE, _READ_FLAGS)
     except OSError:
         return False
     try:
@@ -94,10 +98,11 @@ def is_living(folder: Path) -> bool:
 
 
 def members(base: Path) -> list[Path]:
-    """Return the folders below a base that are ours to look at, sorted, living or not."""
+    """Return the sorted run directories under `base` that this user may inspect, live or stale."""
     ours = os.geteuid()
     try:
-        # Only root can give SYSTEM_BASE to a user, as systemd does; any user can make one in /tmp.
+        # Only the superuser can give SYSTEM_BASE to a user, as systemd does. In /tmp, any user can
+        # create a base directory.
         check_private(base, any_owner=ours == 0 and base == SYSTEM_BASE)
         entries = sorted(os.scandir(base), key=lambda entry: entry.name)
     except (OSError, RunDirectoryError):
@@ -112,86 +117,88 @@ def members(base: Path) -> list[Path]:
 
 
 def clean(base: Path) -> None:
-    """Remove the folders whose root is gone."""
-    for folder in members(base):
-        if not is_living(folder):
-            remove(folder)
+    """Remove the run directories whose supervisor has exited."""
+    for directory in members(base):
+        if not is_living(directory):
+            remove(directory)
 
 
-def remove(folder: Path) -> None:
-    """Remove a run directory, as far as that can be done."""
+def remove(directory: Path) -> None:
+    """Remove a run directory, ignoring errors."""
     try:
-        for entry in os.scandir(folder):
+        for entry in os.scandir(directory):
             os.unlink(entry.path)
-        os.rmdir(folder)
-    except OSError:  # somebody put a folder there, or is doing the same
+        os.rmdir(directory)
+    except OSError:  # it contains a subdirectory, or another process is removing it too
         import shutil
 
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def find_run_directory(data_dir: str | None, environ: Mapping[str, str], run_dir: str = "") -> Path:
-    """Return the folder of a running member: of this data directory, else of the only one.
+    """Return the run directory of the member with this data directory, or of the only member.
 
-    `ETCD_DATA_DIR` stands in for a `data_dir` that isn't given. Raises RunDirectoryError when
-    there is none, or several without a data directory to tell them apart.
+    `data_dir` defaults to `ETCD_DATA_DIR`. Raises RunDirectoryError if no member is running, or if
+    several are and no data directory selects one.
     """
     data_dir = data_dir or environ.get("ETCD_DATA_DIR") or None
     if data_dir is not None:
         return _of_data_directory(Path(data_dir), bases(environ, run_dir))
-    looked = bases(environ, run_dir)
-    living = _living(looked)
-    if len(living) == 1:
-        return living[0]
-    if not living:
-        shown = ", ".join(map(str, looked))
+    searched = bases(environ, run_dir)
+    running = _running_members(searched)
+    if len(running) == 1:
+        return running[0]
+    if not running:
+        shown = ", ".join(map(str, searched))
         raise RunDirectoryError(f"no running member found in {shown}; name one with --data-dir")
-    shown = "".join(f"\n  {_describe(folder)}" for folder in living)
-    raise RunDirectoryError(f"several members run; name one by what stands behind it:{shown}")
+    shown = "".join(f"\n  {_describe(directory)}" for directory in running)
+    raise RunDirectoryError(f"several members run; select one with the flag shown:{shown}")
 
 
-def _living(looked: Sequence[Path]) -> list[Path]:
-    return [folder for base in looked for folder in members(base) if is_living(folder)]
+def _running_members(searched: Sequence[Path]) -> list[Path]:
+    return [directory for base in searched for directory in members(base) if is_living(directory)]
 
 
-def _of_data_directory(data_dir: Path, looked: Sequence[Path]) -> Path:
+def _of_data_directory(data_dir: Path, searched: Sequence[Path]) -> Path:
     try:
-        return _named_by(data_dir)
+        return _from_pointer(data_dir)
     except RunDirectoryError:
-        for folder in _living(looked):  # the disk was too full to name it
-            if _root(folder).get("data_dir") == str(data_dir.absolute()):
-                return folder
+        for directory in _running_members(
+            searched
+        ):  # the disk may have been too full for the pointer file
+            if _read_root_file(directory).get("data_dir") == str(data_dir.absolute()):
+                return directory
         raise
 
 
-def _named_by(data_dir: Path) -> Path:
+def _from_pointer(data_dir: Path) -> Path:
     pointer = data_dir / POINTER
     try:
-        folder = Path(pointer.read_text().strip())
+        directory = Path(pointer.read_text().strip())
     except FileNotFoundError:
         raise RunDirectoryError(f"no member runs on {data_dir}: {pointer} is missing") from None
     except OSError as error:
         raise RunDirectoryError(f"cannot read {pointer}: {error.strerror}") from None
-    if not is_living(folder):
-        raise RunDirectoryError(f"no member runs on {data_dir} ({folder} is a leftover)")
-    check_private(folder)
-    return folder
+    if not is_living(directory):
+        raise RunDirectoryError(f"no member runs on {data_dir} ({directory} is a leftover)")
+    check_private(directory)
+    return directory
 
 
-def _root(folder: Path) -> dict[str, Any]:
-    """Return what a root has written of itself; nothing when it can't be read."""
+def _read_root_file(directory: Path) -> dict[str, Any]:
+    """Return the contents of a run directory's ROOT_FILE, or {} if it cannot be read."""
     try:
-        with open(os.open(folder / ROOT_FILE, _READ_FLAGS), "rb") as file:
+        with open(os.open(directory / ROOT_FILE, _READ_FLAGS), "rb") as file:
             found = json.loads(file.read(ROOT_FILE_BYTES_MAX) or b"")
     except (OSError, ValueError, RecursionError):
         return {}
     return found if isinstance(found, dict) else {}
 
 
-def _describe(folder: Path) -> str:
+def _describe(directory: Path) -> str:
     import shlex
 
-    found = _root(folder)
+    found = _read_root_file(directory)
     if "name" in found and "data_dir" in found:
         return printable(f"{found['name']}  --data-dir {shlex.quote(str(found['data_dir']))}")
-    return printable(f"?  --run-dir {shlex.quote(str(folder))}")
+    return printable(f"?  --run-dir {shlex.quote(str(directory))}")

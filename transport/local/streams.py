@@ -1,20 +1,23 @@
-"""Streams between actors: numbered, opened by the receiver, never passed over a gap.
+"""Ordered message streams between actors, with sequence numbers and gap detection.
 
-ZeroMQ is a fast pipe and not a reliable one: when a receiver dies, what was queued for it is gone
-without an error. So an edge is a *stream*, named by a number that its receiver chose:
+ZeroMQ is fast but not reliable: when a receiver dies, its queued messages vanish without an error.
+So messages on an edge (from one actor to another) travel in a *stream*, whose id the receiver
+chooses:
 
-1. A receiver opens its incoming stream from a neighbour with a Hello datagram (its incarnation, the
-   stream's number, what it has already), repeated until answered.
-2. The sender answers by closing its old socket, connecting to the incarnation named in the Hello
-   and sending Welcome as message 0 of the new stream. Before a Hello it sends nothing.
-3. A message of another stream is dropped; a gap in the sequence makes the receiver open a new
-   stream from what it has. Nothing is ever passed over, and what a stream that ended did not hand
-   over is counted as lost (`Board.lost`).
-4. A Hello from an incarnation not met before is answered with a Hello of one's own.
-5. Sends never wait. What does not fit is dropped and counted: the receiver sees the gap.
+1. The receiver opens a stream by sending a Hello datagram, and repeats it until it is answered. The
+   Hello holds the receiver's incarnation, the stream id, and what the receiver already has.
+2. The sender closes its old socket, connects to the incarnation named in the Hello, and sends
+   Welcome as message 0 of the new stream. It sends nothing before it has received a Hello.
+3. A message of any other stream is dropped. On a gap in the sequence, the receiver opens a new
+   stream from what it has, so it never skips a message. Messages that an ended stream did not
+   deliver are counted as lost (`SharedTable.lost`).
+4. An actor that receives a Hello from a new incarnation replies with its own Hello.
+5. Sends never block. A message that does not fit is dropped and counted, and the receiver detects
+   the gap.
 
-Invariants: at most one incoming and one outgoing stream per neighbour; sequence numbers of a stream
-start at 0 and grow by 1; a stream's number is (receiver incarnation << 32) + epoch, never reused.
+Invariants: there is at most one incoming and one outgoing stream per neighbour. Sequence numbers
+start at 0 and increase by 1. A stream id is (receiver incarnation << 32) + epoch, and is never
+reused.
 """
 
 from __future__ import annotations
@@ -35,15 +38,15 @@ from trouped.transport.shm.recorder import Kind, Recorder
 from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 Received = tuple[str, Any, int, int, int, int]
-"""Sender, message, items; then when it was sent, its sequence and its bytes."""
+"""A received message: (sender, message, item count, send time in ns, sequence, size in bytes)."""
 Correlations = Mapping[type, Callable[[Any], int]]
 _HEADER: Final = struct.Struct("<BIQQIQ")
-"""Sender, its incarnation, stream, sequence, items, CLOCK_MONOTONIC in ns when it was sent."""
+"""The frame header: sender, incarnation, stream, sequence, item count, send time in ns."""
 _DATAGRAM: Final = 0
 _OUT: Final = int(Kind.OUT)
 _DROPPED: Final = int(Kind.DROPPED)
 _READABLE: Final = int(zmq.POLLIN)
-# Plain numbers where every message comes by: an enum's member costs more than what it is for.
+# Plain integers for the hot path, where an enum lookup would cost more than the update itself.
 _SENT: Final = int(Edge.SENT)
 _SENT_BYTES: Final = int(Edge.SENT_BYTES)
 _SENT_ITEMS: Final = int(Edge.SENT_ITEMS)
@@ -57,7 +60,7 @@ SEND_HWM: Final = 10_000
 
 @message
 class Hello:
-    """Open a stream to me: the receiver's word. `have` is what the actor already holds."""
+    """A receiver's request for a new stream. `have` says what the receiving actor already has."""
 
     sender: str
     incarnation: int
@@ -67,7 +70,7 @@ class Hello:
 
 @message
 class Welcome:
-    """Message 0 of every stream. `sender` lives as `incarnation`; `info` is the actor's own."""
+    """Message 0 of every stream, which names the sender's incarnation. `info` is actor-specific."""
 
     sender: str
     incarnation: int
@@ -76,7 +79,7 @@ class Welcome:
 
 class _Incoming:
     __slots__ = (
-        *("answered", "expected", "incarnation", "next_hello", "pause", "said", "stream"),
+        *("answered", "expected", "incarnation", "next_hello", "pause", "hellos_sent", "stream"),
         "taken_late",
     )
 
@@ -87,9 +90,9 @@ class _Incoming:
         self.answered = False
         self.next_hello = 0.0
         self.pause = HELLO_SECONDS_MIN
-        self.said = 0
+        self.hellos_sent = 0
         self.taken_late = 0
-        """Messages of streams that ended, accepted and not yet handled."""
+        """The number of messages from ended streams that are queued but not yet handled."""
 
 
 class _Outgoing:
@@ -104,13 +107,13 @@ class _Outgoing:
 
 
 def has_more(socket: zmq.Socket[bytes]) -> bool:
-    """Tell whether a frame has come: half the price of being told by an exception."""
+    """Return whether a frame is ready to read. This costs half as much as catching zmq.Again."""
     events: int = socket.getsockopt(zmq.EVENTS)  # type: ignore[assignment]
     return bool(events & _READABLE)
 
 
 class Links:
-    """All streams of one actor to and from its neighbours. One thread uses it: the actor's."""
+    """All streams between one actor and its neighbours. Only the actor's thread may use it."""
 
     def __init__(
         self,
@@ -126,15 +129,17 @@ class Links:
         clock: Callable[[], float],
         correlations: Correlations | None = None,
     ) -> None:
-        """`have(sender)` fills a Hello; `welcome(receiver, have)` is told that a stream opens.
+        """Bind the actor's mailbox socket.
 
-        `correlations` tell by a message's class what ties it to others, for the recorder.
+        `have(sender)` supplies the `have` field of a Hello. `welcome(receiver, have)` is called
+        when an outgoing stream opens, and returns the Welcome's `info`. `correlations` maps a
+        message class to a function that returns its correlation id for the flight recorder.
         """
         self.recorder = Recorder(shm, name, incarnation)
         self.taken: Received | None = None
-        """What the actor was handed last and has not begun with: of a stream, not local."""
+        """The stream message last taken from the mailbox, until the actor starts handling it."""
         self.on_sent: Callable[[str, Any, int, int, int, int], None] | None = None
-        """Told (receiver, message, items, time, sequence, bytes) of what is sent: a tap's."""
+        """A tap's hook, called for each send: (receiver, message, items, time, sequence, size)."""
         self.correlations: Correlations = correlations or {}
         self.faults: EdgeFaults | None = None
         self._shm = shm
@@ -164,12 +169,12 @@ class Links:
         self.socket.bind(mailbox_address(run_dir, name, incarnation))
 
     def start(self) -> None:
-        """Say Hello to every neighbour."""
+        """Send a Hello to every neighbour."""
         for peer in self._incoming:
             self._open_incoming(peer)
 
     def next_hello(self) -> float | None:
-        """When `tick` wants to be called because a Hello is unanswered; None if none is."""
+        """Return when `tick` must next run, to repeat a Hello or release a held frame, or None."""
         if self.faults is not None and (due := self.faults.next_due) is not None:
             return due
         if not self._waiting:
@@ -179,28 +184,28 @@ class Links:
         return min(times, default=None)
 
     def tick(self, now: float) -> None:
-        """Repeat every Hello that is due."""
+        """Repeat the unanswered Hellos that are due, and release frames delayed by a fault."""
         if self.faults is not None:
             self.faults.release(now, {peer: out.stream for peer, out in self._outgoing.items()})
             if self.faults.idle:
                 self.faults = None
         for peer, state in self._incoming.items():
             if not state.answered and state.next_hello <= now:
-                if state.said >= HELLO_NEW_STREAM_AFTER:
+                if state.hellos_sent >= HELLO_NEW_STREAM_AFTER:
                     self._open_incoming(peer)
                 else:
-                    self._say_hello(peer, state, now)
+                    self._send_hello(peer, state, now)
 
     def has(self, name: str) -> bool:
-        """Tell whether an actor is a neighbour."""
+        """Return whether the named actor is a neighbour."""
         return name in self._outgoing
 
     def is_open(self, receiver: str) -> bool:
-        """Tell whether the receiver has opened a stream from here."""
+        """Return whether the receiver has opened a stream from this actor."""
         return self._outgoing[receiver].stream != 0
 
     def send(self, receiver: str, body: object, items: int = 1) -> bool:
-        """Send on the stream, never waiting; False if it was dropped (counted)."""
+        """Send a message without blocking; return False if it was dropped (which is counted)."""
         out = self._outgoing[receiver]
         edge = self._edges_out[receiver]
         if out.socket is None or not out.stream:
@@ -210,7 +215,7 @@ class Links:
         now, sequence = time.monotonic_ns(), out.sequence
         header = _HEADER.pack(self._position, self._incarnation, out.stream, sequence, items, now)
         out.sequence = sequence + 1
-        words = self._shm_slots
+        slots = self._shm_slots
         try:
             if self.faults is None:
                 out.socket.send(header + data, zmq.NOBLOCK)
@@ -218,14 +223,14 @@ class Links:
                 self._send_faulty(self.faults, receiver, body, out, header + data)
         except zmq.Again:
             out.dropped += 1
-            words[edge + Edge.DROPPED] += 1
+            slots[edge + Edge.DROPPED] += 1
             self._record(_DROPPED, receiver, body, items, now, sequence, len(data))
             return False
         if self.recorder.enabled:
             self._record(_OUT, receiver, body, items, now, sequence, len(data))
-        words[edge + _SENT] = out.sequence
-        words[edge + _SENT_BYTES] += len(data)
-        words[edge + _SENT_ITEMS] += items
+        slots[edge + _SENT] = out.sequence
+        slots[edge + _SENT_BYTES] += len(data)
+        slots[edge + _SENT_ITEMS] += items
         return True
 
     def _send_faulty(
@@ -242,7 +247,7 @@ class Links:
         )
 
     def note_sent(self, receiver: str, body: Any, items: int) -> None:
-        """Record what has left by another way, which the receiver would have passed on."""
+        """Record a message that bypassed `receiver` on a direct connection as if it were sent."""
         if self.recorder.enabled:
             size = sum(map(len, body.payloads))
             self._record(_OUT, receiver, body, items, time.monotonic_ns(), 0, size)
@@ -271,7 +276,7 @@ class Links:
             self.on_sent(receiver, body, items, now, sequence, size)
 
     def accept(self, frame: bytes) -> Received | None:
-        """Check one received frame; return what it holds if it is for the actor."""
+        """Check a received frame's stream and sequence; return its message, if any."""
         position, incarnation, stream, sequence, items, sent_ns = _HEADER.unpack_from(frame)
         sender = self._shm.names[position]
         payload = memoryview(frame)[_HEADER.size :]
@@ -295,25 +300,25 @@ class Links:
         return sender, body, items, sent_ns, sequence, len(payload)
 
     def handled(self, sender: str) -> None:
-        """Count one message of `sender` as handled: what is not counted is the depth."""
+        """Count one message from `sender` as handled, which lowers the mailbox depth."""
         state = self._incoming[sender]
-        if state.taken_late:  # of a stream that ended meanwhile, where it is counted already
+        if state.taken_late:  # from an ended stream, which has already counted it
             state.taken_late -= 1
         else:
             self._shm_slots[self._edges_in[sender] + _HANDLED] += 1
 
     def owed(self) -> bool:
-        """Tell whether a neighbour has sent what was not received yet, as the board has it.
+        """Return whether shared memory shows a sent message that has not been received yet.
 
-        A hint: at a twentieth of what asking the socket costs.
+        This is only a hint, but it costs a twentieth as much as querying the socket.
         """
-        words, owed = self._shm_slots, False
+        slots, owed = self._shm_slots, False
         for edge, state in self._senders:
-            owed = owed or words[edge] > state.expected
+            owed = owed or slots[edge] > state.expected
         return owed
 
     def reopen(self, sender: str) -> None:
-        """Ask a neighbour for its stream anew, from what the actor has now."""
+        """Request a new stream from a neighbour, starting from what this actor has now."""
         self._open_incoming(sender)
 
     def close(self) -> None:
@@ -325,8 +330,8 @@ class Links:
 
     def _open_incoming(self, peer: str) -> None:
         state = self._incoming[peer]
-        words, edge = self._shm_slots, self._edges_in[peer]
-        handled = words[edge + Edge.HANDLED]
+        slots, edge = self._shm_slots, self._edges_in[peer]
+        handled = slots[edge + Edge.HANDLED]
         if state.stream:
             state.taken_late += state.expected - handled
             handled = state.expected
@@ -335,24 +340,24 @@ class Links:
         state.expected = 0
         state.answered = False
         state.pause = HELLO_SECONDS_MIN
-        state.said = 0
+        state.hellos_sent = 0
         self._waiting = True
-        words[edge + Edge.HANDLED_ENDED] += handled
-        words[edge + Edge.HANDLED_STREAM] = state.stream
-        words[edge + Edge.HANDLED] = 0
-        self._say_hello(peer, state, self._clock())
+        slots[edge + Edge.HANDLED_ENDED] += handled
+        slots[edge + Edge.HANDLED_STREAM] = state.stream
+        slots[edge + Edge.HANDLED] = 0
+        self._send_hello(peer, state, self._clock())
 
-    def _say_hello(self, peer: str, state: _Incoming, now: float) -> None:
+    def _send_hello(self, peer: str, state: _Incoming, now: float) -> None:
         state.next_hello = now + state.pause
         state.pause = min(HELLO_SECONDS_MAX, 2 * state.pause)
-        state.said += 1
-        living = self._shm.get(peer, Cell.INCARNATION)
-        if not living:
+        state.hellos_sent += 1
+        incarnation = self._shm.get(peer, Cell.INCARNATION)
+        if not incarnation:
             state.pause = HELLO_SECONDS_MIN
             return
         out = self._outgoing[peer]
-        if out.socket is None or out.incarnation != living:
-            self._connect(peer, living)
+        if out.socket is None or out.incarnation != incarnation:
+            self._connect(peer, incarnation)
         hello = Hello(self._name, self._incarnation, state.stream, self._have(peer))
         header = _HEADER.pack(self._position, self._incarnation, _DATAGRAM, 0, 0, 0)
         assert out.socket is not None
@@ -378,19 +383,19 @@ class Links:
         peer = hello.sender
         out = self._outgoing[peer]
         if out.stream == hello.stream and out.incarnation == hello.incarnation:
-            return  # a repeat that crossed our Welcome
+            return  # a repeated Hello that crossed this actor's Welcome
         if hello.incarnation < out.incarnation:
-            return  # the word of a dead incarnation
+            return  # from a dead incarnation
         if out.socket is None or out.incarnation != hello.incarnation:
             self._connect(peer, hello.incarnation)
-        words, edge = self._shm_slots, self._edges_out[peer]
-        # The stream before was an earlier incarnation's if nothing was sent from here.
-        sent = out.sequence - out.dropped if out.sequence else words[edge + Edge.SENT]
+        slots, edge = self._shm_slots, self._edges_out[peer]
+        # If this process has sent nothing yet, the previous stream was an earlier incarnation's.
+        sent = out.sequence - out.dropped if out.sequence else slots[edge + Edge.SENT]
         out.stream = hello.stream
         out.sequence = out.dropped = 0
-        words[edge + Edge.SENT_ENDED] += sent
-        words[edge + Edge.SENT] = 0
-        words[edge + Edge.SENT_STREAM] = hello.stream
+        slots[edge + Edge.SENT_ENDED] += sent
+        slots[edge + Edge.SENT] = 0
+        slots[edge + Edge.SENT_STREAM] = hello.stream
         info = self._welcome(peer, hello.have)
         self.send(peer, Welcome(self._name, self._incarnation, info), 0)
         state = self._incoming[peer]

@@ -1,7 +1,7 @@
-"""From peer URLs to what ZeroMQ binds and dials.
+"""Parses peer URLs and resolves them to endpoints that ZeroMQ can bind or dial.
 
-Host names are looked up on threads of their own: libzmq would do it on the thread that serves all
-connections, and a name server that does not answer takes seconds: every heartbeat would wait.
+Host names are resolved on separate threads. libzmq would resolve them on its single I/O thread,
+where an unresponsive DNS server would delay every heartbeat by seconds.
 """
 
 from __future__ import annotations
@@ -28,29 +28,29 @@ SOCKET_PATH_BYTES_MAX: Final = 107
 HOST_LENGTH_MAX: Final = 253
 HOSTS_MAX: Final = 4096
 THREADS_MAX: Final = 8
-"""Lookups at a time: one name that DNS is slow for must not delay the other peers."""
+"""The limit on concurrent DNS lookups. One slow name must not delay the other peers."""
 _ZONE: Final = re.compile(r"[A-Za-z0-9_.-]{1,15}")
-"""The network interface of an IPv6 address, as far as libzmq takes its name."""
+"""The IPv6 zone (network interface) names that libzmq accepts."""
 
 
 class PeerUrlError(ValueError):
-    """A peer URL that names nothing to bind or dial."""
+    """A peer URL is malformed, so it cannot be bound or dialled."""
 
 
 class PeerBindError(OSError):
-    """A peer URL that can't be listened on."""
+    """Listening on a peer URL has failed."""
 
 
 def split_url(url: str) -> tuple[str, int]:
-    """Return (host, port) of http://host:port; ("/path", 0) of unix://path.
+    """Return (host, port) for http(s)://host:port, or ("/path", 0) for unix://path.
 
-    https:// is the same place: who speaks TLS asks `is_secure`. Raises PeerUrlError.
+    Use `is_secure` to distinguish https from http. Raises PeerUrlError.
     """
     scheme, _, rest = url.partition("://")
     if scheme in ("unix", "unixs") and rest:
         path = rest if rest.startswith("/") else f"./{rest}"
         if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
-            raise PeerUrlError(f"peer URL {url!r}: too long for the path of a socket")
+            raise PeerUrlError(f"peer URL {url!r}: the socket path is too long")
         return path, 0
     try:
         parts = urlsplit(url)
@@ -61,21 +61,21 @@ def split_url(url: str) -> tuple[str, int]:
         raise PeerUrlError(f"peer URL {url!r} is not http://host:port")
     host, percent, zone = (host or "0.0.0.0").partition("%")
     if len(host) > HOST_LENGTH_MAX:
-        raise PeerUrlError(f"peer URL {url!r}: too long for the name of a host")
+        raise PeerUrlError(f"peer URL {url!r}: the host name is too long")
     if percent:
-        zone = zone.removeprefix("25")  # escaped in a URL, but members of older releases don't
+        zone = zone.removeprefix("25")  # "%" is escaped as "%25", except by older releases
         if _ZONE.fullmatch(zone) is None:
-            raise PeerUrlError(f"peer URL {url!r}: no network interface has such a name")
+            raise PeerUrlError(f"peer URL {url!r}: invalid network interface name")
     return host + percent + zone, port
 
 
 def is_secure(url: str) -> bool:
-    """Tell whether members speak TLS there. On the way to a Unix socket nobody else can listen."""
+    """Return whether a peer URL requires TLS. Unix sockets do not: they cannot be intercepted."""
     return url.startswith("https://")
 
 
 def split_urls(urls: Iterable[str]) -> list[tuple[str, int]]:
-    """Return host and port of each URL that has them; a mistake in it is of whoever gave it."""
+    """Return (host, port) for each valid URL, and skip the malformed ones."""
     found = []
     for url in urls:
         with suppress(PeerUrlError):
@@ -84,14 +84,14 @@ def split_urls(urls: Iterable[str]) -> list[tuple[str, int]]:
 
 
 def endpoint(address: str, port: int) -> str:
-    """Return ZeroMQ's endpoint of a numeric address, or of a socket's path when `port` is 0."""
+    """Return the ZeroMQ endpoint for an IP address and port, or for a Unix socket path."""
     if "/" in address:
         return f"ipc://{address}"
     return f"tcp://[{address}]:{port}" if ":" in address else f"tcp://{address}:{port}"
 
 
 def is_numeric(host: str) -> bool:
-    """Tell whether a host needs no look-up: an IP address, or the path of a socket."""
+    """Return whether a host needs no DNS lookup, because it is an IP address or a socket path."""
     if "/" in host:
         return True
     try:
@@ -102,7 +102,7 @@ def is_numeric(host: str) -> bool:
 
 
 def look_up(host: str) -> tuple[str, ...]:
-    """Return the addresses of a host name, IPv4 before IPv6; none if there is none (now). Waits."""
+    """Resolve a host name, blocking. Return its addresses, IPv4 first, or () on failure."""
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
@@ -112,7 +112,7 @@ def look_up(host: str) -> tuple[str, ...]:
 
 
 def local_address(target: str) -> str:
-    """Return the address that this machine has to the host of a TCP endpoint; nothing is sent."""
+    """Return the local IP address from which a TCP endpoint would be reached. Sends nothing."""
     host = urlsplit(target).hostname or ""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -124,7 +124,7 @@ def local_address(target: str) -> str:
 
 
 def bind(socket_: zmq.Socket[bytes], urls: Sequence[str]) -> None:
-    """Listen on URLs. Raises PeerUrlError, and PeerBindError with the URL and the reason."""
+    """Bind a ZeroMQ socket to peer URLs. Raises PeerUrlError or PeerBindError."""
     for url in urls:
         host, port = split_url(url)
         addresses = (host,) if is_numeric(host) else look_up(host)
@@ -139,10 +139,10 @@ def bind(socket_: zmq.Socket[bytes], urls: Sequence[str]) -> None:
 
 
 def adopt(socket_: zmq.Socket[bytes], descriptors: Sequence[int]) -> None:
-    """Listen on sockets that somebody else has opened and keeps open; they become ZeroMQ's."""
+    """Make a ZeroMQ socket accept on existing listening descriptors, which it then owns."""
     for descriptor in descriptors:
         socket_.setsockopt(zmq.USE_FD, descriptor)
-        # libzmq opens nothing then, but wants an address that it could.
+        # With USE_FD libzmq opens no socket, but it still requires a valid address.
         with socket.socket(fileno=os.dup(descriptor)) as opened:
             path = opened.getsockname() if opened.family == socket.AF_UNIX else ""
         socket_.bind(f"ipc://{path}" if path else "tcp://127.0.0.1:*")
@@ -151,18 +151,18 @@ def adopt(socket_: zmq.Socket[bytes], descriptors: Sequence[int]) -> None:
 
 @slotted
 class _Host:
-    """What is known of a host name; its next look-up may begin at `next_look` (CLOCK_MONOTONIC)."""
+    """The cached addresses of a host name. `next_lookup` (CLOCK_MONOTONIC) rate-limits lookups."""
 
     name: str
     addresses: tuple[str, ...] = ()
-    next_look: float = -math.inf
-    is_waiting: bool = False  # for the thread: a slow look-up must not pile up
+    next_lookup: float = -math.inf
+    is_waiting: bool = False  # a lookup is queued or running, so no second one is started
 
 
 class Resolver:
-    """Addresses of host names, looked up in the background. `find` never waits.
+    """A non-blocking DNS cache whose lookups run on background threads.
 
-    Strangers may name hosts too: of more than HOSTS_MAX those named first are forgotten.
+    Non-members can supply host names too, so the cache evicts its oldest entry at HOSTS_MAX.
     """
 
     def __init__(self) -> None:
@@ -171,7 +171,7 @@ class Resolver:
         self._threads: list[threading.Thread] = []
 
     def find(self, host: str, now: float) -> tuple[str, ...]:
-        """Return the addresses of a host as far as known; an unknown one is being looked up."""
+        """Return the cached addresses of a host; if there are none, start a lookup."""
         if is_numeric(host):
             return (host,)
         known = self._hosts.get(host)
@@ -181,7 +181,10 @@ class Resolver:
         return known.addresses if known is not None else ()
 
     def refresh(self, host: str, now: float) -> None:
-        """Look a host up again, at most once a second; until then the old addresses count."""
+        """Resolve a host again, at most once a second.
+
+        The cached addresses stay valid meanwhile.
+        """
         if is_numeric(host):
             return
         known = self._hosts.get(host)
@@ -191,9 +194,9 @@ class Resolver:
             if len(self._hosts) >= HOSTS_MAX:
                 del self._hosts[next(iter(self._hosts))]
             known = self._hosts[host] = _Host(host)
-        if known.is_waiting or now < known.next_look:
+        if known.is_waiting or now < known.next_lookup:
             return
-        known.next_look = now + RETRY_LOOKUP_SECONDS
+        known.next_lookup = now + RETRY_LOOKUP_SECONDS
         if len(self._threads) < min(len(self._hosts), THREADS_MAX):
             self._threads.append(threading.Thread(target=self._serve, name="resolver", daemon=True))
             self._threads[-1].start()
@@ -201,7 +204,7 @@ class Resolver:
         self._wanted.put(known)
 
     def close(self) -> None:
-        """Let the threads end; a look-up that takes long is not waited for."""
+        """Stop the threads, without waiting for a slow lookup to finish."""
         for _ in self._threads:
             self._wanted.put(None)
         for thread in self._threads:

@@ -1,11 +1,12 @@
-"""Faults to put between members for tests and drills: cuts, delays, losses, duplicates, pauses.
+"""Network faults injected between members: cuts, delays, losses, duplicates and pauses.
 
-Set by one thread, read by the actor's: a change replaces the whole table by one assignment, so
-nothing is ever seen half made. The table is empty without faults, and then costs one look.
+The control thread sets faults and the actor's thread reads them. Each change replaces the whole
+table in one assignment, so the reader never sees a partial update. Without faults the table is
+empty and costs a single check.
 
-A cut is a blackhole, as a firewall that drops: nobody is told. `cut_out` drops what would be sent,
-`cut_in` what arrives, so a cut can be one-way. Paused payloads wait in the outbox, at most an
-election timeout.
+A cut drops traffic silently, like a firewall. `cut_out` drops outgoing frames and `cut_in` drops
+incoming ones, so a cut can be one-way. Paused payloads wait in the outbox for at most one election
+timeout.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ FIELDS = ("cut_in", "cut_out", "paused", "delay_seconds", "drop_ratio", "duplica
 
 @frozen
 class Fault:
-    """What is wrong with the link to one peer, until a moment (monotonic seconds)."""
+    """The faults injected on the link to one peer. They expire at `until` (monotonic seconds)."""
 
     cut_in: bool = False
     cut_out: bool = False
@@ -32,23 +33,23 @@ class Fault:
 
     @property
     def is_none(self) -> bool:
-        """Whether nothing is wrong."""
+        """Whether no fault is set."""
         return not any(getattr(self, field) for field in FIELDS)
 
 
 class Faults:
-    """The faults of all links, by peer id."""
+    """The injected faults of all peer links, by member id."""
 
     def __init__(self) -> None:
         self.table: Mapping[int, Fault] = {}
 
     def of(self, peer: int, now: float) -> Fault | None:
-        """Return what is wrong with the link to a peer now."""
+        """Return the fault on the link to a peer, or None if there is none or it has expired."""
         fault = self.table.get(peer)
         return fault if fault is not None and now < fault.until else None
 
     def change(self, peer: int, now: float, **fields: Any) -> None:
-        """Change some fields of the fault of one peer. Only the control thread may."""
+        """Update some fields of one peer's fault. Only the control thread may call this."""
         fault = replaced(self.of(peer, now) or Fault(), **fields)
         table = {**self.table, peer: fault}
         if fault.is_none:
@@ -56,5 +57,5 @@ class Faults:
         self.table = table
 
     def mend(self, peer: int) -> None:
-        """Take everything off the link to one peer. Only the control thread may."""
+        """Remove all faults from the link to one peer. Only the control thread may call this."""
         self.table = {other: fault for other, fault in self.table.items() if other != peer}

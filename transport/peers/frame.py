@@ -1,17 +1,20 @@
-"""One frame between two members: a header that says who speaks to whom, then payloads unread.
+"""The wire format between members: a frame is an addressing header followed by opaque payloads.
 
     magic(2) version(1) lane(1) count(4) cluster(8) from(8) to(8) session(8) counter(8)
-    count lengths of 4 bytes, then the payloads one after another
+    `count` lengths of 4 bytes each, then the concatenated payloads
 
-All numbers are little-endian. `session` is drawn at random for each link of a process, `counter`
-grows by one with every frame of a connection: so a receiver tells frames of a dead process or an
-abandoned connection from new ones, and sees what was lost. A frame is one ZeroMQ message of one
-part: MAXMSGSIZE bounds a part, and nothing bounds the number of parts.
+All numbers are little-endian. A process picks a random `session` for each link, and `counter`
+increases by one with every frame on a connection. With these, the receiver can distinguish new
+frames from those of a dead process or an abandoned connection, and can count lost frames. A frame
+is a single-part ZeroMQ message, because MAXMSGSIZE limits the size of a part but nothing limits the
+number of parts.
 
-The lanes (see lanes.py) carry payloads of actors; PING and PONG carry a Probe of the transport
-itself, on the connection of heartbeats. It also tells its receiver how he stands with the sender.
-INTRODUCE tells a member that does not answer who the members are (announce.py), and whoever asks
-for it by an ASK (query.py).
+The lanes in lanes.py carry the actors' payloads. Four more belong to the transport itself:
+
+- PING and PONG carry a `Probe` on the control connection.
+- ASK requests the member list (membership/query.py).
+- INTRODUCE carries the member list, in reply to ASK or to a peer that does not answer pings
+  (membership/announce.py).
 """
 
 from __future__ import annotations
@@ -33,15 +36,20 @@ INTRODUCE: Final = 253
 PING: Final = 254
 PONG: Final = 255
 CONNECTION_OF_LANE: Final = dict.fromkeys((0, 3, 4, INTRODUCE, PING, PONG), 0) | {1: 1, 2: 2}
-"""Which of a link's connections carries a lane; see transport.peers.lanes.Lane. An ASK is not part
-of a link: it is answered the same way whoever sends it."""
+"""Maps a lane to the index of the connection that carries it (see lanes.py).
+
+ASK is absent because it does not belong to a link: every sender gets the same reply.
+"""
 _LENGTH_BYTES: Final = 4
 _PROBE: Final = struct.Struct("<QIIIQIII")
-_PROBE_BYTES_MIN: Final = 16  # without the standing
+_PROBE_BYTES_MIN: Final = 16  # the fields before `membership_status`
 
 
 class Reason(IntEnum):
-    """Why something that came in at the peer port was rejected. Append-only: words of the board."""
+    """Why a frame or connection was rejected at the peer port.
+
+    The values index counters in shared memory, so they may only be appended.
+    """
 
     MALFORMED = 0
     VERSION = 1
@@ -55,9 +63,10 @@ class Reason(IntEnum):
 
 
 class MembershipStatus(IntEnum):
-    """How a member stands with a peer: BOOTSTRAPPED has told its client URLs once.
+    """A member's status in the cluster, as one of its peers sees it.
 
-    REMOVED is for ever.
+    A member is NEW until it has published its client URLs once, and BOOTSTRAPPED afterwards.
+    REMOVED is permanent.
     """
 
     UNKNOWN = 0
@@ -67,7 +76,7 @@ class MembershipStatus(IntEnum):
 
 
 class Header(NamedTuple):
-    """What a frame says of itself, see the module docstring."""
+    """The decoded fixed-size header of a frame."""
 
     magic: bytes
     version: int
@@ -81,29 +90,34 @@ class Header(NamedTuple):
 
 
 class Probe(NamedTuple):
-    """Body of PING and PONG. `sent_ns` is the asking member's clock; versions are packed.
+    """The body of a PING or PONG frame.
 
-    `standing` is that of whom it is sent to, `applied_index` and `release` (kv.version) are the
-    sender's. `takes_direct` is 1 of who lets raft nodes in (direct.py). `tls_only` is 1 if the
-    sender listens on no URL without TLS.
+    `sent_ns` is the pinging member's clock, which the PONG echoes. `membership_status` is the
+    receiver's status as the sender sees it. The other fields describe the sender: its versions (see
+    `pack_version`), its applied index and its `release` (kv.version). `takes_direct` is 1 if its
+    raft node accepts direct connections (tcp/connection.py). `tls_only` is 1 if it listens only
+    with TLS.
     """
 
     sent_ns: int
     version: int
     cluster_version: int
-    standing: int = MembershipStatus.UNKNOWN
+    membership_status: int = MembershipStatus.UNKNOWN
     applied_index: int = 0
     release: int = 0
     takes_direct: int = 0
     tls_only: int = 0
 
     def encode(self) -> bytes:
-        """Return the body."""
+        """Serialise the probe."""
         return _PROBE.pack(*self)
 
 
 def decode_probe(body: bytes) -> Probe | None:
-    """Return a Probe; None if it is too short. What a newer peer adds is ignored."""
+    """Decode a probe, or return None if it is too short.
+
+    Fields added by newer peers are ignored.
+    """
     if len(body) < _PROBE_BYTES_MIN:
         return None
     return Probe(*_PROBE.unpack_from(body.ljust(_PROBE.size, b"\0")))
@@ -120,19 +134,19 @@ def encode_frame(
 
 
 def frame_bytes(payload_bytes: int, count: int) -> int:
-    """Return the size of a frame of `count` payloads that are `payload_bytes` together."""
+    """Return the size of a frame with `count` payloads that total `payload_bytes`."""
     return HEADER.size + count * _LENGTH_BYTES + payload_bytes
 
 
 def decode_header(frame: bytes) -> Header | None:
-    """Return the header; None if these bytes are no frame of any version."""
+    """Decode a frame's header, or return None if the bytes are not a frame of any version."""
     if len(frame) < HEADER.size or frame[:2] != MAGIC:
         return None
     return Header(*HEADER.unpack_from(frame))
 
 
 def decode_payloads(frame: bytes, count: int) -> list[bytes] | None:
-    """Return the payloads; None if lengths and frame don't agree."""
+    """Split a frame into its payloads, or return None if their lengths do not match its size."""
     start = HEADER.size + count * _LENGTH_BYTES
     if start > len(frame):
         return None

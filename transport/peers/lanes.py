@@ -1,4 +1,8 @@
-"""Lanes of a link between two members: what is sent in one never queues behind another."""
+"""Traffic classes (lanes) between two members, and the connections (channels) that carry them.
+
+Separate connections prevent head-of-line blocking: a heartbeat never queues behind Raft log
+entries, and neither queues behind a snapshot.
+"""
 
 from __future__ import annotations
 
@@ -9,19 +13,24 @@ from trouped.base.records import frozen
 
 
 class Lane(IntEnum):
-    """Who gets a payload, and by which connection it goes. Append-only: peers may be newer."""
+    """A class of peer traffic, which selects the receiving actor and the connection.
+
+    The numbers are part of the wire format, so values may only be appended.
+    """
 
     CONTROL = 0
-    """raft: heartbeats, votes, read indexes, small answers."""
+    """For the raft node: heartbeats, votes, ReadIndex messages and small responses."""
     APPEND = 1
-    """raft: MsgApp, its answers, forwarded proposals."""
+    """For the raft node: MsgApp and forwarded proposals."""
     SNAPSHOT = 2
-    """snapshotter: chunks and their answers."""
+    """For the snapshotter: snapshot chunks and their acknowledgements."""
     LEASE = 3
-    """lessor: keep-alives and questions for the primary lessor. Shares CONTROL's connection."""
+    """For the lessor: keep-alives and queries to the primary lessor. Uses CONTROL's connection."""
     HASH = 4
-    """compactor: hashes of the history, to be compared. Shares CONTROL's connection; members of the
-    first release don't know it."""
+    """For the compactor: hashes for the corruption check. Uses CONTROL's connection.
+
+    Release 0.1 does not know this lane.
+    """
 
 
 @frozen

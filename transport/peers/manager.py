@@ -1,22 +1,24 @@
-"""All links of one member, over ZeroMQ TCP.
+"""Manages the ZeroMQ links from one member to all of its peers.
 
-Every member listens with one PULL socket and dials each peer with three PUSH sockets: heartbeats,
-votes and small answers never queue behind appends, nor those behind a snapshot. PULL takes one
-frame from each connection in turn, so this holds at the receiver too. A frame names its cluster,
-sender, receiver, protocol and place (wire.py); what does not fit is counted by reason, logged at
-most once a second, and harms nothing.
+Each member listens on one PULL socket and dials each peer with three PUSH sockets (lanes.py), so
+heartbeats and votes never queue behind appends, nor appends behind a snapshot. PULL reads from its
+connections round-robin, so the same holds at the receiver. Each frame names its protocol version,
+cluster, sender, receiver and sequence number (frame.py). A frame that fails these checks is
+dropped, counted by reason, and logged at most once a second.
 
 Rules:
-1. No call waits. What a connection can't take waits in its outbox, at most an election timeout
-   and within a bound, or is dropped and reported (`unreachable`).
-2. Order holds within a lane, as long as the sender's link lives; a frame older than one taken
-   of the same link is rejected, so nothing is taken twice.
-3. Times of libzmq's own liveness checks derive from the heartbeat interval: defaults leave a link
-   dead for seconds after a cut was mended.
-4. A peer is *lost* when it closed the connection of heartbeats that was alive, and refuses a new
-   one: its process is gone. Whoever restarts just its transport keeps the port open meanwhile.
-5. A member that was removed and still speaks is told so: it is dialled for that (one_shot.py).
-6. Whoever does not answer, or asks, is told who the members are: they may not know each other yet.
+1. No call blocks. A payload that cannot be sent waits in a bounded outbox for at most one election
+   timeout. Otherwise it is dropped and the peer is reported as unreachable.
+2. Payloads stay in order within a lane for as long as the sender's link exists. A frame older than
+   one already accepted from that link is rejected, so nothing is delivered twice.
+3. libzmq's liveness timeouts are derived from the heartbeat interval. With the defaults, a link
+   would stay down for seconds after a partition has healed.
+4. A peer is *lost* when it closes a live control connection and then refuses a new one, which means
+   that its process is gone. A member that restarts only its transport keeps its port open.
+5. A removed member that still sends frames is notified of its removal over a short-lived connection
+   (membership/one_shot.py).
+6. The member list is sent to any process that asks for it, and to any peer that does not answer
+   pings, because that peer may not know this member yet.
 """
 
 from __future__ import annotations
@@ -56,10 +58,10 @@ from trouped.transport.peers.lanes import CHANNELS, Lane
 from trouped.transport.peers.membership.announce import (
     MemberAnnouncement,
     Question,
-    Stranger,
+    UnknownPeer,
     UnknownPeers,
 )
-from trouped.transport.peers.membership.one_shot import OneShotSender, Word
+from trouped.transport.peers.membership.one_shot import OneShotMessage, OneShotSender
 from trouped.transport.peers.peer import Link, PeerMember
 from trouped.transport.peers.plaintext_policy import (
     lists_plaintext_peer,
@@ -68,21 +70,21 @@ from trouped.transport.peers.plaintext_policy import (
 )
 from trouped.transport.peers.tcp.connection import Place
 from trouped.transport.peers.zeromq.connection import Connection, Context, Poll
-from trouped.transport.peers.zeromq.listener import LOG_SECONDS, Listener, PeerSettings, open_door
+from trouped.transport.peers.zeromq.listener import LOG_SECONDS, Listener, PeerSettings, open_tunnel
 
 __all__ = ["PeerMember", "PeerSettings", "Peers", "Received"]
 
 DIAL_SECONDS: Final = 0.25
 ACTIVE_HEARTBEATS: Final = 10
 PING_HEARTBEATS: Final = 5
-"""Who answers is asked this seldom; who does not, with each heartbeat."""
-NOBODY: Final[Mapping[int, tuple[str, ...]]] = MappingProxyType({})
+"""A responsive peer is pinged once in this many heartbeats; any other peer on every one."""
+NO_MEMBERS: Final[Mapping[int, tuple[str, ...]]] = MappingProxyType({})
 _RAFT_LANES: Final = (Lane.CONTROL, Lane.APPEND)
 
 
 @slotted
 class Received:
-    """Payloads of peers in the order of their arrival, as columns."""
+    """Payloads received from peers in arrival order, as parallel lists."""
 
     senders: list[int]
     lanes: list[int]
@@ -90,10 +92,13 @@ class Received:
 
 
 class Peers:
-    """See the module docstring. One thread uses it; `faults` and `stats` are for any other."""
+    """Sends and receives payloads on the ZeroMQ links to all peers, and tracks their health.
+
+    Only the owning thread may use it, except for `faults`, `find` and `stats`.
+    """
 
     def __init__(self, settings: PeerSettings, poll: Poll, log: Logger) -> None:
-        """Listen. Raises PeerUrlError and PeerBindError."""
+        """Start listening on the peer URLs. Raises PeerUrlError or PeerBindError."""
         self.settings = settings
         self.faults = Faults()
         self.links: dict[int, Link] = {}
@@ -103,29 +108,29 @@ class Peers:
         self.received_bytes = self._sent_before = 0
         self.cluster_version = 0
         self.applied_index = 0
-        """This member's, to be told to the others."""
-        self.standing = MembershipStatus.UNKNOWN
-        """What peers have told of this member. It is new only if none of them says otherwise."""
+        """This member's applied index, which pings report to its peers."""
+        self.membership_status = MembershipStatus.UNKNOWN
+        """This member's status as its peers report it; NEW only if none reports otherwise."""
         self.heard_directly: Callable[[int], float] = lambda _: 0.0
-        """Tells when the raft node has heard last of a peer's (direct.py)."""
+        """Returns when the raft node last heard from a peer on a direct connection."""
         self._version = pack_version(VERSION)
         self._poll = poll
         self._resolver = Resolver()
         self._names: list[str] = []
-        self._listed: set[int] = set()  # by the database, as opposed to strangers
+        self._listed: set[int] = set()  # the members in the database, without unknown peers
         self._accepts_http_peers = settings.tls is not None and settings.tls.accepts_http_peers
-        self._introduction = b""
-        self._strangers = UnknownPeers()
+        self._announcement = b""
+        self._unknown_peers = UnknownPeers()
         self._removed: Mapping[int, tuple[str, ...]] = {}
-        self._asked = False
+        self._list_requested = False
         self._log = log
-        self._next_ping = self._next_dial = self._next_log = self._stand_at = 0.0
+        self._next_ping = self._next_dial = self._next_log = self._status_deadline = 0.0
         self._context: Context = zmq.Context()
-        self._door = open_door(settings)
-        self._visits = OneShotSender(
-            self._context, poll, settings.timing, settings.keys, self._door
+        self._tunnel = open_tunnel(settings)
+        self._one_shots = OneShotSender(
+            self._context, poll, settings.timing, settings.keys, self._tunnel
         )
-        self._listener = Listener(self._context, settings, poll, log, self._accept, self._door)
+        self._listener = Listener(self._context, settings, poll, log, self._accept, self._tunnel)
         self._reject = self._listener.reject
         try:
             self._listener.open()
@@ -134,14 +139,14 @@ class Peers:
             raise
 
     def close(self) -> None:
-        """Close everything without waiting."""
+        """Close all sockets without waiting for unsent frames."""
         for link in self.links.values():
             link.close()
         self.links = {}
-        self._visits.close()
+        self._one_shots.close()
         self._listener.close()
-        if self._door is not None:
-            self._door.close()
+        if self._tunnel is not None:
+            self._tunnel.close()
         self._context.term()
 
     # ---- members ----
@@ -149,25 +154,26 @@ class Peers:
     def set_members(
         self,
         members: Iterable[PeerMember],
-        removed: Mapping[int, tuple[str, ...]] = NOBODY,
+        removed: Mapping[int, tuple[str, ...]] = NO_MEMBERS,
         *,
         index: int = 0,
         strangers: Iterable[PeerMember] = (),
     ) -> None:
-        """Keep links to exactly these members, this one excepted; changed ones are dialled anew.
+        """Keep a link to each of these members except this one, and close all other links.
 
-        `removed` holds the URLs of former members by id, `index` is the log's that all this is as
-        of. `strangers` are members too, but by their own word alone.
+        A member whose URLs have changed is redialled. `removed` maps the ids of former members to
+        their URLs. `index` is the Raft log index at which this membership was read. `strangers` get
+        links too; they have announced themselves, but the database does not list them yet.
         """
         now = time.monotonic()
         wanted = {member.id: member for member in members}
         self._listed = set(wanted)
         self._removed = removed
-        self._asked = False
-        self._introduction = b""
+        self._list_requested = False
+        self._announcement = b""
         if self.settings.member_id in wanted:
             listed = tuple(wanted.values())
-            self._introduction = MemberAnnouncement(index, listed, self.cluster_version).encode()
+            self._announcement = MemberAnnouncement(index, listed, self.cluster_version).encode()
         wanted |= {member.id: member for member in strangers}
         self._names = [member.name for member in wanted.values() if member.name]
         wanted.pop(self.settings.member_id, None)
@@ -186,25 +192,28 @@ class Peers:
         self._dial(now)
 
     def expect(self, members: Iterable[PeerMember]) -> None:
-        """Take members for such before the database lists them, or they say so themselves."""
+        """Treat members as announced before the database lists them, during a join."""
         now = time.monotonic()
         for member in members:
             if member.id != self.settings.member_id:
-                self._strangers.meet(member, now)
+                self._unknown_peers.record(member, now)
 
     @property
-    def has_strangers(self) -> bool:
-        """Whether somebody has asked for the members, or is one who was not listed then."""
-        return self._asked or bool(self._strangers)
+    def needs_member_list(self) -> bool:
+        """Whether a process has requested the member list or an unlisted member is announced.
 
-    def strangers(self, listed: Container[int]) -> list[Stranger]:
-        """Return who says to be a member and is not listed."""
+        In both cases the caller should reread the membership from the database.
+        """
+        return self._list_requested or bool(self._unknown_peers)
+
+    def strangers(self, listed: Container[int]) -> list[UnknownPeer]:
+        """Return the members that have announced themselves but are not in `listed`."""
 
         def heard(member_id: int) -> float:
             link = self.links.get(member_id)
             return link.heard if link else 0.0
 
-        return self._strangers.left(listed, heard, time.monotonic())
+        return self._unknown_peers.prune(listed, heard, time.monotonic())
 
     def _route(self, member_id: int) -> tuple[int, int, int, int]:
         session = random.SystemRandom().getrandbits(64)
@@ -223,7 +232,7 @@ class Peers:
                     channel=channel,
                     timing=settings.timing,
                     keys=settings.keys,
-                    door=self._door,
+                    tunnel=self._tunnel,
                     route=route,
                 )
                 for channel in CHANNELS
@@ -235,40 +244,40 @@ class Peers:
         for link in self.links.values():
             link.dial(self._resolver, self.settings.keys, self._names, now)
 
-    # ---- plaintext beside TLS ----
+    # ---- plaintext fallback ----
 
     @property
     def refuses_plaintext(self) -> bool:
-        """Whether this member listens by TLS and will not accept plaintext there again."""
-        door = self._door
+        """Whether this member listens with TLS and will never again accept plaintext there."""
+        tunnel = self._tunnel
         listens = self.settings.tls is not None and bool(self.settings.tls.descriptors)
         return (
             listens
-            and door is not None
-            and not (door.fallback.is_enabled or self._accepts_http_peers)
+            and tunnel is not None
+            and not (tunnel.fallback.is_enabled or self._accepts_http_peers)
         )
 
     def end_fallback(self) -> None:
         """Stop falling back to plaintext: no member runs release 0.1."""
-        if self._door is not None:
-            self._door.fallback.is_enabled = False
+        if self._tunnel is not None:
+            self._tunnel.fallback.is_enabled = False
 
     def _limit_plaintext(self) -> None:
-        """Allow no more plaintext than the listed members need now."""
-        tls, door = self.settings.tls, self._door
-        if tls is None or door is None or tls.keeps_plaintext or not self._introduction:
+        """Disable each use of plaintext as soon as no listed member needs it."""
+        tls, tunnel = self.settings.tls, self._tunnel
+        if tls is None or tunnel is None or tls.keeps_plaintext or not self._announcement:
             return
         links = [link for member_id, link in self.links.items() if member_id in self._listed]
-        door.fallback.is_enabled = door.fallback.is_enabled and may_be_first_release(links)
+        tunnel.fallback.is_enabled = tunnel.fallback.is_enabled and may_be_first_release(links)
         self._accepts_http_peers = self._accepts_http_peers and lists_plaintext_peer(links)
-        door.fallback.has_http_peer = self._accepts_http_peers and reaches_plaintext_peer(links)
+        tunnel.fallback.has_http_peer = self._accepts_http_peers and reaches_plaintext_peer(links)
 
     # ---- sending ----
 
     def send(self, to: Sequence[int], lanes: Sequence[int], payloads: Sequence[bytes]) -> None:
-        """Send `payloads[i]` to member `to[i]` on lane `lanes[i]`; never waits.
+        """Send `payloads[i]` to member `to[i]` on lane `lanes[i]`, without blocking.
 
-        What is for nobody we know is counted as dropped.
+        A payload for an unknown member is counted as dropped.
         """
         now = time.monotonic()
         table = self.faults.table
@@ -277,7 +286,7 @@ class Peers:
             link = self.links.get(member_id)
             too_long = len(payload) + HEADER.size + 4 > self.settings.frame_bytes_max
             if too_long:
-                self._tell_too_long(now, member_id, len(payload))
+                self._log_too_long(now, member_id, len(payload))
             if link is None or too_long or (lane == Lane.HASH and not link.release):
                 self._note_dropped(link, [lane])
                 continue
@@ -291,7 +300,7 @@ class Peers:
     def _put(
         self, link: Link, now: float, lane: int, payload: bytes, fault: Fault | None
     ) -> Connection | None:
-        """Queue one payload as the link's fault says; return the connection to flush."""
+        """Queue one payload, applying any injected fault; return the connection to flush."""
         connection = link.connections[CONNECTION_OF_LANE[lane]]
         copies = 1
         if fault is not None:
@@ -308,8 +317,8 @@ class Peers:
                 self._note_dropped(link, dropped)
         return None if fault is not None and fault.paused else connection
 
-    def _tell_too_long(self, now: float, member_id: int, size: int) -> None:
-        """Log it, once a second at most: it is a bug, and sending it again is no cure."""
+    def _log_too_long(self, now: float, member_id: int, size: int) -> None:
+        """Log an oversized payload, at most once a second. It is a bug, and a retry cannot help."""
         if now >= self._next_log:
             self._next_log = now + LOG_SECONDS
             self._log.error(
@@ -324,10 +333,10 @@ class Peers:
             link.dropped += len(lanes)
             link.unreachable = link.unreachable or any(lane in _RAFT_LANES for lane in lanes)
 
-    # ---- what becomes of connections ----
+    # ---- connection events ----
 
     def connection_up(self, member_id: int, connection: Connection) -> None:
-        """Send what waits; a peer that takes a connection again is not lost."""
+        """Flush the outbox of a writable connection. A peer that has reconnected is not lost."""
         link = self.links[member_id]
         now = time.monotonic()
         if connection is link.connections[0]:
@@ -338,9 +347,10 @@ class Peers:
             connection.flush(now)
 
     def connection_down(self, member_id: int, connection: Connection) -> None:
-        """What libzmq held is gone. With heartbeats gone, all else is dialled afresh.
+        """Mark the peer as unreachable, because the frames buffered by libzmq are lost.
 
-        A TLS handshake in progress is left to finish: it is fresh, and costly to repeat.
+        If this was the control connection, the other two are redialled as well. A TLS handshake in
+        progress is left to finish: it is recent, and costly to repeat.
         """
         link = self.links[member_id]
         link.failures += 1
@@ -357,7 +367,7 @@ class Peers:
                 other.dial(other.target)
 
     def connection_failed(self, member_id: int, connection: Connection) -> None:
-        """Nobody takes the connection. After a while another address is tried."""
+        """Handle a failed connection attempt: detect a lost peer and resolve its host again."""
         link = self.links[member_id]
         link.failures += 1
         if connection is link.connections[0] and link.closed_at is not None:
@@ -383,7 +393,7 @@ class Peers:
         now = time.monotonic()
         reason = self._check(header, key)
         if reason is not None:
-            if not self._hear_stranger(header, reason, frame, key, now):
+            if not self._handle_non_member(header, reason, frame, key, now):
                 self._reject(reason, f"member {header.sender:x}")
             return
         link = self.links[header.sender]
@@ -404,50 +414,57 @@ class Peers:
         link.received_bytes += len(frame)
         self.received_bytes += len(frame)
         if header.lane == INTRODUCE:
-            return  # they know each other already
+            return  # the sender is already a known peer
         if header.lane >= PING:
-            self._probed(link, header.lane, payloads, now)
+            self._handle_probes(link, header.lane, payloads, now)
             return
         received = self.received
         received.payloads += payloads
         received.senders += [header.sender] * header.payload_count
         received.lanes += [header.lane] * header.payload_count
 
-    def _hear_stranger(
+    def _handle_non_member(
         self, header: Header, reason: Reason, frame: bytes, key: str, now: float
     ) -> bool:
-        """Tell whether somebody who is no member here has said something of use."""
+        """Handle a frame that has failed `_check`; return False if it counts as rejected.
+
+        A non-member may request the member list, announce itself, or report this member's removal.
+        """
         if header.lane == ASK and header.version == PROTOCOL_VERSION:
-            return self._answer(header, frame, key.encode())
+            return self._answer_query(header, frame, key.encode())
         if header.lane == INTRODUCE and not header.receiver:
-            return True  # an answer that comes once more: this member has begun meanwhile
+            return True  # a repeated reply to the query that this member made before it started
         if reason != Reason.SENDER:
             return False
         if header.sender in self._removed:
-            self._bid_farewell(header.sender, key.encode())
+            self._notify_removed(header.sender, key.encode())
             return False
         payloads = decode_payloads(frame, header.payload_count)
         if header.receiver != self.settings.member_id or not payloads:
             return False
         if header.lane == PONG:
             probe = decode_probe(payloads[0])
-            if probe is not None and probe.standing == MembershipStatus.REMOVED:
-                self.standing = MembershipStatus.REMOVED
+            if probe is not None and probe.membership_status == MembershipStatus.REMOVED:
+                self.membership_status = MembershipStatus.REMOVED
                 return True
         elif header.lane == INTRODUCE:
             with suppress(ValueError):
-                introduction = MemberAnnouncement.decode(payloads[0])
-                member = introduction.find(header.sender)
-                if member and introduction.find(header.receiver) and self._holds(key, member):
-                    self._strangers.meet(member, now)
-        return header.sender in self._strangers
+                announcement = MemberAnnouncement.decode(payloads[0])
+                member = announcement.find(header.sender)
+                if (
+                    member
+                    and announcement.find(header.receiver)
+                    and self._has_valid_key(key, member)
+                ):
+                    self._unknown_peers.record(member, now)
+        return header.sender in self._unknown_peers
 
-    def _holds(self, key: str, member: PeerMember) -> bool:
+    def _has_valid_key(self, key: str, member: PeerMember) -> bool:
         keys = self.settings.keys
         return keys is None or key.encode() in keys.of(member.name, self._names)
 
     def _check(self, header: Header, key: str) -> Reason | None:
-        """Return why a frame is not for this member or not from a peer; None if it is."""
+        """Return why a frame must be rejected, or None if a known peer sent it to this member."""
         if header.version != PROTOCOL_VERSION or header.lane not in CONNECTION_OF_LANE:
             return Reason.VERSION
         if header.cluster_id != self.settings.cluster_id:
@@ -457,34 +474,34 @@ class Peers:
             return Reason.SENDER
         if header.receiver != self.settings.member_id:
             return Reason.RECEIVER
-        return None if self._holds(key, link.member) else Reason.KEY
+        return None if self._has_valid_key(key, link.member) else Reason.KEY
 
     # ---- liveness ----
 
     def _ping(self, link: Link, now: float) -> None:
         link.ping_at = now + (PING_HEARTBEATS - 0.5) * self.settings.timing.heartbeat_seconds
-        if link.active_since is None and self._introduction:
-            self._say(link, INTRODUCE, self._introduction, now)
+        if link.active_since is None and self._announcement:
+            self._send_control(link, INTRODUCE, self._announcement, now)
         self._probe(link, PING, time.monotonic_ns(), now)
 
     def _probe(self, link: Link, lane: int, sent_ns: int, now: float) -> None:
-        standing = (
+        membership_status = (
             MembershipStatus.BOOTSTRAPPED if link.member.bootstrapped else MembershipStatus.NEW
         )
         body = Probe(
             sent_ns,
             self._version,
             self.cluster_version,
-            standing,
+            membership_status,
             self.applied_index,
             RELEASE,
             int(self.settings.run_dir is not None),
             int(self.settings.tls is not None and not self.settings.descriptors),
         ).encode()
-        self._say(link, lane, body, now)
+        self._send_control(link, lane, body, now)
 
-    def _say(self, link: Link, lane: int, body: bytes, now: float) -> None:
-        """Send it at once or not at all."""
+    def _send_control(self, link: Link, lane: int, body: bytes, now: float) -> None:
+        """Send a frame on the control connection if that is up; otherwise drop it."""
         if not link.connections[0].up:
             return
         fault = self.faults.of(link.member.id, now) if self.faults.table else None
@@ -492,14 +509,14 @@ class Peers:
         if connection is not None:
             connection.flush(now)
 
-    def _probed(self, link: Link, lane: int, bodies: Sequence[bytes], now: float) -> None:
+    def _handle_probes(self, link: Link, lane: int, bodies: Sequence[bytes], now: float) -> None:
         for body in bodies:
             probe = decode_probe(body)
             if probe is None:
                 self._reject(Reason.MALFORMED, f"probe of member {link.member.id:x}")
                 continue
-            if probe.standing == MembershipStatus.REMOVED:
-                self.standing = MembershipStatus.REMOVED
+            if probe.membership_status == MembershipStatus.REMOVED:
+                self.membership_status = MembershipStatus.REMOVED
                 continue
             link.version, link.cluster_version = probe.version, probe.cluster_version
             link.applied_index, link.release = probe.applied_index, probe.release
@@ -508,26 +525,30 @@ class Peers:
                 self._probe(link, PONG, probe.sent_ns, now)
             else:
                 link.answer(now, max(0.0, (time.monotonic_ns() - probe.sent_ns) / 1e9))
-                link.standing = probe.standing
+                link.membership_status = probe.membership_status
 
-    def _stand(self, now: float) -> None:
-        """Conclude from what peers say of this member: some may not have heard that it was up."""
-        told = [link.standing for link in self.links.values() if link.standing]
-        if not told:
+    def _derive_membership_status(self, now: float) -> None:
+        """Derive this member's status from its peers' reports.
+
+        Some peers may not know yet that it has run before, so NEW requires a report from every peer
+        or an election timeout without a contradicting one.
+        """
+        reports = [link.membership_status for link in self.links.values() if link.membership_status]
+        if not reports:
             return
-        self._stand_at = self._stand_at or now + self.settings.timing.election_seconds
-        if MembershipStatus.BOOTSTRAPPED in told:
-            self.standing = MembershipStatus.BOOTSTRAPPED
-        elif len(told) == len(self.links) or now >= self._stand_at:
-            self.standing = MembershipStatus.NEW
+        self._status_deadline = self._status_deadline or now + self.settings.timing.election_seconds
+        if MembershipStatus.BOOTSTRAPPED in reports:
+            self.membership_status = MembershipStatus.BOOTSTRAPPED
+        elif len(reports) == len(self.links) or now >= self._status_deadline:
+            self.membership_status = MembershipStatus.NEW
 
     def tick(self, now: float) -> None:
-        """Ping at heartbeat pace, drop what has waited too long, dial, log; call it often."""
+        """Run the timers: ping, expire queued payloads, redial and log. Call this frequently."""
         timing = self.settings.timing
         ping = now >= self._next_ping
         if ping:
             self._next_ping = now + timing.heartbeat_seconds
-        patience = ACTIVE_HEARTBEATS * max(timing.heartbeat_seconds, 0.1)
+        timeout = ACTIVE_HEARTBEATS * max(timing.heartbeat_seconds, 0.1)
         for member_id, link in self.links.items():
             for connection in link.connections:
                 dropped = connection.outbox.expire(now)
@@ -539,85 +560,85 @@ class Peers:
                     due = connection.outbox.next_due()
                     if fault is not None and due is not None and due > now:
                         self._poll.wake_at(due)
-            if link.active_since is not None and now - link.answered > patience:
+            if link.active_since is not None and now - link.answered > timeout:
                 link.forget()
             if ping and (link.active_since is None or now >= link.ping_at):
                 self._ping(link, now)
-                if link.active_since is None:  # somebody else may have its address now
+                if link.active_since is None:  # the host name may have a new address
                     for host, _ in split_urls(link.member.urls):
                         self._resolver.refresh(host, now)
-        if self.standing == MembershipStatus.UNKNOWN:
-            self._stand(now)
+        if self.membership_status == MembershipStatus.UNKNOWN:
+            self._derive_membership_status(now)
         if now >= self._next_dial:
             self._dial(now)
-            self._visits.tick(now)
+            self._one_shots.tick(now)
         self._limit_plaintext()
         self._listener.tick(now)
 
-    def _bid_farewell(self, member_id: int, key: bytes) -> None:
-        """Tell a former member that still speaks that it was removed.
+    def _notify_removed(self, member_id: int, key: bytes) -> None:
+        """Notify a former member that still sends frames that it has been removed.
 
-        `key` is the one that it has shown: its name may have another owner by now.
+        `key` is the CURVE key that it presented. Its name may belong to another member by now.
         """
         body = Probe(0, self._version, 0, MembershipStatus.REMOVED).encode()
-        word = Word(self._route(member_id), PONG, lambda: body)
-        self._visits.begin(member_id, self._removed[member_id], key, word)
+        message = OneShotMessage(self._route(member_id), PONG, lambda: body)
+        self._one_shots.begin(member_id, self._removed[member_id], key, message)
 
-    def _answer(self, header: Header, frame: bytes, key: bytes) -> bool:
-        """Tell who asks who the members are, by the database as it is now; False if nobody does."""
+    def _answer_query(self, header: Header, frame: bytes, key: bytes) -> bool:
+        """Reply to an ASK with an up-to-date member list; return False if the ASK is malformed."""
         payloads = decode_payloads(frame, header.payload_count)
         try:
-            question = Question.decode(payloads[0] if payloads else b"")
+            request = Question.decode(payloads[0] if payloads else b"")
         except ValueError:
             return False
-        places = question.places(self.settings.urls)
+        reply_urls = request.reply_urls(self.settings.urls)
         for link in self.links.values():
-            if not set(places).isdisjoint(link.member.urls):
-                link.shown_key = key
+            if not set(reply_urls).isdisjoint(link.member.urls):
+                link.presented_key = key
         route = (self.settings.cluster_id, self.settings.member_id, 0, header.session)
-        word = Word(route, INTRODUCE, lambda: self._introduction)
-        if self._visits.begin(header.session, places, key, word):
-            self._asked = True
+        message = OneShotMessage(route, INTRODUCE, lambda: self._announcement)
+        if self._one_shots.begin(header.session, reply_urls, key, message):
+            self._list_requested = True
             self._poll.wake_at(0.0)
         return True
 
     def take_unreachable(self) -> list[int]:
-        """Return the peers for whom messages of raft were dropped since the last call."""
+        """Return the peers for which Raft messages were dropped since the last call."""
         found = [member_id for member_id, link in self.links.items() if link.unreachable]
         for member_id in found:
             self.links[member_id].unreachable = False
         return found
 
     def take_lost(self) -> list[int]:
-        """Return the peers that have gone since the last call."""
+        """Return the peers whose process was found to be gone since the last call."""
         lost, self.lost = self.lost, []
         return lost
 
     def places(self) -> list[Place]:
-        """Return the peers whose raft nodes can be dialled."""
+        """Return the addresses of the active peers that accept direct connections."""
         if self.settings.run_dir is None:
             return []
         return [link.place for link in self.active() if link.place is not None]
 
-    # ---- figures ----
+    # ---- statistics ----
 
     def active(self) -> list[Link]:
-        """Return the links to peers that answer."""
+        """Return the links to the peers that answer pings."""
         return [link for link in self.links.values() if link.active_since is not None]
 
     @property
     def rejected(self) -> list[int]:
-        """How much was rejected, by Reason."""
+        """The number of rejected frames and connections, indexed by Reason."""
         return self._listener.rejected
 
     @property
     def inbound_closed(self) -> int:
-        """How many connections of others ended."""
+        """The number of inbound connections that have closed."""
         return self._listener.closed
 
     @property
     def sent_bytes(self) -> int:
-        """Bytes of frames sent, to former members too."""
+        """The total size of all frames sent, including those to former members."""
         return self._sent_before + sum(link.sent_bytes for link in self.links.values())
 
     def lowest_version(self) -> int:
@@ -625,16 +646,16 @@ class Peers:
         return min([self._version, *(link.version for link in self.links.values())])
 
     def lowest_release(self) -> int:
-        """Return one more than the lowest release of all members; 0 while one is unknown."""
+        """Return the lowest release number of all members plus one, or 0 while one is unknown."""
         links = self.links.values()
         if not all(link.version for link in links):
             return 0
         return min([RELEASE, *(link.release for link in links)]) + 1
 
     def find(self, peer: int | str | None) -> list[int]:
-        """Return the ids of the peers meant by an id, an id in hexadecimal, a name, or None: all.
+        """Return the ids of the peers that match an id, a hexadecimal id or a name.
 
-        Any thread may ask. Raises LookupError.
+        None selects all peers. Any thread may call this. Raises LookupError.
         """
         links = dict(self.links)
         if peer is None or peer == "":
@@ -649,7 +670,7 @@ class Peers:
         return found
 
     def stats(self) -> dict[str, Any]:
-        """Return a table of all links for people; any thread may ask."""
+        """Return the statistics of all links, for display. Any thread may call this."""
         now = time.monotonic()
         return {
             "peers": [link.table(now) for link in list(self.links.values())],
@@ -662,7 +683,7 @@ class Peers:
 
 
 class _LinkOwner:
-    """Tells Peers whose connection it is that something became of."""
+    """Forwards a connection's events to `Peers`, together with the peer's member id."""
 
     __slots__ = ("_member_id", "_peers")
 
@@ -671,13 +692,13 @@ class _LinkOwner:
         self._member_id = member_id
 
     def connection_up(self, connection: Connection) -> None:
-        """It can carry messages now, or again."""
+        """Report that the connection is writable."""
         self._peers.connection_up(self._member_id, connection)
 
     def connection_down(self, connection: Connection) -> None:
-        """It ended."""
+        """Report that the connection has closed."""
         self._peers.connection_down(self._member_id, connection)
 
     def connection_failed(self, connection: Connection) -> None:
-        """A try failed."""
+        """Report a failed connection attempt."""
         self._peers.connection_failed(self._member_id, connection)

@@ -1,10 +1,11 @@
-"""What waits for a connection to a peer: bounded in bytes and in time, the oldest is dropped.
+"""The send queue of one peer connection, bounded in bytes and in time; it drops the oldest.
 
-A message that is older than an election timeout is of no use to raft and may harm: what it asks
-for has been asked again. So nothing waits longer, neither for a connection nor for room in it.
+A message older than an election timeout is useless to Raft and may do harm, because its request has
+been repeated since. So no message waits longer than that, whether for a connection or for buffer
+space.
 
-Invariants: `waiting_bytes` is the sum of what waits and never above `bytes_max`, but for one that
-waits alone; entries leave in the order in which they came.
+Invariants: entries leave in arrival order. `waiting_bytes` is the total size of the entries, and
+exceeds `bytes_max` only when a single oversized entry is queued.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from collections.abc import Iterable
 from typing import Final
 
 ENTRY_BYTES: Final = 128
-"""What an entry costs beside its payload, so that empty payloads are bounded too."""
+"""The overhead charged for each entry, so that the number of empty payloads is bounded too."""
 
 
 class Outbox:
-    """Payloads of one connection, oldest first. `seconds_max` is how long one may wait."""
+    """A FIFO queue of payloads for one connection. Entries expire after `seconds_max`."""
 
     def __init__(self, bytes_max: int, seconds_max: float) -> None:
         self._entries: deque[tuple[float, int, bytes]] = deque()
@@ -30,10 +31,11 @@ class Outbox:
         return len(self._entries)
 
     def put(self, at: float, lane: int, payload: bytes) -> list[int]:
-        """Add a payload that may leave from `at` (monotonic seconds) on.
+        """Queue a payload that may be sent from time `at` (monotonic seconds).
 
-        Returns the lanes of what was dropped for it. One that is bigger than all room is taken
-        alone: a leader whose log holds it could send nothing else ever.
+        Returns the lanes of the entries that were dropped to make space. A payload larger than the
+        whole outbox is kept on its own; otherwise a leader with such an entry in its Raft log could
+        never replicate past it.
         """
         size = len(payload) + ENTRY_BYTES
         self._entries.append((at, lane, payload))
@@ -44,7 +46,7 @@ class Outbox:
         return dropped
 
     def expire(self, now: float) -> list[int]:
-        """Drop what has waited too long; return the lanes of it."""
+        """Drop the entries that have waited too long, and return their lanes."""
         dropped: list[int] = []
         entries = self._entries
         while entries and entries[0][0] + self._seconds_max < now:
@@ -52,16 +54,17 @@ class Outbox:
         return dropped
 
     def clear(self) -> list[int]:
-        """Drop everything; return the lanes of it."""
+        """Drop all entries, and return their lanes."""
         dropped = [lane for _, lane, _ in self._entries]
         self._entries.clear()
         self.waiting_bytes = 0
         return dropped
 
     def head(self, now: float, bytes_max: int) -> tuple[int, list[bytes]]:
-        """Return (lane, payloads) of what may leave next in one frame; no payloads if nothing.
+        """Return (lane, payloads) for the next frame, without removing them from the queue.
 
-        All are of one lane and together at most `bytes_max`, unless the first alone is more.
+        The payloads are all due, belong to one lane, and total at most `bytes_max` unless the first
+        alone is larger. The list is empty if nothing is due.
         """
         payloads: list[bytes] = []
         first_lane, size = 0, 0
@@ -75,7 +78,7 @@ class Outbox:
         return first_lane, payloads
 
     def remove(self, payloads: Iterable[bytes]) -> None:
-        """Take away what `head` returned: it has left."""
+        """Remove the payloads that `head` returned, once they have been sent."""
         for payload in payloads:
             _, _, gone = self._entries.popleft()
             assert gone is payload, "the outbox changed while a frame of it was sent"
@@ -83,7 +86,7 @@ class Outbox:
         assert self.waiting_bytes >= 0
 
     def next_due(self) -> float | None:
-        """When the oldest entry may leave; None if there is none."""
+        """Return when the oldest entry may be sent, or None if the outbox is empty."""
         return self._entries[0][0] if self._entries else None
 
     def _drop(self) -> int:

@@ -1,4 +1,4 @@
-"""What a member knows of one peer: three connections to it, what comes from it, its health."""
+"""A member's state for one peer: three outbound connections, duplicate detection and health."""
 
 from __future__ import annotations
 
@@ -16,19 +16,23 @@ from trouped.transport.peers.zeromq.connection import Connection, Target, next_t
 from trouped.transport.peers.zeromq.curve import Keys
 
 SESSIONS_MAX: Final = 64
-SHORTER_SHARE: Final = 0.2
-LONGER_SHARE: Final = 0.5
-"""How much of a round trip's difference counts: who expects votes too soon gives them up."""
+FALLING_WEIGHT: Final = 0.2
+RISING_WEIGHT: Final = 0.5
+"""Smoothing weights for the round-trip time, which rises faster than it falls.
+
+An estimate that is too low would make a candidate give up on its votes too early.
+"""
 ROUND_TRIPS_KEPT: Final = 64
 GAP_MAX: Final = 1 << 20
-"""Frames that one gap counts for at most: what a stranger says must not overflow a counter."""
+"""The most lost frames counted for one gap, so that a forged frame cannot overflow a counter."""
 
 
 @frozen
 class PeerMember:
-    """A member as links need it. Its name is empty until it has told it.
+    """A cluster member, as the peer transport sees it.
 
-    `bootstrapped`: it has been up, and told where clients find it. Older releases don't say where.
+    `name` is empty until the member has published it. `bootstrapped` means that the member has run
+    and has published its client URLs. Announcements from older releases omit `client_urls`.
     """
 
     id: int
@@ -40,20 +44,21 @@ class PeerMember:
 
 
 class Incoming:
-    """Frames of one connection from a peer: of each session only ever newer ones are taken.
+    """Rejects duplicate and stale frames on one inbound connection, by session and counter.
 
-    A session never ends another: on a link without keys anybody can play back a frame of an older
-    one that was never seen here, and what its sender says now must be heard all the same.
+    A new session never invalidates another. On an unauthenticated link, an attacker could replay a
+    frame of an old session that this member has never seen, and that must not block the peer's
+    current session.
     """
 
     __slots__ = ("_counters", "lost")
 
     def __init__(self) -> None:
         self.lost = 0
-        self._counters: dict[int, int] = {}  # by session; the one heard last stands last
+        self._counters: dict[int, int] = {}  # by session, the most recently used last
 
     def accept(self, session: int, counter: int) -> bool:
-        """Tell whether a frame is newer than all before of its session."""
+        """Return whether a frame is newer than all earlier frames of its session, and record it."""
         before = self._counters.get(session)
         if before is None:
             if len(self._counters) == SESSIONS_MAX:
@@ -70,9 +75,9 @@ class Incoming:
 class Link:
     """The state of the link to one peer. Times are CLOCK_MONOTONIC in seconds.
 
-    `active_since` is None while no answer to a ping has come lately; `heard` is when the last
-    frame came; `closed_at` is when the peer closed the connection of heartbeats, until it takes it
-    again or is reported as lost.
+    `active_since` is None while the peer has not answered a ping recently. `heard` is when its last
+    frame arrived. `closed_at` is when it closed the control connection; it is reset when the peer
+    reconnects or is reported as lost.
     """
 
     def __init__(self, member: PeerMember, connections: list[Connection]) -> None:
@@ -88,81 +93,83 @@ class Link:
         self.unreachable = False
         self.round_trip_seconds = 0.0
         self.round_trips: deque[float] = deque(maxlen=ROUND_TRIPS_KEPT)
-        """Seconds of each since somebody has taken them."""
+        """Round-trip times in seconds that have not yet been added to the metrics."""
         self.version = 0
         self.cluster_version = 0
         self.release = 0
         self.takes_direct = False
-        """Whether the peer's raft node can be dialled, as it says."""
+        """Whether the peer reports that its raft node accepts direct connections."""
         self.tls_only = False
-        """Whether the peer says that it listens by TLS alone."""
-        self.standing: int = MembershipStatus.UNKNOWN
-        """What the peer has told of this member."""
-        self.shown_key = b""
-        """What a peer without a name has shown when it asked who the members are."""
+        """Whether the peer reports that it listens only with TLS."""
+        self.membership_status: int = MembershipStatus.UNKNOWN
+        """This member's status, as the peer reports it."""
+        self.presented_key = b""
+        """The CURVE key that a still unnamed peer presented when it requested the member list."""
         self.applied_index = 0
         self.received_bytes = 0
         self.dropped = 0
         self.failures = 0
         self.disconnected = 0
-        """How often it has stopped to answer."""
+        """How many times the peer has stopped answering pings."""
 
     @property
     def sent_bytes(self) -> int:
-        """Bytes of frames handed to connections."""
+        """The total size of the frames sent on all three connections."""
         return sum(connection.sent_bytes for connection in self.connections)
 
     @property
     def place(self) -> Place | None:
-        """Where the peer's raft node can be dialled, as far as it is known."""
+        """The address for direct connections to the peer's raft node, or None if unavailable."""
         connection = self.connections[0]
         target = connection.target
         if not (self.takes_direct and connection.up and target and target.port):
             return None
         if target.is_secure != (connection.protection == "tls"):
-            return None  # it has to be spoken with in plaintext as yet
+            return None  # the link still uses the plaintext fallback
         address = urlsplit(target.endpoint).hostname or ""
         return Place(self.member.id, target.host, address, target.port, target.is_secure)
 
     def answer(self, now: float, seconds: float) -> None:
-        """A ping came back after `seconds`."""
+        """Record a ping response with a round-trip time of `seconds`."""
         self.round_trips.append(seconds)
         before = self.round_trip_seconds or seconds
-        share = LONGER_SHARE if seconds > before else SHORTER_SHARE
-        self.round_trip_seconds = before + share * (seconds - before)
+        weight = RISING_WEIGHT if seconds > before else FALLING_WEIGHT
+        self.round_trip_seconds = before + weight * (seconds - before)
         self.answered = now
         if self.active_since is None:
             self.active_since = now
 
     @property
-    def trouble(self) -> str:
-        """What keeps a peer from answering, as far as can be told; runs on any thread."""
+    def last_error(self) -> str:
+        """The likely reason why the peer does not answer, for the log. Any thread may read it."""
         connection = self.connections[0]
         if connection.target is None:
-            return f"nobody can be dialled at {', '.join(self.member.urls)}"
+            return f"no address to dial for {', '.join(self.member.urls)}"
         if connection.up:
             return f"{connection.target.endpoint} does not answer pings"
-        why = f": {connection.trouble}" if connection.trouble else ""
+        why = f": {connection.last_error}" if connection.last_error else ""
         return f"no connection to {connection.target.endpoint}{why}"
 
     def forget(self) -> None:
-        """The peer is not heard of any more: what was known of its process may be wrong."""
+        """Mark the peer as inactive and discard its reports, since it may have restarted."""
         self.disconnected += self.active_since is not None
         self.active_since = None
         self.version = self.cluster_version = self.release = 0
         self.takes_direct = self.tls_only = False
 
-    def _held(self, keys: Keys | None, names: Collection[str]) -> list[bytes]:
+    def _valid_keys(self, keys: Keys | None, names: Collection[str]) -> list[bytes]:
         if keys is None:
             return [b""]
-        held = keys.of(self.member.name, names)
-        return [self.shown_key] if not self.member.name and self.shown_key in held else held
+        valid = keys.of(self.member.name, names)
+        return (
+            [self.presented_key] if not self.member.name and self.presented_key in valid else valid
+        )
 
     def targets(
         self, resolver: Resolver, keys: Keys | None, names: Collection[str], now: float
     ) -> list[Target]:
-        """Return where the peer may be dialled, as far as its host names are known."""
-        return targets_of(self.member.urls, self._held(keys, names), resolver, now)
+        """Return the endpoints at which the peer can be dialled, as far as they are resolved."""
+        return targets_of(self.member.urls, self._valid_keys(keys, names), resolver, now)
 
     def dial(
         self,
@@ -171,14 +178,14 @@ class Link:
         names: Collection[str],
         now: float,
     ) -> None:
-        """Let every connection dial where the peer should be now, unless it answers elsewhere.
+        """Dial the peer's current address on each connection that is not already working.
 
-        One to the holder of a key that is no longer the peer's ends.
+        A connection that was authenticated with a key that is no longer the peer's is closed.
         """
         targets = self.targets(resolver, keys, names, now)
-        held = self._held(keys, names)
+        valid = self._valid_keys(keys, names)
         for connection in self.connections:
-            if connection.target and connection.target.server_key not in held:
+            if connection.target and connection.target.server_key not in valid:
                 connection.hang_up()
             target = next_target(targets, connection)
             answers = connection.up and self.active_since is not None
@@ -191,7 +198,7 @@ class Link:
             connection.close()
 
     def table(self, now: float) -> dict[str, Any]:
-        """Return a row for people; runs on any thread."""
+        """Return the link's statistics, for display. Any thread may call this."""
         active = self.active_since
         return {
             "id": f"{self.member.id:x}",

@@ -12,7 +12,7 @@ from trouped.transport.peers.peer import Link
 
 
 def may_be_first_release(links: Iterable[Link]) -> bool:
-    """Return whether a peer that has run before is not connected by TLS, as 0.1 never is."""
+    """Return whether a peer may be running release 0.1: it has run before and has no TLS link."""
     return any(link.member.bootstrapped and not _uses_tls(link) for link in links)
 
 

@@ -1,4 +1,4 @@
-"""Waiting for the sockets of links where there is no actor's mailbox to do it."""
+"""A minimal event loop for peer sockets, for code that runs outside an actor (at startup)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import zmq
 
 
 class PollLoop:
-    """Implements connection.Poll: call `turn` again and again."""
+    """Implements zeromq.connection.Poll with a ZeroMQ poller. The caller calls `turn` in a loop."""
 
     def __init__(self) -> None:
         self._poller = zmq.Poller()
@@ -21,21 +21,21 @@ class PollLoop:
     def watch(
         self, source: int | zmq.Socket[Any], callback: Callable[[], None], events: int = zmq.POLLIN
     ) -> None:
-        """Call back when the socket is ready."""
+        """Call `callback` whenever `source` is ready."""
         self._watched[source] = callback
         self._poller.register(source, events)
 
     def unwatch(self, source: int | zmq.Socket[Any]) -> None:
-        """Stop that; before the socket is closed."""
+        """Stop watching `source`. Call this before closing it."""
         if self._watched.pop(source, None) is not None:
             self._poller.unregister(source)
 
     def wake_at(self, when: float) -> None:
-        """Let a turn end at `when` (CLOCK_MONOTONIC) if nothing else ends it."""
+        """Make the next poll return by time `when` (CLOCK_MONOTONIC) at the latest."""
         self._wake_at = min(self._wake_at, when)
 
     def turn(self, seconds: float) -> None:
-        """Wait for so long at most, and call back for what is ready."""
+        """Poll once for at most `seconds`, and run the callbacks of the ready sources."""
         left = min(seconds, self._wake_at - time.monotonic())
         self._wake_at = math.inf
         ready = dict(self._poller.poll(max(0, math.ceil(left * 1000))))

@@ -1,7 +1,4 @@
-"""Who was refused at a peer port, and who would not link: one line a minute for a host and cause.
-
-Threads that make connections note it; the actor's thread writes the lines.
-"""
+"""Rate-limited logging of rejected peer connections: one line a minute per host and cause."""
 
 from __future__ import annotations
 
@@ -15,13 +12,13 @@ from trouped.transport.local.log import Logger
 
 GUEST_REFUSED: Final = "rejected connection on peer endpoint"
 PEER_REFUSED: Final = "refused to link with a peer"
-TOLD_SECONDS: Final = 60.0
-"""The same of the same host is told again after this."""
-TOLD_MAX: Final = 256
+SUPPRESS_SECONDS: Final = 60.0
+"""How long an identical line about the same host is suppressed."""
+ENTRIES_MAX: Final = 256
 
 
 def remote_of(connection: socket.socket) -> tuple[str, int]:
-    """Return (address, port) of the other side; ("", 0) if it has none, or is gone."""
+    """Return the remote (address, port) of a socket; ("", 0) if it is a Unix socket or closed."""
     try:
         remote = connection.getpeername()
     except OSError:
@@ -32,27 +29,27 @@ def remote_of(connection: socket.socket) -> tuple[str, int]:
 
 
 class RefusalLog:
-    """See the module docstring."""
+    """Collects rejections from handshake threads, for the actor's thread to write to the log."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._told: dict[tuple[str, str, str], float] = {}
-        self._lines: deque[tuple[str, str, str]] = deque(maxlen=TOLD_MAX)
+        self._suppressed_until: dict[tuple[str, str, str], float] = {}
+        self._lines: deque[tuple[str, str, str]] = deque(maxlen=ENTRIES_MAX)
 
     def note(self, msg: str, why: str, address: str, port: int) -> None:
-        """Have it written down, unless it was a moment ago. Any thread may."""
+        """Queue a log line, unless the same one was queued recently. Any thread may call this."""
         now = time.monotonic()
         with self._lock:
-            if now < self._told.get((address, msg, why), 0.0):
+            if now < self._suppressed_until.get((address, msg, why), 0.0):
                 return
-            if len(self._told) >= TOLD_MAX:
-                self._told.clear()
-            self._told[address, msg, why] = now + TOLD_SECONDS
-        place = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
-        self._lines.append((msg, place, why))
+            if len(self._suppressed_until) >= ENTRIES_MAX:
+                self._suppressed_until.clear()
+            self._suppressed_until[address, msg, why] = now + SUPPRESS_SECONDS
+        remote_addr = f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+        self._lines.append((msg, remote_addr, why))
 
     def write(self, log: Logger) -> None:
-        """Write what was noted since the last call."""
+        """Write the queued lines to the log."""
         while self._lines:
-            msg, place, why = self._lines.popleft()
-            log.warning(msg, **{"remote-addr": place, "error": why})
+            msg, remote_addr, why = self._lines.popleft()
+            log.warning(msg, **{"remote-addr": remote_addr, "error": why})

@@ -1,7 +1,7 @@
-"""Numbers with names, as an IntEnum has them, for tables of many.
+"""A lightweight substitute for IntEnum, for large tables of named integers.
 
-An IntEnum takes 20 us for each of its members when it is made, and the words of the board are some
-two hundred. To type checkers these are IntEnums.
+Creating an IntEnum takes 20 us per member, and the shared-memory layout has about 200 named slots.
+Type checkers see these classes as IntEnums.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     from enum import IntEnum
 
     class IntConstants(IntEnum):
-        """See below."""
+        """The type checkers' view of the class defined below."""
 
 else:
 
     class _Table(type):
         def __new__(cls, name: str, bases: tuple[type, ...], body: dict[str, Any]) -> type:
-            """Make the numbers of a class instances of it."""
+            """Replace each public integer attribute with a named instance of the new class."""
             table = super().__new__(cls, name, bases, body)
             table.__members__ = members = {}
             for key, value in body.items():
@@ -39,7 +39,7 @@ else:
             return cls.__members__[name]
 
     class IntConstants(int, metaclass=_Table):
-        """A class of numbers, each an instance of it."""
+        """A base class whose integer attributes become named instances of it, as in IntEnum."""
 
         def __repr__(self) -> str:
             return f"{type(self).__name__}.{getattr(self, 'name', int(self))}"

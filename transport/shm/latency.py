@@ -1,9 +1,9 @@
-"""How long messages wait and how long they take: a histogram of powers of two per actor.
+"""Per-actor histograms of queueing and handling time, in shared memory.
 
-A duration of n nanoseconds is counted in word `n.bit_length()`: one addition, no search, and no
-value is out of range. Words are the actor's own (one writer); anyone may read them, also those of
-the dead. What a reader interpolates from them is right to a few per cent in the middle of a bucket
-and never off by more than a factor of two.
+Buckets are powers of two: a duration of n nanoseconds is counted in slot `n.bit_length()`. That
+takes one addition and no search, and no value is out of range. Only the actor writes its slots; any
+process may read them, even after the actor has died. An interpolated quantile is accurate to a few
+per cent in the middle of a bucket, and is never off by more than a factor of two.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ BUCKETS: Final = 64
 
 
 class Latency(IntConstants):
-    """Words of an actor's latency area: three histograms, then sums in nanoseconds."""
+    """Slot offsets in an actor's latency area: three histograms, then totals in nanoseconds."""
 
     WAIT = 0
-    """Between a message's sending and its handler's start."""
+    """The time from sending a message to the start of its handler."""
     WORK = BUCKETS
-    """Inside the handlers of messages."""
+    """The time spent in message handlers."""
     FLUSH = 2 * BUCKETS
-    """Ends of batches: commits and syncs happen there."""
+    """The time spent in Flush at the end of a batch, where commits and fsyncs happen."""
     WAIT_NS = 3 * BUCKETS
     WORK_NS = 3 * BUCKETS + 1
     FLUSH_NS = 3 * BUCKETS + 2
@@ -38,18 +38,18 @@ assert Latency.TICK_NS < LATENCY_SLOTS
 
 @frozen
 class Durations:
-    """A histogram as it was read: `counts[i]` durations below 2**i ns, and their sum in ns."""
+    """A snapshot of one histogram: `counts[i]` durations have bit length i, in nanoseconds."""
 
     counts: tuple[int, ...]
     sum_ns: int
 
     @property
     def count(self) -> int:
-        """How many durations there are."""
+        """The number of recorded durations."""
         return sum(self.counts)
 
     def since(self, before: Durations) -> Durations:
-        """Return what was added after `before` was read."""
+        """Return the durations recorded since the snapshot `before`."""
         counts = tuple(
             max(0, now - then) for now, then in zip(self.counts, before.counts, strict=True)
         )
@@ -69,13 +69,13 @@ def read(shm: SharedTable, name: str, which: Latency) -> Durations:
 
 
 def busy_ns(shm: SharedTable, name: str) -> int:
-    """Return the nanoseconds an actor has spent in handlers, batches' ends and timers."""
+    """Return the nanoseconds that an actor has spent handling messages, Flushes and Ticks."""
     first = shm.latency(name)
     return sum(shm.slots[first + Latency.WORK_NS : first + Latency.TICK_NS + 1])
 
 
 def quantile(counts: Sequence[int], fraction: float) -> int | None:
-    """Return a quantile in ns of counts by bit length; None if they are all zero."""
+    """Return a quantile in ns from counts indexed by bit length, or None if all are zero."""
     rank = sum(counts) * fraction
     if not rank:
         return None

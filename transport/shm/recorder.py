@@ -1,14 +1,14 @@
-"""The flight recorder: the last RECORDS messages of each actor, on the board.
+"""The flight recorder: a ring buffer in shared memory of each actor's last RECORDS messages.
 
-A ring of fixed-size binary records without payload. One writer, the actor's own thread; anyone may
-read it while the actor is busy, stuck or dead: it is shared memory, so it survives SIGKILL.
+Records are binary, have a fixed size and contain no payload. Only the actor's own thread writes
+them. Any process may read them while the actor is busy, stuck or dead, even after SIGKILL.
 
-A record of a received message is written when its handling begins, with `work_ns` 0, and gets its
-`work_ns` when that ends: what a dead actor was handling is a record that was never finished. Flush
-and Tick are recorded when they are over, if they took long or ended a batch with messages.
+A received message is recorded when its handler starts, with `work_ns` 0, and `work_ns` is filled in
+when the handler returns. An unfinished record therefore shows what a dead actor was handling. Flush
+and Tick are recorded afterwards, and only if they were slow or ended a batch that had messages.
 
-A reader may meet a record that is being written. Its `number` is written with the rest, so what
-does not belong to the last RECORDS numbers is left out; a torn record is possible, and harmless.
+A reader may see a record while it is being written. Records whose `number` is not among the last
+RECORDS are skipped. A torn record is still possible, but harmless.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ from trouped.base.records import frozen
 from trouped.transport.shm.table import RECORD_BYTES, RECORDS, SharedTable
 
 _RECORD: Final = struct.Struct("<QQQQQQIIHBBHH")
-_WORK_WORD: Final = 3
+_WORK_SLOT: Final = 3
 _U32: Final = (1 << 32) - 1
 _U16: Final = (1 << 16) - 1
 assert _RECORD.size == RECORD_BYTES
 
 
 class Kind(IntEnum):
-    """What happened to a message."""
+    """The kind of event that a record describes."""
 
     IN = 1
     OUT = 2
     LOCAL = 3
     """Flush and Tick."""
     DROPPED = 4
-    """The edge was full."""
+    """Not sent, because the queue to the receiver was full."""
 
 
 @frozen
 class Record:
-    """One message of an actor. Times in ns of CLOCK_MONOTONIC.
+    """One entry of an actor's flight recorder. Times are CLOCK_MONOTONIC in nanoseconds.
 
-    `peer` is the number of the other actor on the board; `size` the payload's bytes; `correlation`
-    what ties it to others (see actors.runtime.instrumentation). `wait_ns` is 0 unless it was received.
-    `operations` are those of clients (kv.operations) in what was sent, or in a Flush; 0 if nobody
-    has told. `incarnation` is its lowest 16 bits.
+    `peer` is the other actor's position in shared memory, and `size` is the payload size in bytes.
+    `correlation` links related messages (see actors.runtime.instrumentation). `wait_ns` is 0 except
+    for received messages. `operations` counts the client operations (kv.operations) in a sent
+    message or a Flush, or is 0 if unknown. `incarnation` holds only the lowest 16 bits.
     """
 
     number: int
@@ -64,16 +64,16 @@ class Record:
 
 
 class Recorder:
-    """Writes the ring of one actor. Turned off by `enabled`."""
+    """Writes one actor's flight recorder. Callers skip recording while `enabled` is false."""
 
-    __slots__ = ("_base", "_count", "_count_word", "_incarnation", "_map", "_shm_slots", "enabled")
+    __slots__ = ("_base", "_count", "_count_slot", "_incarnation", "_map", "_shm_slots", "enabled")
 
     def __init__(self, shm: SharedTable, name: str, incarnation: int) -> None:
         self._map = shm.buffer
         self._shm_slots = shm.slots
-        self._count_word = shm.recorder(name)
-        self._base = 8 * (self._count_word + 1)
-        self._count = self._shm_slots[self._count_word]
+        self._count_slot = shm.recorder(name)
+        self._base = 8 * (self._count_slot + 1)
+        self._count = self._shm_slots[self._count_slot]
         self._incarnation = incarnation & _U16
         self.enabled = True
 
@@ -91,7 +91,7 @@ class Recorder:
         work_ns: int = 0,
         operations: int = 0,
     ) -> int:
-        """Write one record; return the word that takes its `work_ns` later."""
+        """Write one record; return the index of its `work_ns` slot, to be filled in later."""
         count = self._count
         self._count = count + 1
         offset = self._base + (count & (RECORDS - 1)) * RECORD_BYTES
@@ -112,12 +112,12 @@ class Recorder:
             self._incarnation,
             operations,
         )
-        self._shm_slots[self._count_word] = count + 1
-        return (offset >> 3) + _WORK_WORD
+        self._shm_slots[self._count_slot] = count + 1
+        return (offset >> 3) + _WORK_SLOT
 
 
 def records(shm: SharedTable, name: str) -> list[Record]:
-    """Return what an actor's ring holds, oldest first; of all its incarnations."""
+    """Return an actor's records, oldest first, including those of earlier incarnations."""
     first = shm.recorder(name)
     raw = bytes(shm.buffer[8 * first : 8 * (first + 1) + RECORDS * RECORD_BYTES])
     count = int.from_bytes(raw[:8], "little")

@@ -1,14 +1,16 @@
-"""One mmapped file of counters for a whole member: readable by anyone, even of the dead.
+"""A member's shared memory: one mmapped file of 64-bit slots, readable even after a crash.
 
-Every cell has exactly one writer (an actor's own thread, or root), so no lock is needed and no
-count is lost. A block per actor holds who it is and what it is doing; a pair of half-cells per
-edge holds what was sent (the sender writes) and what was handled (the receiver writes).
-Mailbox depth of an edge = sent - handled of the living stream; what streams that have ended never
-handed over is *lost*: all that was sent on them - all that was taken from them.
+Every slot has exactly one writer (an actor's own thread, or the supervisor), so no lock is needed
+and no update is lost. Each actor has a block that holds its identity and current activity. Each
+edge (from one actor to another) has counters for the messages sent, written by the sender, and for
+those handled, written by the receiver.
 
-Layout, in 8-byte slots: HEADER_SLOTS with the names as JSON, then a block of BLOCK_SLOTS for each
-actor, then EDGE_SLOTS for each ordered pair of actors, then for each actor LATENCY_SLOTS (see
-latency.py) and RECORDER_SLOTS (see recorder.py).
+The mailbox depth of an edge is sent minus handled on its current stream. The messages *lost* on an
+edge are sent minus received on its ended streams.
+
+Layout, in 8-byte slots: HEADER_SLOTS with the actor names as JSON, then BLOCK_SLOTS for each actor,
+then EDGE_SLOTS for each ordered pair of actors, then LATENCY_SLOTS for each actor (latency.py),
+then RECORDER_SLOTS for each actor (recorder.py).
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ RECORDER_SLOTS: Final = 8 + RECORDS * RECORD_BYTES // 8
 
 
 class State(IntEnum):
-    """Where a child is in its life; root writes it, but RUNNING is written by the child."""
+    """The lifecycle state of a child. The child writes RUNNING; the supervisor writes the rest."""
 
     STOPPED = 0
     STARTING = 1
@@ -45,48 +47,51 @@ class State(IntEnum):
 
 
 class Cell(IntConstants):
-    """Words of an actor's block."""
+    """Slot offsets in an actor's block. Each comment starts with the slot's writer."""
 
-    INCARNATION = 0  # root
-    PID = 1  # root
-    RESTARTS = 2  # root
-    STATE = 3  # root, and the child once: STARTING -> RUNNING
-    STARTED_NS = 4  # root, CLOCK_BOOTTIME
-    LAST_EXIT = 5  # root: wait status of the incarnation before
-    LOOPS = 8  # actor: turns of its own loop
+    INCARNATION = 0  # supervisor
+    PID = 1  # supervisor
+    RESTARTS = 2  # supervisor
+    STATE = 3  # supervisor, and the child once: STARTING -> RUNNING
+    STARTED_NS = 4  # supervisor: CLOCK_BOOTTIME
+    LAST_EXIT = 5  # supervisor: wait status of the previous incarnation
+    LOOPS = 8  # actor: event loop iterations
     TAG = 9  # actor: wire tag of the message being handled, 0 when idle
     SINCE_NS = 10  # actor: when TAG was set, CLOCK_MONOTONIC
     HANDLED = 11  # actor: messages handled
     BATCHES = 12  # actor: flushes
     ITEMS = 13  # actor: requests inside the messages handled
     CONNECTIONS = 14  # gateway: open client connections
-    OPERATIONS = 15  # applier: kv.operations that this Flush carries out
+    OPERATIONS = 15  # applier: kv.operations applied by the current Flush
     ACCEPTED = 16  # gateway: the newest incarnation that began to accept clients
-    SHARED = 32  # actor: coordination state that others decide by, see actors/shared/
+    SHARED = 32  # actor: coordination state that other actors act on; see actors/shared/
     METRICS = 128  # actor: METRIC_SLOTS counters, read only for display
 
 
 class Edge(IntConstants):
-    """Words of an edge. SENT.. are the sender's, HANDLED.. the receiver's."""
+    """Slot offsets of an edge. The sender writes the first eight, and the receiver the rest."""
 
     SENT_STREAM = 0
     SENT = 1
     SENT_BYTES = 2
     SENT_ITEMS = 3
     DROPPED = 4
-    SENT_ENDED = 5  # what was sent on streams that have ended
+    SENT_ENDED = 5  # messages sent on streams that have ended
     HANDLED_STREAM = 8
     HANDLED = 9
     HANDLED_ITEMS = 10
-    HANDLED_ENDED = 11  # what was taken from streams that have ended
+    HANDLED_ENDED = 11  # messages received from streams that have ended
     GAPS = 12
 
 
 class SharedTable:
-    """The mapped file. Words are unsigned 64-bit; `slots[i] += n` is the whole protocol."""
+    """A member's shared-memory file, exposed as the array `slots` of unsigned 64-bit integers."""
 
     def __init__(self, path: Path, *, create: Sequence[str] | None = None) -> None:
-        """Map the board at `path`; with `create`, make it anew for actors of these names."""
+        """Map the file at `path`.
+
+        With `create`, first create it for the actors with those names.
+        """
         if create is not None:
             names = list(create)
             slots = BLOCK_SLOTS + len(names) * EDGE_SLOTS + LATENCY_SLOTS + RECORDER_SLOTS
@@ -95,7 +100,7 @@ class SharedTable:
             assert len(header) < 8 * HEADER_SLOTS
             partial = path.with_suffix(".new")
             with partial.open("wb") as file:
-                # Not sparse: a store into a page that a full disk has no block for is a SIGBUS.
+                # Not sparse: on a full disk, writing to an unallocated page raises SIGBUS.
                 os.posix_fallocate(file.fileno(), 0, size)
                 file.write(header)
             partial.rename(path)
@@ -119,70 +124,70 @@ class SharedTable:
         return self._positions[name]
 
     def block(self, name: str) -> int:
-        """Return the index in `slots` of the first word of an actor's block."""
+        """Return the index in `slots` at which an actor's block starts."""
         return HEADER_SLOTS + self._positions[name] * BLOCK_SLOTS
 
     def edge(self, sender: str, receiver: str) -> int:
-        """Return the index in `slots` of the first word of an edge."""
+        """Return the index in `slots` at which an edge's counters start."""
         row = self._positions[sender] * len(self.names) + self._positions[receiver]
         return self._edges + row * EDGE_SLOTS
 
     @property
     def buffer(self) -> mmap.mmap | bytearray:
-        """The mapping itself, for those who write more than a word at a time."""
+        """The underlying mapping, for writing more than one slot at a time."""
         return self._map
 
     def copy(self) -> SharedTable:
-        """Return what the board says now, as a board that no longer changes."""
-        made = object.__new__(SharedTable)
-        made.__dict__.update(self.__dict__)
-        made._map = bytearray(self._map)
-        made.slots = memoryview(made._map).cast("Q")
-        return made
+        """Return a private snapshot of the table, which no longer changes."""
+        snapshot = object.__new__(SharedTable)
+        snapshot.__dict__.update(self.__dict__)
+        snapshot._map = bytearray(self._map)
+        snapshot.slots = memoryview(snapshot._map).cast("Q")
+        return snapshot
 
     def latency(self, name: str) -> int:
-        """Return the index in `slots` of the first word of an actor's latency area."""
+        """Return the index in `slots` at which an actor's latency area starts."""
         return self._latencies + self._positions[name] * LATENCY_SLOTS
 
     def recorder(self, name: str) -> int:
-        """Return the index in `slots` of the first word of an actor's flight recorder."""
+        """Return the index in `slots` at which an actor's flight recorder starts."""
         return self._recorders + self._positions[name] * RECORDER_SLOTS
 
     def get(self, name: str, cell: int) -> int:
-        """Read one word of an actor's block."""
+        """Read one slot of an actor's block."""
         return self.slots[self.block(name) + cell]
 
     def set(self, name: str, cell: int, value: int) -> None:
-        """Write one word of an actor's block."""
+        """Write one slot of an actor's block."""
         self.slots[self.block(name) + cell] = value
 
     def depth(self, receiver: str) -> int:
-        """Messages sent to an actor over living streams and not yet handled."""
+        """Return the number of messages sent to an actor on current streams and not yet handled."""
         return sum(self.edge_depth(sender, receiver) for sender in self.names)
 
     def edge_depth(self, sender: str, receiver: str) -> int:
-        """Messages sent over the living stream of an edge and not yet handled; 0 without one."""
+        """Return the number of unhandled messages on an edge's current stream, if any."""
         slots, edge = self.slots, self.edge(sender, receiver)
         if slots[edge + Edge.SENT_STREAM] != slots[edge + Edge.HANDLED_STREAM]:
             return 0
         return max(0, slots[edge + Edge.SENT] - slots[edge + Edge.HANDLED])
 
     def lost(self, sender: str, receiver: str) -> int:
-        """Messages sent over streams of an edge that are dead, and never handled."""
+        """Return the number of messages sent on an edge's ended streams but never read."""
         slots, edge = self.slots, self.edge(sender, receiver)
         sent = slots[edge + Edge.SENT_ENDED]
         if slots[edge + Edge.SENT_STREAM] != slots[edge + Edge.HANDLED_STREAM]:
-            sent += slots[edge + Edge.SENT]  # its receiver has left it, its sender not yet
+            sent += slots[edge + Edge.SENT]  # the receiver has abandoned this stream
         return max(0, sent - slots[edge + Edge.HANDLED_ENDED])
 
 
 def slots_of(text: str, count: int) -> list[int]:
-    """Return a text as so many slots of the board; what finds no room is left out."""
+    """Encode text as `count` slots, padding or truncating it."""
     data = text.encode().ljust(count * 8, b"\0")
-    return [int.from_bytes(data[place * 8 : place * 8 + 8], "little") for place in range(count)]
+    return [int.from_bytes(data[index * 8 : index * 8 + 8], "little") for index in range(count)]
 
 
 def text_of(slots: Iterable[int]) -> str:
-    """Return the text that stands in slots; a last letter that was cut in two is left out."""
-    data = b"".join(word.to_bytes(8, "little") for word in slots)
+    """Decode text from slots, dropping a last character that truncation has split."""
+    data = b"".join(slot.to_bytes(8, "little") for slot in slots)
     return data.rstrip(b"\0").decode(errors="ignore")

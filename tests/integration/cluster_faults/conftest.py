@@ -1,4 +1,4 @@
-"""Clusters for the tests of this folder."""
+"""Cluster fixtures for the fault tests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trouped.pytest_trouped.cluster import Cluster
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three members for a whole module; a test takes them as it finds them (see `cluster`)."""
+    """Three members shared by a module's tests, in whatever state the previous test left them."""
     with Cluster(tmp_path_factory.mktemp("cluster"), flags=FAST) as running:
         yield running
 
@@ -31,18 +31,18 @@ def cluster(shared: Cluster) -> Cluster:
 
 @pytest.fixture(scope="module")
 def past() -> History:
-    """One for all tests: what one left of unknown fate may take effect in the next."""
+    """One history for all tests, since an operation with unknown outcome may take effect later."""
     return History(judge)
 
 
 @pytest.fixture
 def history(past: History, cluster: Cluster) -> History:
-    """What clients do from here on."""
+    """The client history, starting from the store's current state."""
     past.begin(cluster.client(cluster.leader()))
     return past
 
 
 @pytest.fixture
 def watch(cluster: Cluster) -> Stopwatch:
-    """What the members wait for a CPU from here on: so much longer anything may take."""
+    """Measures how long the members wait for a CPU; timing assertions add that to their limits."""
     return Stopwatch.over(*cluster.members)

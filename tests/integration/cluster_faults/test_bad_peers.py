@@ -1,4 +1,4 @@
-"""Whoever talks nonsense to a peer port, or belongs to another cluster, harms nobody."""
+"""Garbage on the peer port, and members of another cluster, do not affect a cluster."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def attack(member: ClusterMember, payload: bytes, kept: list[socket.socket]) -> 
     link = socket.create_connection((member.host, member.peer_port), 5.0)
     link.settimeout(0.2)
     kept.append(link)
-    with contextlib.suppress(OSError):  # it may hang up on us
+    with contextlib.suppress(OSError):  # the member may close the connection
         link.sendall(payload)
     if len(kept) % 2:
         link.close()
@@ -168,14 +168,14 @@ def test_garbage_at_the_peer_ports_changes_nothing(cluster: Cluster, history: Hi
 def test_a_member_of_another_cluster_that_dials_us_is_refused(
     cluster: Cluster, history: History, tmp_path: Path
 ) -> None:
-    """Two strangers take our first member for their third."""
+    """Two members of another cluster are configured with one of this cluster's peer URLs."""
     leader, term = cluster.leader(), cluster.term()
     lines = [member.log.count(REJECTED) for member in cluster.members]
-    strangers = Cluster(tmp_path / "strangers", flags=FAST)
-    strangers._assign_ports()
-    victim = strangers.members[2]
+    foreign = Cluster(tmp_path / "foreign", flags=FAST)
+    foreign._assign_ports()
+    victim = foreign.members[2]
     own = victim.peer_url
-    for member in strangers.members:
+    for member in foreign.members:
         member.initial_cluster = member.initial_cluster.replace(own, cluster.members[0].peer_url)
 
     begun = time.monotonic()
@@ -183,17 +183,17 @@ def test_a_member_of_another_cluster_that_dials_us_is_refused(
         with Load(
             history, cluster.endpoints, 3, pause=CALM_SECONDS / 2, seconds=PATIENT_SECONDS
         ) as load:
-            strangers.spawn(strangers.members[:2])
-            for stranger in strangers.members[:2]:
-                stranger.wait_ready()
-            strangers.client(strangers.members[0]).put(b"theirs", b"1")
+            foreign.spawn(foreign.members[:2])
+            for outsider in foreign.members[:2]:
+                outsider.wait_ready()
+            foreign.client(foreign.members[0]).put(b"theirs", b"1")
             time.sleep(2 * ELECTION_SECONDS)
             load.wait_for(10)
-        theirs = strangers.status(strangers.members[0])
+        theirs = foreign.status(foreign.members[0])
         ours = cluster.client(cluster.members[0]).get(b"theirs")
         elapsed = time.monotonic() - begun
     finally:
-        strangers.stop()
+        foreign.stop()
 
     history.check(cluster.client(leader))
     written = [

@@ -1,4 +1,4 @@
-"""A follower that was away for longer than the log is kept comes back by snapshot."""
+"""A follower that has fallen behind the compacted Raft log catches up from a snapshot."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from trouped.pytest_trouped.member import distro_binary
 pytestmark = pytest.mark.e2e
 
 RATE = 2_000  # puts a second, on a schedule
-RATE_CALM = 300  # where nobody measures
-PLACES = 500
+RATE_CALM = 300  # for tests that do not measure latency
+IN_FLIGHT = 500
 KEYS_MAX = 20_000  # of the schedule: the generator builds every request beforehand
-SLOWER_MAX = 3.0  # the leader's p99 during the transfer
+SLOWER_MAX = 3.0  # the allowed growth of the leader's p99 during the transfer
 
 
 @dataclass(frozen=True)
 class CatchUp:
-    """What it took; seconds. `ready` is from the start of the process to its first answer."""
+    """Catch-up measurements in seconds. `ready` runs from process start to its first response."""
 
     ready: float
     caught_up: float
@@ -48,7 +48,7 @@ class CatchUp:
 
 
 def p99(samples: list[tuple[float, float]], begin: float, end: float, rate: int) -> float:
-    """Return NaN, which is within no bound, where the schedule was not kept."""
+    """Return the p99 latency, or NaN (which fails every bound) if the load missed its rate."""
     chosen = sorted(latency for due, latency in samples if begin <= due < end)
     kept = bool(chosen) and len(chosen) > rate * (end - begin) / 2
     return percentile(chosen, 99) if kept else math.nan
@@ -57,9 +57,9 @@ def p99(samples: list[tuple[float, float]], begin: float, end: float, rate: int)
 def catch_up(
     cluster: Cluster, folder: Path, puts: int, before: float, during: float, rate: int = RATE
 ) -> CatchUp:
-    """Put while a follower is down, then measure how it catches up with puts on a schedule.
+    """Write while a follower is down, then measure its catch-up under a fixed-rate load.
 
-    `before` are the seconds of the schedule without it, `during` those with it.
+    The load runs for `before` seconds without the follower and for `during` seconds with it.
     """
     leader = cluster.leader()
     follower = cluster.others(leader)[0]
@@ -69,7 +69,7 @@ def catch_up(
     samples = folder / "samples"
     options = Options(
         op="put",
-        in_flight=PLACES,
+        in_flight=IN_FLIGHT,
         rate=rate,
         seconds=before + during,
         keys=min(puts, KEYS_MAX),
@@ -100,14 +100,14 @@ def catch_up(
     )
 
 
-def rights_come_with_the_snapshot(cluster: Cluster, follower: ClusterMember) -> None:
-    """What users may do changes while a follower is away, and it learns that by snapshot alone."""
+def check_permissions_arrive_with_the_snapshot(cluster: Cluster, follower: ClusterMember) -> None:
+    """Check that permission changes made while a follower is down reach it in the snapshot."""
     ours, theirs = pb.RangeRequest(key=b"ours"), pb.RangeRequest(key=b"theirs")
     with Player(cluster.leader().endpoint) as there, Player(follower.endpoint) as here:
 
-        def does(who: str, *requests: Message) -> None:
+        def does(user_token: str, *requests: Message) -> None:
             for request in requests:
-                told = there.play(Step.of(who, request))
+                told = there.play(Step.of(user_token, request))
                 assert told.startswith("header"), f"{request}: {told}"
 
         for name in "root", "anna", "bert":
@@ -162,13 +162,13 @@ def test_a_follower_catches_up_by_snapshot_while_the_leader_serves(tmp_path: Pat
         terms, snapshots = cluster.term() - term, installed(follower)
         assert snapshots >= 1
         cluster.client(follower).put(b"through it", b"1")
-        rights_come_with_the_snapshot(cluster, follower)
+        check_permissions_arrive_with_the_snapshot(cluster, follower)
         with timing_checks():
             assert (terms, snapshots) == (0, 1)
 
 
 @pytest.mark.slow
-def test_one_killed_while_it_catches_up_starts_again_and_gets_there(tmp_path: Path) -> None:
+def test_follower_killed_during_catch_up_recovers(tmp_path: Path) -> None:
     flags = [*FAST, "--snapshot-count=500"]
     probe = Cluster(tmp_path, flags=flags)
     if probe.is_trouped:

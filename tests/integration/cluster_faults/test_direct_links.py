@@ -1,4 +1,4 @@
-"""Raft nodes speak with each other themselves: a transport that is lost costs no election."""
+"""With direct connections between raft nodes, losing a transport causes no election."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_100_lost_transports_slow_no_put_down(
     with running(leader.endpoint, options) as load:
         time.sleep(CALM_PUTS_SECONDS)
         begun = time.monotonic()
-        for number in range(100):  # of each in turn: root gives one up that dies too often
+        for number in range(100):  # round-robin, to stay below the supervisor's restart limit
             victim = cluster.members[number % 3].actor("transport")
             os.kill(victim, signal.SIGSTOP if is_frozen else signal.SIGKILL)
             time.sleep(LOST_EVERY_SECONDS / 2)
@@ -101,7 +101,7 @@ def test_100_lost_transports_slow_no_put_down(
     assert lossy <= calm + 0.02
 
 
-def test_a_raft_node_that_is_back_is_dialled_again(cluster: Cluster) -> None:
+def test_restarted_raft_node_is_redialled(cluster: Cluster) -> None:
     wait_joined(cluster)
     follower = cluster.others(cluster.leader())[0]
 
@@ -111,8 +111,8 @@ def test_a_raft_node_that_is_back_is_dialled_again(cluster: Cluster) -> None:
     wait_joined(cluster)
 
 
-def test_broken_links_are_broken_for_raft_nodes_too(cluster: Cluster) -> None:
-    """What is cut is cut; and all goes by the transport until it is mended."""
+def test_injected_cut_also_applies_to_raft_nodes(cluster: Cluster) -> None:
+    """A cut also blocks direct connections, and Raft uses the transport until it is healed."""
     wait_joined(cluster)
     leader = cluster.leader()
     term = cluster.term()
@@ -126,7 +126,7 @@ def test_broken_links_are_broken_for_raft_nodes_too(cluster: Cluster) -> None:
     wait_joined(cluster)
 
 
-def test_figures_of_peers_have_what_raft_nodes_send(cluster: Cluster) -> None:
+def test_peer_statistics_include_direct_traffic(cluster: Cluster) -> None:
     wait_joined(cluster)
     leader = cluster.leader()
     before = {peer["id"]: peer["sent_bytes"] for peer in table(leader)}

@@ -1,4 +1,4 @@
-"""Certificates on the connections that raft nodes have with each other: checked, and told of."""
+"""Certificates on direct connections between raft nodes are checked, and rejections logged."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ pytestmark = pytest.mark.e2e
 
 
 @dataclass
-class Scene:
+class TlsSetup:
     cluster: Cluster
     authority: Authority
     shown: dict[str, Pair | None]
-    """Certificates that somebody may come with, by what is the matter with them."""
+    """Client certificates, keyed by what is wrong with them."""
 
 
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def tls_setup(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsSetup]:
     authority = Authority(tmp_path_factory.mktemp("ca"))
     other = Authority(tmp_path_factory.mktemp("other"), "other")
     revoked = authority.issue("revoked", common_name="member")
@@ -55,12 +55,12 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         member.flags += [f"--peer-cert-file={own.cert}", f"--peer-key-file={own.key}"]
     with cluster:
         wait_joined(cluster)
-        yield Scene(cluster, authority, shown)
+        yield TlsSetup(cluster, authority, shown)
 
 
-def dialled(scene: Scene, member: ClusterMember, pair: Pair | None) -> ssl.SSLSocket:
+def dialled(tls_setup: TlsSetup, member: ClusterMember, pair: Pair | None) -> ssl.SSLSocket:
     """Dial a member as the raft node of another one does."""
-    context = ssl.create_default_context(cafile=scene.authority.path)
+    context = ssl.create_default_context(cafile=tls_setup.authority.path)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if pair is not None:
         context.load_cert_chain(pair.cert, pair.key)
@@ -69,29 +69,29 @@ def dialled(scene: Scene, member: ClusterMember, pair: Pair | None) -> ssl.SSLSo
     return context.wrap_socket(plain, server_hostname="localhost")
 
 
-def is_taken(scene: Scene, member: ClusterMember, pair: Pair | None) -> bool:
-    cluster = scene.cluster
+def is_accepted(tls_setup: TlsSetup, member: ClusterMember, pair: Pair | None) -> bool:
+    cluster = tls_setup.cluster
     header = cluster.status(member).header
     sender = cluster.status(cluster.others(member)[0]).header.member_id
     frame = encode_frame(Lane.CONTROL, (header.cluster_id, sender, header.member_id, 1), 1, [])
-    with dialled(scene, member, pair) as tls, suppress(ssl.SSLError, ConnectionError):
+    with dialled(tls_setup, member, pair) as tls, suppress(ssl.SSLError, ConnectionError):
         tls.sendall(len(frame).to_bytes(4, "little") + frame)
         return tls.recv(1) == TAKEN
     return False
 
 
-def told(member: ClusterMember, msg: str, cause: str) -> list[str]:
-    """Return the causes that a member's raft node has logged with a message."""
+def logged_errors(member: ClusterMember, msg: str, cause: str) -> list[str]:
+    """Return the errors containing `cause` that a member's raft node has logged with `msg`."""
     lines = [json.loads(line) for line in member.log.splitlines() if msg in line]
     return [one["error"] for one in lines if one["caller"] == "raft-node" and cause in one["error"]]
 
 
-def test_a_right_certificate_is_taken(scene: Scene) -> None:
-    assert is_taken(scene, scene.cluster.members[0], scene.shown["nothing"])
+def test_valid_certificate_is_accepted(tls_setup: TlsSetup) -> None:
+    assert is_accepted(tls_setup, tls_setup.cluster.members[0], tls_setup.shown["nothing"])
 
 
 @pytest.mark.parametrize(
-    ("matter", "cause"),
+    ("case", "cause"),
     [
         ("unknown", "unable to get local issuer certificate"),
         ("expired", "certificate has expired"),
@@ -101,29 +101,29 @@ def test_a_right_certificate_is_taken(scene: Scene) -> None:
         ("none", "didn't provide a certificate"),
     ],
 )
-def test_a_wrong_one_is_refused_with_one_line_and_harms_nobody(
-    scene: Scene, matter: str, cause: str
+def test_bad_certificate_is_rejected_and_logged_once(
+    tls_setup: TlsSetup, case: str, cause: str
 ) -> None:
-    cluster = scene.cluster
+    cluster = tls_setup.cluster
     member = cluster.members[0]
     before = member.actors()
 
-    taken = [is_taken(scene, member, scene.shown[matter]) for _ in range(3)]
+    accepted = [is_accepted(tls_setup, member, tls_setup.shown[case]) for _ in range(3)]
 
-    assert not any(taken)
-    cluster.wait_for(lambda: bool(told(member, GUEST_REFUSED, cause)), cause, 30)
-    assert cluster.client(member).put(b"still", matter.encode())
-    assert len(told(member, GUEST_REFUSED, cause)) == 1
+    assert not any(accepted)
+    cluster.wait_for(lambda: bool(logged_errors(member, GUEST_REFUSED, cause)), cause, 30)
+    assert cluster.client(member).put(b"still", case.encode())
+    assert len(logged_errors(member, GUEST_REFUSED, cause)) == 1
     assert member.actors() == before
 
 
-def test_a_replaced_certificate_is_shown_on_the_next_connection(scene: Scene) -> None:
-    member, right = scene.cluster.members[1], scene.shown["nothing"]
+def test_replaced_certificate_is_used_for_the_next_connection(tls_setup: TlsSetup) -> None:
+    member, right = tls_setup.cluster.members[1], tls_setup.shown["nothing"]
     assert right is not None
     before = member.actors()
 
-    new = scene.authority.issue(member.name, common_name="member")
+    new = tls_setup.authority.issue(member.name, common_name="member")
 
-    with dialled(scene, member, right) as tls:
+    with dialled(tls_setup, member, right) as tls:
         assert int(tls.getpeercert()["serialNumber"], 16) == new.serial
     assert member.actors() == before

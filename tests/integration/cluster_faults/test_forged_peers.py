@@ -1,4 +1,4 @@
-"""Members that were removed, and snapshots that somebody forges on their way: nobody is harmed."""
+"""A cluster is not affected by removed members or by forged snapshot chunks."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ CATCH_UP_SECONDS_MAX = 120.0  # a busy machine may wait for every retry
 
 
 def lines(member: ClusterMember, message: str) -> list[dict[str, Any]]:
-    """Return a member's log lines that say something."""
+    """Return a member's log lines with the given message."""
     return [json.loads(line) for line in member.log.splitlines() if f'"msg":"{message}"' in line]
 
 
 def rejected(member: ClusterMember, reason: str) -> int:
     """Return how many frames a member has rejected for a reason, by its log."""
-    told = lines(member, REJECTED_FRAMES)
-    return int(told[-1]["total"][reason]) if told else 0
+    logged = lines(member, REJECTED_FRAMES)
+    return int(logged[-1]["total"][reason]) if logged else 0
 
 
 def metric(member: ClusterMember, name: str) -> float:
@@ -57,7 +57,7 @@ def metric(member: ClusterMember, name: str) -> float:
 
 
 def listed(cluster: Cluster, member: ClusterMember) -> set[str]:
-    """Return the names of the members that one knows of."""
+    """Return the member names in one member's MemberList."""
     answer = cluster.client(member).call(pb.MemberListRequest(), pb.MemberListResponse)
     return {listed.name for listed in answer.members}
 
@@ -75,10 +75,10 @@ def remove(cluster: Cluster, member: ClusterMember) -> None:
             encode_member_change(MemberChange("remove", Member(gone))),
         )
     )
-    order = MsgProp(header.member_id, sender, 0, (Entry(0, 0, data, kind),))
+    proposal = MsgProp(header.member_id, sender, 0, (Entry(0, 0, data, kind),))
     member.freeze()
     with closing(Forger(leader, (header.cluster_id, sender, header.member_id))) as forger:
-        forger.say(Lane.APPEND, encode_peer(order))
+        forger.send_payload(Lane.APPEND, encode_peer(proposal))
         wait_in_time(  # an election drops the proposal
             lambda: all(member.name not in listed(cluster, m) for m in (leader, follower)),
             f"{member.name} is removed",
@@ -88,10 +88,10 @@ def remove(cluster: Cluster, member: ClusterMember) -> None:
 
 @pytest.mark.long
 @retry_if_starved
-def test_a_removed_member_is_not_listened_to_when_it_comes_back(tmp_path: Path) -> None:
+def test_removed_member_is_rejected_when_it_returns(tmp_path: Path) -> None:
     with Cluster(tmp_path, flags=FAST) as cluster, detect_starvation(cluster.members):
         if not cluster.is_trouped:
-            pytest.skip("says it in the frames of trouped's peers")
+            pytest.skip("uses trouped's peer protocol")
         leader, term = cluster.leader(), cluster.term()
         removed, follower = cluster.others(leader)
         history = History()
@@ -104,16 +104,16 @@ def test_a_removed_member_is_not_listened_to_when_it_comes_back(tmp_path: Path) 
             Load(history, endpoints, 4, pause=CALM_SECONDS / 2, seconds=PATIENT_SECONDS) as load,
         ):
             remove(cluster, removed)
-            removed.thaw()  # it has heard nothing of it
+            removed.thaw()  # it does not know of its removal
             begun = time.monotonic()
             cluster.wait_for(
                 lambda: any(rejected(member, "sender") for member in kept),
-                "what it says is rejected, and it is told why",
+                "the removed member's frames are rejected",
             )
             time.sleep(4 * ELECTION_SECONDS)
             removed.kill()
-            again = removed.spawn()  # its data still name three members
-            assert again.wait(60) == 0, "it is told again, perhaps before it can say anything"
+            again = removed.spawn()  # its data still lists three members
+            assert again.wait(60) == 0, "the removed member is notified again and exits"
             time.sleep(4 * ELECTION_SECONDS)
             load.wait_for(20)
             elapsed = time.monotonic() - begun
@@ -129,7 +129,7 @@ def test_a_removed_member_is_not_listened_to_when_it_comes_back(tmp_path: Path) 
             assert {cluster.status(member).raftTerm for member in kept} == {term}
 
 
-@pytest.mark.alone  # a busy link is dialled anew, and more frames are stale
+@pytest.mark.alone  # a busy link is redialled, which makes more frames stale
 @pytest.mark.long
 @retry_if_starved
 def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
@@ -185,6 +185,6 @@ def test_replayed_and_truncated_chunks_change_nothing(tmp_path: Path) -> None:
             with timing_checks():
                 assert installed(victim) == 1
                 assert (cluster.leader(), cluster.term()) == (leader, term)
-                assert chunks >= FORGED  # some get lost on a busy link, as they may
+                assert chunks >= FORGED  # a busy link may lose some
                 assert rejected(victim, "stale") == rejected(victim, "malformed") == FORGED
                 assert max(written) <= elapsed + 2

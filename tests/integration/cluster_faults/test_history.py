@@ -1,4 +1,4 @@
-"""The checker accepts what one store can do and nothing else."""
+"""The history checker accepts linearizable histories and rejects all others."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def unknown(kind: Kind, value: bytes, called: float) -> Operation:
 
 
 def check(timeline: list[State], *operations: Operation) -> History:
-    """Check by our own means; the other checker must agree wherever it can."""
+    """Check a history, and require the simulation's checker to agree."""
     history = History()
     history._revision, history._floor = 1, 1
     history.check_against(timeline, list(operations))
@@ -60,7 +60,7 @@ def test_writes_and_reads_in_their_order_are_accepted() -> None:
     )
 
 
-def test_a_write_of_unknown_fate_may_have_an_effect_or_none() -> None:
+def test_write_with_unknown_outcome_may_or_may_not_take_effect() -> None:
     without = check([EMPTY], unknown(Kind.PUT, b"1", 0))
     effective = check([EMPTY, A1], unknown(Kind.PUT, b"1", 0), get(A1, (9, 10), 2))
 
@@ -68,7 +68,7 @@ def test_a_write_of_unknown_fate_may_have_an_effect_or_none() -> None:
     assert (effective.open, effective.found_unknown) == ([], 1)
 
 
-def test_a_write_of_unknown_fate_may_show_in_a_later_check() -> None:
+def test_write_with_unknown_outcome_may_appear_in_a_later_check() -> None:
     history = check([EMPTY], unknown(Kind.PUT, b"1", 0))
 
     history.check_against([EMPTY, A1], [])
@@ -82,7 +82,7 @@ def swap(compare: int, succeeded: bool, revision: int, found: State = EMPTY) -> 
     return made
 
 
-def test_a_swap_is_told_by_what_it_compared() -> None:
+def test_swap_result_must_match_its_comparison() -> None:
     first = put(b"1", (0, 1), 2)
 
     check([EMPTY, A1, A2], first, swap(2, True, 3))
@@ -97,14 +97,14 @@ def test_a_swap_is_told_by_what_it_compared() -> None:
     ("timeline", "operations", "complaint"),
     [
         ([EMPTY], [put(b"1", (0, 1), 2)], "acknowledged at revision 2 and lost"),
-        ([EMPTY, A1], [], "put by nobody"),
-        ([EMPTY, A1, EMPTY], [put(b"1", (0, 1), 2)], "nobody asked for"),
+        ([EMPTY, A1], [], "put by no client"),
+        ([EMPTY, A1, EMPTY], [put(b"1", (0, 1), 2)], "no client requested"),
         ([EMPTY, A1, A1], [put(b"1", (0, 1), 2)], "changed"),
         # the same put twice
         (
             [EMPTY, A1, {b"a": KeyState(b"1", 2, 3, 2)}],
             [put(b"1", (0, 1), 2)],
-            "put by nobody",
+            "put by no client",
         ),
         ([EMPTY, A1], [put(b"1", (0, 1), 3)], "is the effect of"),
         ([EMPTY, {b"a": KeyState(b"1", 2, 2, 7)}], [put(b"1", (0, 1), 2)], "revision 2 made"),
@@ -132,7 +132,7 @@ def test_a_swap_is_told_by_what_it_compared() -> None:
             ],
             "ordered before revision 3",
         ),
-        # a write that takes effect before it was asked for
+        # a write that takes effect before it was invoked
         (
             [EMPTY, A1, A2],
             [put(b"2", (0, 1), 3), unknown(Kind.PUT, b"1", 2)],
@@ -142,7 +142,7 @@ def test_a_swap_is_told_by_what_it_compared() -> None:
         ([EMPTY, A1], [put(b"1", (0, 1), 2), get(A1, (2, 3), 7)], "outside revisions"),
     ],
 )
-def test_what_no_store_does_is_found(
+def test_non_linearizable_history_is_rejected(
     timeline: list[State], operations: list[Operation], complaint: str
 ) -> None:
     with pytest.raises(HistoryError, match=complaint):
@@ -153,5 +153,5 @@ def test_an_operation_that_failed_for_certain_has_no_effect() -> None:
     refused = unknown(Kind.PUT, b"1", 0)
     refused.outcome = Outcome.FAILED
 
-    with pytest.raises(HistoryError, match="put by nobody"):
+    with pytest.raises(HistoryError, match="put by no client"):
         check([EMPTY, A1], refused)

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.e2e
 ROUNDS = 2
 ROUNDS_SLOW = int(os.environ.get("TROUPED_CLUSTER_ROUNDS", "100"))
 BYSTANDERS = ("applier", "lessor", "compactor", "snapshotter", "transport", "gateway-0")
-# Issue 3, must show 4: the raft node of the leader dies, until writes flow again.
+# Bounds on the time from the death of the leader's raft node to the next acknowledged write.
 RAFT_NODE_P50_SECONDS = 0.150
 RAFT_NODE_P90_SECONDS = 0.300
 RAFT_NODE_MAX_SECONDS = 1.0
@@ -64,7 +64,7 @@ def test_100_killed_leaders_are_replaced_as_quickly_as_etcds(tmp_path: Path) -> 
 
 @pytest.fixture(scope="module")
 def troupe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Members with etcd's default timeouts: nobody here waits for an election."""
+    """A cluster with etcd's default timeouts; these tests never wait for an election timeout."""
     with Cluster(tmp_path_factory.mktemp("troupe")) as cluster:
         if not cluster.is_trouped:
             pytest.skip("only trouped has actors")
@@ -73,13 +73,13 @@ def troupe(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def history(troupe: Cluster) -> History:
-    """One for all tests: what one left of unknown fate may take effect in the next."""
+    """One history for all tests, since an operation with unknown outcome may take effect later."""
     begun = History(judge)
     begun.begin(troupe.client(troupe.leader()))
     return begun
 
 
-def test_no_election_comes_of_killed_actors_of_the_leader(
+def test_killing_other_actors_of_the_leader_causes_no_election(
     troupe: Cluster, history: History
 ) -> None:
     def attempt() -> None:
@@ -107,7 +107,7 @@ def test_a_killed_raft_node_of_the_leader_campaigns_at_once(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("actor", BYSTANDERS)
-def test_no_election_comes_of_100_kills_of_an_actor(
+def test_100_kills_of_an_actor_cause_no_election(
     troupe: Cluster, history: History, actor: str
 ) -> None:
     _, terms = kill_actors(troupe, history, [actor] * ROUNDS_SLOW, seed=5)

@@ -1,4 +1,4 @@
-"""Faults that the transport itself makes (--enable-faults), and links protected by CURVE keys."""
+"""Network faults injected by the transport (--enable-faults), and links secured with CURVE."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ FAR_ROUNDS = 5
 
 
 @pytest.fixture(scope="module")
-def drilled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    folder = tmp_path_factory.mktemp("drilled")
+def fault_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    folder = tmp_path_factory.mktemp("faults")
     if not Cluster(folder).is_trouped:
         pytest.skip("only trouped breaks its own links")
     with Cluster(folder, flags=[*FAST, "--enable-faults"]) as running:
@@ -46,24 +46,24 @@ def drilled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="module")
-def history(drilled: Cluster) -> History:
-    """One for all tests: what one left of unknown fate may take effect in the next."""
+def history(fault_cluster: Cluster) -> History:
+    """One history for all tests, since an operation with unknown outcome may take effect later."""
     begun = History(judge)
-    begun.begin(drilled.client(drilled.leader()))
+    begun.begin(fault_cluster.client(fault_cluster.leader()))
     return begun
 
 
 @pytest.fixture
-def cluster(drilled: Cluster) -> Iterator[Cluster]:
-    drilled.wait_ready()
-    drilled.leader()
-    yield drilled
-    for member in drilled.members:
+def cluster(fault_cluster: Cluster) -> Iterator[Cluster]:
+    fault_cluster.wait_ready()
+    fault_cluster.leader()
+    yield fault_cluster
+    for member in fault_cluster.members:
         ask(member, "mend")
 
 
 def ask(member: ClusterMember, verb: str, **arguments: Any) -> dict[str, Any]:
-    """Ask a member's transport to break or mend its links."""
+    """Send a control command to a member's transport."""
     folder = find_run_directory(str(member.data_dir), os.environ)
     client = ControlClient(folder / "transport.ctl")
     try:
@@ -101,7 +101,7 @@ def under_load(
     ],
 )
 @retry_if_starved
-def test_late_doubled_and_lost_messages_break_no_promise(
+def test_history_stays_linearizable_with_delayed_duplicated_or_lost_messages(
     cluster: Cluster, history: History, verb: str, arguments: dict[str, Any]
 ) -> None:
     term = cluster.term()
@@ -124,14 +124,12 @@ def test_late_doubled_and_lost_messages_break_no_promise(
 
 
 @pytest.mark.slow
-def test_a_link_that_carries_one_way_only_costs_no_election(
-    cluster: Cluster, history: History
-) -> None:
+def test_one_way_link_causes_no_election(cluster: Cluster, history: History) -> None:
     leader, term = cluster.leader(), cluster.term()
     deaf = cluster.others(leader)[0]
 
     with under_load(cluster, history) as probe:
-        ask(deaf, "cut", direction="in")  # it hears nobody, the others hear it
+        ask(deaf, "cut", direction="in")  # it can send but not receive
         begun = time.monotonic()
         time.sleep(2 * FAULT_SECONDS)
         gap = probe.longest_gap(begun, time.monotonic())
@@ -143,46 +141,46 @@ def test_a_link_that_carries_one_way_only_costs_no_election(
 
 
 def late(cluster: Cluster, chance: Random) -> int:
-    """Delay everything; return the terms that this may take."""
+    """Delay all messages. Like each fault below, returns how many new terms are allowed."""
     for member in cluster.members:
         ask(member, "delay", seconds=chance.uniform(0.005, 0.04))
     return 0
 
 
 def doubled(cluster: Cluster, chance: Random) -> int:
-    """Send what is sent twice, mostly."""
+    """Duplicate many of the messages."""
     for member in cluster.members:
         ask(member, "duplicate", ratio=chance.uniform(0.3, 1.0))
     return 0
 
 
 def lost(cluster: Cluster, chance: Random) -> int:
-    """Lose some: a majority may miss the leader for an election timeout, and again."""
+    """Drop some messages. A majority may repeatedly miss the leader for an election timeout."""
     for member in cluster.members:
         ask(member, "drop", ratio=chance.uniform(0.05, 0.3))
     return SPLIT_TERMS * ROUND_TIMEOUTS_MAX
 
 
 def deaf_follower(cluster: Cluster, chance: Random) -> int:
-    """Let a follower hear nobody; the others hear it."""
+    """Cut a follower's inbound traffic."""
     ask(chance.choice(cluster.others(cluster.leader())), "cut", direction="in")
     return 0
 
 
 def mute_follower(cluster: Cluster, chance: Random) -> int:
-    """Let nobody hear a follower."""
+    """Cut a follower's outbound traffic."""
     ask(chance.choice(cluster.others(cluster.leader())), "cut", direction="out")
     return 0
 
 
 def deaf_leader(cluster: Cluster, _: Random) -> int:
-    """Let the leader hear nobody: it steps down."""
+    """Cut the leader's inbound traffic, so that it steps down."""
     ask(cluster.leader(), "cut", direction="in")
     return SPLIT_TERMS
 
 
 def mute_leader(cluster: Cluster, _: Random) -> int:
-    """Let nobody hear the leader."""
+    """Cut the leader's outbound traffic."""
     ask(cluster.leader(), "cut", direction="out")
     return SPLIT_TERMS
 
@@ -198,13 +196,13 @@ def test_20_times_broken_links_heal_within_election_timeouts(
     for _ in range(ROUNDS_SLOW):
         with under_load(cluster, history, PROBE_SECONDS) as probe:
             term = cluster.term()
-            might = fault(cluster, chance)
+            allowed = fault(cluster, chance)
             time.sleep(chance.uniform(1.0, ROUND_TIMEOUTS_MAX) * ELECTION_SECONDS)
             moment = time.monotonic()
             for member in cluster.members:
                 ask(member, "mend")
             rounds.healed.append(healed_after(cluster, moment, probe))
-            rounds.terms.append((cluster.term() - term, might))
+            rounds.terms.append((cluster.term() - term, allowed))
 
     rounds.check(fault.__name__)
 
@@ -213,7 +211,7 @@ def test_20_times_broken_links_heal_within_election_timeouts(
 def test_far_members_replace_a_killed_leader_as_soon_as_votes_can_travel(
     cluster: Cluster, history: History
 ) -> None:
-    """Round trips of 80 ms beside heartbeats of 50: whoever asks again too soon gives up votes."""
+    """With 80 ms round trips and 50 ms heartbeats, campaigning again too soon discards votes."""
     rounds = Rounds()
 
     for _ in range(FAR_ROUNDS):
@@ -279,7 +277,7 @@ def test_faults_are_refused_where_they_are_not_enabled(cluster: Cluster, tmp_pat
 
 @pytest.mark.long
 @retry_if_starved
-def test_members_with_keys_are_a_cluster(tmp_path: Path) -> None:
+def test_members_with_curve_keys_form_a_cluster(tmp_path: Path) -> None:
     with keyed(tmp_path, ["m1", "m2", "m3"]) as cluster, detect_starvation(cluster.members):
         revision = cluster.client(cluster.members[0]).put(b"secret", b"1")
 
@@ -291,20 +289,20 @@ def test_members_with_keys_are_a_cluster(tmp_path: Path) -> None:
 def test_a_member_with_a_wrong_key_stays_outside(tmp_path: Path) -> None:
     cluster = keyed(tmp_path, ["m1", "m2"])
     cluster._assign_ports()
-    inside, stranger = cluster.members[:2], cluster.members[2]
+    inside, outsider = cluster.members[:2], cluster.members[2]
     try:
         cluster.spawn(inside)
         for member in inside:
             member.wait_ready()
         term = cluster.term()
-        cluster.spawn([stranger])
+        cluster.spawn([outsider])
 
         with pytest.raises(MemberError):
-            stranger.wait_ready(3.0)
+            outsider.wait_ready(3.0)
         assert cluster.client(inside[0]).put(b"without", b"it") > 1
         assert cluster.term() == term
         refused = [ask(member, "peers")["rejected"]["key_unknown"] for member in inside]
         assert sum(refused) > 0
-        assert stranger.running
+        assert outsider.running
     finally:
         cluster.stop()

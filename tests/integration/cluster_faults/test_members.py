@@ -1,7 +1,8 @@
-"""All members of a cluster are replaced under load, the leader each time: nobody who stays errs.
+"""The leader is replaced repeatedly under load, without errors at the remaining members.
 
-A new member joins, then the leader is removed. In the long form an actor somewhere is killed while
-that goes on. Clients are at the members that stay; the history over all rounds is linearizable.
+In each round a new member joins and then the leader is removed. The long variant also kills a
+random actor meanwhile. Clients use the members that stay, and the history over all rounds must be
+linearizable.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ CLIENTS = 4
 ROUNDS = 60
 ACTORS = ("raft-node", "applier", "transport", "snapshotter", "lessor")
 FLAGS = [*FAST, "--strict-reconfig-check=false", "--snapshot-count=300"]
-FLAGS += ["--snapshot-catchup-entries=20"]  # who joins late gets a snapshot
+FLAGS += ["--snapshot-catchup-entries=20"]  # so that late joiners need a snapshot
 
 
 def is_listed(cluster: Cluster, name: str, through: ClusterMember) -> bool:
-    """Whether a member has told its name."""
+    """Return whether a member has published its name."""
     found: Any = cluster.client(through).answer(pb.MemberListRequest(linearizable=True)).message
     return found is not None and name in {member.name for member in found.members}
 
@@ -67,7 +68,7 @@ def replace_leaders(folder: Path, rounds: int, seed: int, *, kills: bool) -> Non
             ):
                 load.wait_for(CLIENTS)
                 begun = time.monotonic()
-                if len(cluster.members) == 3:  # else it was added before the last try failed
+                if len(cluster.members) == 3:  # otherwise a failed attempt has added it
                     cluster.add(f"m{number + 4}", chance.choice(cluster.members))
                 new = cluster.members[-1]
                 cluster.spawn([new])

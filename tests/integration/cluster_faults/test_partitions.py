@@ -1,12 +1,14 @@
-"""Members in network namespaces: cut off, half cut off, and on lines that lose packets.
+"""Full partitions, one-way partitions and packet loss, with members in network namespaces.
 
-Throughout, the history of clients at all members is linearizable. After healing the cluster is
-whole again within election timeouts, and who was cut off has not driven the term up (pre-vote).
+The history of the clients at all members must stay linearizable. After healing, the cluster must
+recover within a few election timeouts, and an isolated member must not have raised the term
+(pre-vote).
 
-Which terms are needed: a leader that lost its quorum steps down, and its successor begins a term,
-or a few if votes are split. Whoever else hears of no leader asks a majority that does, and gets
-nothing: a member cut off or deaf, one that another does not hear, one beyond a bridge pass no term.
-On lossy lines a majority may miss the leader for an election timeout, so one may pass in each.
+Some new terms are expected. A leader that loses its quorum steps down, and its successor starts a
+new term, or a few if the vote is split. Any other member that loses contact with the leader is
+denied its pre-vote by the majority, so an isolated follower, a one-way partition or a bridge causes
+no new term. Under packet loss a majority may miss the leader, so there may be an election in each
+election timeout.
 """
 
 from __future__ import annotations
@@ -45,12 +47,12 @@ ROUND_TIMEOUTS_MAX = 4
 LOSS = 0.5
 
 
-class Divided:
-    """A cluster on a network that can be cut."""
+class PartitionedCluster:
+    """A cluster on a network that can be partitioned."""
 
     def __init__(self, cluster: Cluster, network: Network) -> None:
         self.cluster, self.network = cluster, network
-        # One for all tests: what one left of unknown fate may take effect in the next.
+        # One history for all tests, since an operation with unknown outcome may take effect later.
         self.history = History(judge)
         self.history.begin(cluster.client(cluster.leader()))
 
@@ -64,18 +66,18 @@ class Divided:
 
 
 @pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Divided]:
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PartitionedCluster]:
     if why := unavailable():
         pytest.skip(why)
     with Network(3) as network:
         folder = tmp_path_factory.mktemp("divided")
         with Cluster(folder, flags=FAST, network=network) as cluster:
-            yield Divided(cluster, network)
+            yield PartitionedCluster(cluster, network)
 
 
 @pytest.fixture
-def divided(running: Divided) -> Iterator[Divided]:
-    """The cluster, whole before the test and healed after it."""
+def divided(running: PartitionedCluster) -> Iterator[PartitionedCluster]:
+    """The cluster, healthy before the test and with its network healed afterwards."""
     running.cluster.spawn()
     running.cluster.wait_ready()
     running.cluster.wait_for(lambda: whole(running.cluster), "one leader for all")
@@ -84,7 +86,9 @@ def divided(running: Divided) -> Iterator[Divided]:
 
 
 @contextmanager
-def under_load(divided: Divided, seed: int = 1, interval: float = CALM_SECONDS) -> Iterator[Probe]:
+def under_load(
+    divided: PartitionedCluster, seed: int = 1, interval: float = CALM_SECONDS
+) -> Iterator[Probe]:
     """Run clients at all members; after the block heal and check the history."""
     cluster, history = divided.cluster, divided.history
     checked = history.checked
@@ -113,18 +117,20 @@ def under_load(divided: Divided, seed: int = 1, interval: float = CALM_SECONDS) 
     )
 
 
-def heal(divided: Divided, probe: Probe) -> float:
+def heal(divided: PartitionedCluster, probe: Probe) -> float:
     """Heal and return the seconds until all members follow one leader and writes flow."""
     moment = time.monotonic()
     divided.network.heal()
     return healed_after(divided.cluster, moment, probe)
 
 
-def test_an_isolated_leader_is_replaced_and_comes_back_as_a_follower(divided: Divided) -> None:
+def test_an_isolated_leader_is_replaced_and_comes_back_as_a_follower(
+    divided: PartitionedCluster,
+) -> None:
     run_with_retries(lambda: isolate_leader_once(divided), divided.cluster.members)
 
 
-def isolate_leader_once(divided: Divided) -> None:
+def isolate_leader_once(divided: PartitionedCluster) -> None:
     cluster = divided.cluster
     leader, term = cluster.leader(), cluster.term()
     watch = Stopwatch.over(*cluster.members)
@@ -144,7 +150,7 @@ def isolate_leader_once(divided: Divided) -> None:
 
 
 @pytest.mark.slow
-def test_an_isolated_follower_drives_no_term_up(divided: Divided) -> None:
+def test_an_isolated_follower_drives_no_term_up(divided: PartitionedCluster) -> None:
     cluster = divided.cluster
     leader, term = cluster.leader(), cluster.term()
 
@@ -163,8 +169,8 @@ def test_an_isolated_follower_drives_no_term_up(divided: Divided) -> None:
 
 
 @pytest.mark.slow
-def test_a_bridge_between_two_that_do_not_see_each_other_keeps_them_serving(
-    divided: Divided,
+def test_bridge_partition_keeps_the_cluster_serving(
+    divided: PartitionedCluster,
 ) -> None:
     cluster = divided.cluster
     leader = cluster.leader()
@@ -189,7 +195,7 @@ def test_a_bridge_between_two_that_do_not_see_each_other_keeps_them_serving(
 
 
 @pytest.mark.slow
-def test_a_leader_nobody_hears_is_replaced(divided: Divided) -> None:
+def test_leader_that_cannot_send_is_replaced(divided: PartitionedCluster) -> None:
     cluster = divided.cluster
     leader = cluster.leader()
     term = cluster.term()
@@ -210,7 +216,7 @@ def test_a_leader_nobody_hears_is_replaced(divided: Divided) -> None:
 
 
 @pytest.mark.slow
-def test_half_the_packets_lost_only_slow_it_down(divided: Divided) -> None:
+def test_half_the_packets_lost_only_slow_it_down(divided: PartitionedCluster) -> None:
     cluster = divided.cluster
     term = cluster.term()
 
@@ -229,31 +235,31 @@ def test_half_the_packets_lost_only_slow_it_down(divided: Divided) -> None:
     assert healed <= 4 * ELECTION_SECONDS
 
 
-# Faults; each returns how many terms may pass in a round, see the module.
+# Each fault returns how many new terms it may cause in one round, as explained at the top.
 
 
-def isolate_leader(divided: Divided, _: Random) -> int:
+def isolate_leader(divided: PartitionedCluster, _: Random) -> int:
     divided.isolate(divided.cluster.leader())
     return SPLIT_TERMS
 
 
-def isolate_follower(divided: Divided, chance: Random) -> int:
+def isolate_follower(divided: PartitionedCluster, chance: Random) -> int:
     divided.isolate(chance.choice(divided.cluster.followers()))
     return 0
 
 
-def bridge(divided: Divided, chance: Random) -> int:
+def bridge(divided: PartitionedCluster, chance: Random) -> int:
     divided.network.cut(*chance.sample(range(3), 2))
     return 0
 
 
-def one_way(divided: Divided, chance: Random) -> int:
+def one_way(divided: PartitionedCluster, chance: Random) -> int:
     divided.network.drop(*chance.sample(range(3), 2))
     return 0
 
 
-def deaf(divided: Divided, chance: Random) -> int:
-    """One member hears nobody, and is heard."""
+def deaf(divided: PartitionedCluster, chance: Random) -> int:
+    """Block all inbound traffic of one member."""
     victim = chance.randrange(3)
     leads = divided.number(divided.cluster.leader()) == victim
     for sender in {0, 1, 2} - {victim}:
@@ -261,22 +267,22 @@ def deaf(divided: Divided, chance: Random) -> int:
     return SPLIT_TERMS if leads else 0
 
 
-def nobody(divided: Divided, _: Random) -> int:
+def isolate_all(divided: PartitionedCluster, _: Random) -> int:
     divided.network.split((0,), (1,), (2,))
     return SPLIT_TERMS
 
 
-def lossy(divided: Divided, chance: Random) -> int:
+def lossy(divided: PartitionedCluster, chance: Random) -> int:
     divided.network.lose(chance.uniform(0.1, LOSS))
     return SPLIT_TERMS * ROUND_TIMEOUTS_MAX
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "fault", [isolate_leader, isolate_follower, bridge, one_way, deaf, nobody, lossy]
+    "fault", [isolate_leader, isolate_follower, bridge, one_way, deaf, isolate_all, lossy]
 )
 def test_20_rounds_of_a_fault_heal_within_election_timeouts(
-    divided: Divided, fault: Callable[[Divided, Random], int]
+    divided: PartitionedCluster, fault: Callable[[PartitionedCluster, Random], int]
 ) -> None:
     chance, rounds = Random(7), Rounds()
     for number in range(ROUNDS_SLOW):

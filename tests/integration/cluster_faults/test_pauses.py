@@ -1,4 +1,4 @@
-"""Members and actors that stand still, and disks that are slow or fail."""
+"""Frozen members and actors, and slow or failing disks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.e2e
 CLIENTS = 6
 CALL_SECONDS = 1.0
 FROZEN_SECONDS = 3 * ELECTION_SECONDS
-SLOW_SYNC_SECONDS = 0.5  # a slow disk's
+SLOW_SYNC_SECONDS = 0.5  # the fsync time of a slow disk
 FROZEN_ACTORS = ("raft-node", "applier", "transport", "gateway-0", "snapshotter", "lessor")
 DATA_LOSS_STATUS = 74
 
@@ -35,14 +35,14 @@ DATA_LOSS_STATUS = 74
 def rarely(*values: str, often: int) -> list[ParameterSet]:
     """Return parameters of which only the first `often` belong to the default run."""
     return [
-        pytest.param(value, marks=[pytest.mark.slow] if place >= often else [])
-        for place, value in enumerate(values)
+        pytest.param(value, marks=[pytest.mark.slow] if index >= often else [])
+        for index, value in enumerate(values)
     ]
 
 
 @pytest.fixture(scope="module")
 def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster whose frozen actors are left alone, each disk obeying `orders`."""
+    """A cluster without the watchdog, in which each member's disk faults are set by a file."""
     folder = tmp_path_factory.mktemp("faulty")
 
     def environ(number: int) -> dict[str, str]:
@@ -58,7 +58,7 @@ def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def history(faulty: Cluster) -> History:
-    """One for all tests: what one left of unknown fate may take effect in the next."""
+    """One history for all tests, since an operation with unknown outcome may take effect later."""
     begun = History(judge)
     begun.begin(faulty.client(faulty.leader()))
     return begun
@@ -71,11 +71,11 @@ def cluster(faulty: Cluster) -> Iterator[Cluster]:
     faulty.leader()
     yield faulty
     for number in range(3):
-        order(faulty, faulty.members[number])
+        set_disk_faults(faulty, faulty.members[number])
 
 
-def order(cluster: Cluster, member: ClusterMember, **orders: float) -> None:
-    """Tell a member's disk how to behave (see storage/fs/faults.py); nothing: healthy."""
+def set_disk_faults(cluster: Cluster, member: ClusterMember, **orders: float) -> None:
+    """Set a member's disk faults (see storage/fs/faults.py); no arguments clears them."""
     path = cluster.folder / f"orders-{cluster.members.index(member)}"
     written = path.with_suffix(".new")
     written.write_text(json.dumps(orders))
@@ -83,15 +83,17 @@ def order(cluster: Cluster, member: ClusterMember, **orders: float) -> None:
 
 
 @contextmanager
-def ordered(cluster: Cluster, members: Sequence[ClusterMember], **orders: float) -> Iterator[None]:
-    """Tell disks how to behave for the length of the block."""
+def disk_faults(
+    cluster: Cluster, members: Sequence[ClusterMember], **orders: float
+) -> Iterator[None]:
+    """Inject disk faults for the duration of the block."""
     for member in members:
-        order(cluster, member, **orders)
+        set_disk_faults(cluster, member, **orders)
     try:
         yield
     finally:
         for member in members:
-            order(cluster, member)
+            set_disk_faults(cluster, member)
 
 
 @contextmanager
@@ -139,7 +141,7 @@ def test_a_frozen_leader_is_replaced_and_serves_nothing_stale_when_it_wakes(
 
 
 @pytest.mark.slow
-def test_a_frozen_follower_is_not_missed(
+def test_frozen_follower_does_not_affect_the_cluster(
     cluster: Cluster, history: History, watch: Stopwatch
 ) -> None:
     leader, term = cluster.leader(), cluster.term()
@@ -160,7 +162,7 @@ def test_a_frozen_follower_is_not_missed(
 
 @pytest.mark.parametrize("actor", rarely(*FROZEN_ACTORS, often=1))
 @retry_if_starved
-def test_a_frozen_actor_of_the_leader_breaks_no_promise(
+def test_history_stays_linearizable_with_a_frozen_actor_of_the_leader(
     cluster: Cluster, history: History, watch: Stopwatch, actor: str
 ) -> None:
     if not cluster.is_trouped:
@@ -180,13 +182,13 @@ def test_a_frozen_actor_of_the_leader_breaks_no_promise(
     )
     with timing_checks():
         assert healed <= 4 * ELECTION_SECONDS + watch.waited
-        if actor not in ("raft-node", "transport"):  # without these two nobody hears of the leader
+        if actor not in ("raft-node", "transport"):  # these two carry the leader's messages
             assert passed == 0
 
 
 @pytest.mark.parametrize("victims", rarely("follower", "all", "leader", often=1))
 @retry_if_starved
-def test_syncs_of_half_a_second_lose_nothing_and_depose_nobody(
+def test_slow_syncs_lose_no_write_and_cause_no_election(
     cluster: Cluster, history: History, watch: Stopwatch, victims: str
 ) -> None:
     if not cluster.is_trouped:
@@ -197,7 +199,7 @@ def test_syncs_of_half_a_second_lose_nothing_and_depose_nobody(
     }[victims]  # fmt: skip
 
     with under_load(cluster, history) as (load, probe):
-        with ordered(cluster, chosen, sync_seconds=SLOW_SYNC_SECONDS):
+        with disk_faults(cluster, chosen, sync_seconds=SLOW_SYNC_SECONDS):
             begun = time.monotonic()
             load.wait_for(3)
             time.sleep(FROZEN_SECONDS)
@@ -218,8 +220,8 @@ def test_syncs_of_half_a_second_lose_nothing_and_depose_nobody(
 
 @pytest.mark.long
 @retry_if_starved
-def test_syncs_of_half_a_second_from_the_start_depose_nobody(tmp_path: Path) -> None:
-    """The log's next segment is made in the first half minute: 64 syncs of half a second."""
+def test_slow_syncs_from_the_start_cause_no_election(tmp_path: Path) -> None:
+    """The Raft log's next segment is preallocated meanwhile, with 64 syncs of half a second."""
 
     def environ(number: int) -> dict[str, str]:
         path = tmp_path / f"orders-{number}"
@@ -244,7 +246,7 @@ def test_syncs_of_half_a_second_from_the_start_depose_nobody(tmp_path: Path) -> 
 
 
 @retry_if_starved
-def test_a_leader_whose_disk_fails_ends_and_the_others_go_on(
+def test_leader_with_a_failing_disk_exits_and_the_others_continue(
     cluster: Cluster, history: History, watch: Stopwatch
 ) -> None:
     if not cluster.is_trouped:
@@ -252,7 +254,7 @@ def test_a_leader_whose_disk_fails_ends_and_the_others_go_on(
     leader = cluster.leader()
 
     with under_load(cluster, history) as (_, probe):
-        with ordered(cluster, [leader], sync_errno=5):
+        with disk_faults(cluster, [leader], sync_errno=5):
             assert leader.process is not None
             status = leader.process.wait(60.0)
             without = probe.wait_after(time.monotonic())
@@ -272,7 +274,7 @@ def test_20_freezes_heal_within_election_timeouts(
     if not cluster.is_trouped and what != "member":
         pytest.skip("only trouped has actors")
     chance, rounds = Random(8), Rounds()
-    deaf = what in ("member", "raft-node", "transport")  # nobody hears a leader without these
+    deaf = what in ("member", "raft-node", "transport")  # these carry the leader's messages
     for number in range(ROUNDS_SLOW):
         with under_load(cluster, history, seed=number, interval=PROBE_SECONDS) as (_, probe):
             leader, term = cluster.leader(), cluster.term()
@@ -280,8 +282,8 @@ def test_20_freezes_heal_within_election_timeouts(
             with cluster.frozen(victim, None if what == "member" else what):
                 time.sleep(chance.uniform(0.0, 4 * ELECTION_SECONDS))
             rounds.healed.append(healed_after(cluster, time.monotonic(), probe))
-            might = SPLIT_TERMS if victim is leader and deaf else 0
-            rounds.terms.append((cluster.term() - term, might))
+            allowed = SPLIT_TERMS if victim is leader and deaf else 0
+            rounds.terms.append((cluster.term() - term, allowed))
 
     rounds.check(what)
 
@@ -303,13 +305,13 @@ def test_20_times_slow_syncs_heal_within_election_timeouts(
                 "all": cluster.members,
             }[victims]
             for member in chosen:
-                order(cluster, member, sync_seconds=SLOW_SYNC_SECONDS)
+                set_disk_faults(cluster, member, sync_seconds=SLOW_SYNC_SECONDS)
             time.sleep(chance.uniform(1.0, 6 * SLOW_SYNC_SECONDS))
             for member in chosen:
-                order(cluster, member)
+                set_disk_faults(cluster, member)
             rounds.healed.append(healed_after(cluster, time.monotonic(), probe))
-            # A follower's first slow sync holds it up (ready.py), here for an election timeout:
-            # a leader that hears of nobody for so long steps down.
+            # A follower's first slow sync blocks it (ready.py), here for an election timeout. A
+            # leader that hears from no follower for that long steps down.
             rounds.terms.append((cluster.term() - term, SPLIT_TERMS if victims == "all" else 0))
 
     rounds.check(f"slow syncs of {victims}")
@@ -320,7 +322,7 @@ def test_20_times_slow_syncs_heal_within_election_timeouts(
 def test_20_failing_disks_are_survived_within_election_timeouts(
     cluster: Cluster, history: History, role: str
 ) -> None:
-    """The member ends; the others go on; with a new disk and started again it is one of them."""
+    """The member exits and the others continue; restarted with a healthy disk, it rejoins."""
     if not cluster.is_trouped:
         pytest.skip("etcd has no such hook")
     chance, without, back = Random(10), Rounds(), Rounds()
@@ -328,15 +330,15 @@ def test_20_failing_disks_are_survived_within_election_timeouts(
         with under_load(cluster, history, seed=number, interval=PROBE_SECONDS) as (_, probe):
             leader, term = cluster.leader(), cluster.term()
             victim = leader if role == "leader" else chance.choice(cluster.others(leader))
-            order(cluster, victim, sync_errno=5)
+            set_disk_faults(cluster, victim, sync_errno=5)
             assert victim.process is not None
             assert victim.process.wait(60) == DATA_LOSS_STATUS
             without.healed.append(probe.wait_after(time.monotonic()))
-            order(cluster, victim)
+            set_disk_faults(cluster, victim)
             victim.restart()
             back.healed.append(healed_after(cluster, time.monotonic(), probe))
-            might = SPLIT_TERMS if victim is leader else 0
-            back.terms.append((cluster.term() - term, might))
+            allowed = SPLIT_TERMS if victim is leader else 0
+            back.terms.append((cluster.term() - term, allowed))
 
     without.check(f"next write without the {role}")
     back.check(f"{role} started again")

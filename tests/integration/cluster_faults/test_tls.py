@@ -1,4 +1,4 @@
-"""Clusters whose members speak TLS: as hard to hurt as those without, and open to etcd's tools."""
+"""Clusters with peer TLS survive the same faults, and their peer ports work with standard tools."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Iterator[Cluster]:
-    """Three members that let in nobody without a certificate."""
+    """Three members that require client certificates from their peers (mTLS)."""
     pair = authority.issue("member")
     flags = [f"--peer-cert-file={pair.cert}", f"--peer-key-file={pair.key}"]
     flags += [f"--peer-trusted-ca-file={authority.path}", "--peer-client-cert-auth"]
@@ -51,7 +51,7 @@ def curl(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_pages_of_the_peer_port_are_etcds(cluster: Cluster, authority: Authority) -> None:
+def test_peer_http_endpoints_match_etcd(cluster: Cluster, authority: Authority) -> None:
     member = cluster.members[0]
     own = ["--cert", f"{authority.folder}/member.crt", "--key", f"{authority.folder}/member.key"]
     trusted = ["--cacert", str(authority.path)]
@@ -77,8 +77,8 @@ def test_openssl_sees_the_members_certificate(cluster: Cluster, authority: Autho
     program = shutil.which("openssl")
     if program is None:
         pytest.skip("openssl is not installed")
-    place = f"127.0.0.1:{cluster.members[1].peer_port}"
-    command = [program, "s_client", "-connect", place, "-CAfile", str(authority.path)]
+    address = f"127.0.0.1:{cluster.members[1].peer_port}"
+    command = [program, "s_client", "-connect", address, "-CAfile", str(authority.path)]
 
     shown = subprocess.run(command, input="", capture_output=True, text=True, check=False).stdout
 
@@ -98,7 +98,7 @@ def test_members_survive_kills_as_those_without_tls(cluster: Cluster) -> None:
     watch = Stopwatch.over(*cluster.members)
     gaps = kill_leader(cluster, 3, 5, CALM_SECONDS)
 
-    # Nobody waits for an election timeout: it is noticed that the leader's port refuses.
+    # Failover is faster than an election timeout, because the leader's port refuses connections.
     with timing_checks():
         assert min(gaps) < DEFAULT_ELECTION_SECONDS + watch.waited
 
@@ -125,7 +125,7 @@ def test_a_member_joins_by_tls_and_one_with_a_wrong_certificate_does_not(
     assert joining.process is not None
     assert joining.process.wait(60) == 1
     assert "cannot fetch cluster info from peer urls" in joining.log
-    assert "hung up after the handshake" in joining.log or "remote error: tls" in joining.log
+    assert "after the TLS handshake" in joining.log or "remote error: tls" in joining.log
 
     joining.flags = good
     joining.spawn()
@@ -134,7 +134,7 @@ def test_a_member_joins_by_tls_and_one_with_a_wrong_certificate_does_not(
 
 @pytest.mark.long
 @retry_if_starved
-def test_auto_tls_asks_for_no_files(tmp_path: Path) -> None:
+def test_auto_tls_needs_no_certificate_files(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, size=2, flags=["--peer-auto-tls"]) as cluster,
         detect_starvation(cluster.members),

@@ -1,4 +1,4 @@
-"""Who is woken for the requests of a lone client: counted by the kernel, for all of a process."""
+"""Which actors wake up for a single client's requests, by the kernel's context switch counts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 REQUESTS = 3000
 IDLE_SECONDS = 3.0
 RARELY = 0.5
-"""Wake-ups for a request; who takes part in each has one at least."""
+"""The threshold in wake-ups per request; an actor on the request path has at least one."""
 _SLEPT = re.compile(r"^voluntary_ctxt_switches:\s+(\d+)", re.MULTILINE)
 
 
@@ -40,7 +40,7 @@ def woken(cluster: Cluster, request: Callable[[Client], object]) -> list[str]:
     """Return the actors that wake for most requests to the leader, beyond their own timers."""
     leader = cluster.leader()
     for follower in cluster.others(leader):
-        cluster.client(follower).close()  # one with clients is kept up to date
+        cluster.client(follower).close()  # a follower with clients is updated eagerly
     actors = [
         (f"{'leader' if member is leader else 'follower'} {name}", pid)
         for member in cluster.members

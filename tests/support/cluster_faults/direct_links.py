@@ -1,4 +1,4 @@
-"""Shared by the tests of direct links and other test modules."""
+"""Reads a member's peer statistics and waits for direct connections between raft nodes."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ def view(member: ClusterMember) -> MemberView:
 
 
 def table(member: ClusterMember) -> list[dict]:
-    """Return what a member's transport tells of the others."""
+    """Return the statistics that a member's transport reports for each peer."""
     return (ask_actor(view(member), "transport", "peers", 5.0) or {}).get("peers", [])
 
 
 def are_joined(cluster: Cluster) -> bool:
-    """Tell whether all raft nodes have all connections with each other."""
+    """Return whether every raft node has all of its direct connections, in both directions."""
     whole = {"outbound": 2, "inbound": 2}
     rows = [table(member) for member in cluster.members]
     return all(len(peers) == 2 and all(peer["direct"] == whole for peer in peers) for peers in rows)
 
 
 def wait_joined(cluster: Cluster) -> None:
-    cluster.wait_for(lambda: are_joined(cluster), "raft nodes speak with each other", 120)
+    cluster.wait_for(lambda: are_joined(cluster), "all direct connections are up", 120)

@@ -1,4 +1,4 @@
-"""Peers that lie: whoever reaches an unprotected peer port can say anything in anybody's name."""
+"""Forged peer traffic: without TLS or CURVE, any sender can claim to be any member."""
 
 from __future__ import annotations
 
@@ -19,17 +19,14 @@ from trouped.pytest_trouped.cluster import ClusterMember
 from trouped.transport.peers.frame import HEADER, Header, decode_payloads, encode_frame
 from trouped.transport.peers.lanes import Lane
 
-SESSION: Final = 1  # a transport draws 64 bits
+SESSION: Final = 1  # a real transport picks 64 random bits
 _GREETING_BYTES: Final = 64
 _LONG: Final = 2
 _COMMAND: Final = 4
 
 
 class Forger:
-    """Says to one member what others never said.
-
-    `route` is (cluster id, from, to).
-    """
+    """Sends forged frames to one member. `route` is (cluster id, sender, receiver)."""
 
     def __init__(self, member: ClusterMember, route: tuple[int, int, int]) -> None:
         self._route = (*route, SESSION)
@@ -40,11 +37,11 @@ class Forger:
         self._socket.connect(f"tcp://{member.host}:{member.peer_port}")
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._socket.close()
         self._context.term()
 
-    def say(self, lane: Lane, payload: bytes) -> None:
+    def send_payload(self, lane: Lane, payload: bytes) -> None:
         """Send one payload."""
         self._counter += 1
         self._socket.send(encode_frame(lane, self._route, self._counter, [payload]))
@@ -52,7 +49,7 @@ class Forger:
 
 @dataclass
 class Forged:
-    """How often a relay has lied, by kind."""
+    """The number of forged frames and chunks, by kind."""
 
     replayed_frames: int = 0
     truncated_frames: int = 0
@@ -63,7 +60,7 @@ class Forged:
 
 @dataclass
 class _Stream:
-    """One connection of a peer through the relay; what is sent on is in order."""
+    """One peer connection through the relay."""
 
     inner: socket.socket
     outer: socket.socket
@@ -73,27 +70,27 @@ class _Stream:
 
 
 class ChunkForger:
-    """A relay in front of a member's peer port that forges snapshot chunks on their way.
+    """A relay in front of a member's peer port that injects forged snapshot chunks.
 
-    Behind each of the first `times` chunks it sends the frame once more and a cut one; the chunk
-    once more, cut, and with data that lacks its end, as new frames: those that follow get other
-    numbers, so that nothing is lost. What else passes is left alone.
+    After each of the first `times` chunks, it sends a replayed and a truncated copy of the frame.
+    It then sends three new frames with the chunk replayed, truncated, and with the end of its data
+    missing. Later frames are renumbered so that none is lost. All other traffic is unchanged.
     """
 
     def __init__(self, target: int, times: int) -> None:
         self.forged = Forged()
         self._target = target
         self._times = times
-        self._added: Counter[tuple[int, int]] = Counter()  # a peer's numbers outlive a connection
+        self._added: Counter[tuple[int, int]] = Counter()  # frame counters outlive a connection
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         self._ending = False
-        self._ends: dict[socket.socket, Callable[[], None]] = {self._listener: self._take}
+        self._ends: dict[socket.socket, Callable[[], None]] = {self._listener: self._accept}
         self._thread = threading.Thread(target=self._serve, name="chunk-forger")
         self._thread.start()
 
     def close(self) -> None:
-        """Stop, and cut what goes through it."""
+        """Stop the relay and close its connections."""
         self._ending = True
         self._thread.join()
         for end in self._ends:
@@ -106,7 +103,7 @@ class ChunkForger:
                 if end in self._ends:
                     self._ends[end]()
 
-    def _take(self) -> None:
+    def _accept(self) -> None:
         inner, _ = self._listener.accept()
         try:
             outer = socket.create_connection(("127.0.0.1", self._target))
@@ -122,24 +119,24 @@ class ChunkForger:
         with contextlib.suppress(OSError):
             data = source.recv(1 << 20)
         if data and source is stream.inner:
-            data = self._look(stream, data)
+            data = self._rewrite(stream, data)
         elif not data:
             for end in (source, target):
                 del self._ends[end]
                 end.close()
             return
-        with contextlib.suppress(OSError):  # its other end is read, and tells
+        with contextlib.suppress(OSError):  # the next read on that socket detects the failure
             target.sendall(data)
 
-    def _look(self, stream: _Stream, data: bytes) -> bytes:
-        """Return what goes on to the member for what has come from a peer (ZMTP 3.1)."""
+    def _rewrite(self, stream: _Stream, data: bytes) -> bytes:
+        """Return the bytes to forward to the member for `data` from a peer (ZMTP 3.1)."""
         if stream.greeting_left == _GREETING_BYTES and not data.startswith(b"\xff"):
             stream.is_zmtp = False
-        if not stream.is_zmtp:  # a raft node's, which carries no chunks
+        if not stream.is_zmtp:  # a direct connection, which carries no chunks
             return data
         held, onward = stream.held, bytearray()
         greeting, rest = data[: stream.greeting_left], data[stream.greeting_left :]
-        stream.greeting_left -= len(greeting)  # it comes in parts: each side waits for the other's
+        stream.greeting_left -= len(greeting)  # the greeting arrives in parts
         onward += greeting
         held += rest
         while len(held) >= 2:

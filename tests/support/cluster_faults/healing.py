@@ -1,4 +1,4 @@
-"""When a cluster is whole again after a fault, and what that may cost at most."""
+"""Measures a cluster's recovery from a fault, and bounds its duration and its elections."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.cluster_faults.timing import ELECTION_SECONDS, milliseconds, 
 from trouped.pytest_trouped.cluster import Cluster
 
 ROUNDS_SLOW: Final = int(os.environ.get("TROUPED_CLUSTER_ROUNDS", "20"))
-SPLIT_TERMS: Final = 3  # an election, and two before it that were split
+SPLIT_TERMS: Final = 3  # one election, plus two split votes before it
 
 
 def whole(cluster: Cluster) -> bool:
@@ -30,14 +30,14 @@ def healed_after(cluster: Cluster, moment: float, probe: Probe) -> float:
 
 
 class Rounds:
-    """Rounds of one fault: how long each took to heal, and the terms it took and might take."""
+    """The results of repeating one fault: recovery times, and (actual, allowed) new terms."""
 
     def __init__(self) -> None:
         self.healed: list[float] = []
         self.terms: list[tuple[int, int]] = []
 
     def check(self, what: str) -> None:
-        """Print it; the median is at most two election timeouts, the worst four."""
+        """Print the results; require a median of two election timeouts and a maximum of four."""
         total = sum(taken for taken, _ in self.terms)
         print(f"{what}: whole after {milliseconds(self.healed)}, {total} terms")  # noqa: T201
         assert percentile(self.healed, 50) <= 2 * ELECTION_SECONDS
@@ -46,5 +46,5 @@ class Rounds:
 
 
 def needless(terms: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Return the rounds that took more terms than they might."""
-    return [(taken, might) for taken, might in terms if taken > might]
+    """Return the rounds that used more terms than allowed."""
+    return [(taken, allowed) for taken, allowed in terms if taken > allowed]

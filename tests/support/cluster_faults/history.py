@@ -1,17 +1,17 @@
-"""What clients saw of a cluster, and the check that it is a linearizable history of one store.
+"""Records the clients' operations on a cluster and checks that they are linearizable.
 
-etcd names a revision in every answer, so no search is needed. The check reads the whole store back
-as it was at each revision: that is the one true order of all writes, those of unknown fate among
-them. Then
+Every etcd response carries a revision, so the check needs no search. It reads back the whole store
+at each revision, which gives the true order of all writes, including those with unknown outcome. It
+then verifies that:
 
-1. every revision is the effect of exactly one operation, and every acknowledged write is there, at
-   its revision, once;
-2. every answer is what the store said at the answer's revision;
+1. every revision is the effect of exactly one operation, and every acknowledged write appears once,
+   at its revision;
+2. every response matches the store at the response's revision;
 3. no operation is ordered before one that had returned when it was called.
 
-Together they are linearizability, and exactly-once, and "no acknowledged write lost". Values are
-unique, so that a value names its operation. An operation that failed for certain must have no
-effect; one of unknown fate may have one, at any time after its call, at most once.
+Together these imply linearizability, exactly-once application, and no lost acknowledged write.
+Values are unique, so a value identifies its operation. An operation that definitely failed must
+have no effect. One with unknown outcome may take effect at most once, at any time after its call.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ READ_SECONDS: Final = 120.0
 
 
 class HistoryError(AssertionError):
-    """A history no single store can have; the text holds the operation and what contradicts it."""
+    """The history is not linearizable; the message shows the operation and its contradiction."""
 
 
 class Kind(Enum):
@@ -49,7 +49,7 @@ class Kind(Enum):
 
 
 class Outcome(Enum):
-    """What the client knows of its operation."""
+    """The outcome of an operation, as far as its client knows."""
 
     OK = "ok"
     FAILED = "failed"  # certainly without effect
@@ -80,7 +80,7 @@ class Operation:
 
     @property
     def writes(self) -> bool:
-        """Whether an answered operation made a revision."""
+        """Whether this acknowledged operation has created a revision."""
         return (
             self.kind is Kind.PUT
             or (self.kind is Kind.DELETE and self.count > 0)
@@ -88,7 +88,7 @@ class Operation:
         )
 
     def request(self) -> pb.PutRequest | pb.DeleteRangeRequest | pb.RangeRequest | pb.TxnRequest:
-        """Build the message that carries it out."""
+        """Build the request for this operation."""
         if self.kind is Kind.PUT:
             return pb.PutRequest(key=self.key, value=self.value)
         if self.kind is Kind.DELETE:
@@ -111,7 +111,7 @@ class Operation:
         )
 
     def finish(self, answer: Answer, now: float) -> None:
-        """Take the answer in."""
+        """Record the response."""
         self.returned = now
         message: Any = answer.message
         if message is None:
@@ -142,7 +142,7 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class KeyState:
-    """What the store holds of a key."""
+    """The stored value and metadata of one key."""
 
     value: bytes
     create_revision: int
@@ -170,17 +170,17 @@ def certainly_failed(answer: Answer) -> bool:
 
 
 class History:
-    """The operations of all clients, and the check of those since the last one.
+    """Collects the operations of all clients, and checks them incrementally.
 
-    Operations of unknown fate stay open for ever: a later round may show their effect.
+    An operation with unknown outcome stays open indefinitely, since a later check may find it.
     """
 
     def __init__(self, judge: Judge | None = None) -> None:
-        """Take another checker to ask as well."""
+        """`judge` is a second checker that must also accept each history."""
         self._judge = judge
         self.open: list[Operation] = []  # unknown, and not seen in the store so far
         self.checked = 0
-        self.found_unknown = 0  # operations of unknown fate that turned out to have an effect
+        self.found_unknown = 0  # operations with unknown outcome that took effect
         self._fresh: list[Operation] = []
         self._lock = threading.Lock()
         self._revision = 0  # of the state the last check ended with
@@ -188,17 +188,17 @@ class History:
         self._floor = 0  # the greatest revision answered before the operations to check
 
     def add(self, operation: Operation) -> None:
-        """Take a finished operation (an OK, failed or unknown one); any thread may."""
+        """Record a finished operation, whatever its outcome. Any thread may call this."""
         with self._lock:
             self._fresh.append(operation)
 
     def begin(self, client: Client) -> None:
-        """Take the store's present state as the first one; nobody writes meanwhile."""
+        """Use the store's current state as the initial one. No client may be writing."""
         self._revision, self._state = read_state(client, 0)
         self._floor = self._revision
 
     def check(self, client: Client) -> int:
-        """Check everything since the last check against the store; no client is at work.
+        """Check the operations since the last check against the store. No client may be active.
 
         Returns the store's revision. Raises HistoryError.
         """
@@ -256,9 +256,9 @@ def read_state(client: Client, revision: int) -> tuple[int, State]:
 
 
 def read_states(client: Client, before: State, first: int, last: int) -> list[State]:
-    """Return the store's states at every revision from first to last; `before` was theirs.
+    """Return the store's state at each revision from `first` to `last`, following `before`.
 
-    A watch tells the changes, and reads states for next to nothing; some are asked for as well.
+    The states are rebuilt cheaply from a watch, and a sample is verified with Range requests.
     """
     found: list[State] = []
     state = before
@@ -277,7 +277,7 @@ def read_states(client: Client, before: State, first: int, last: int) -> list[St
 
 
 def read_changes(client: Client, first: int, last: int) -> dict[int, list[tuple[Any, bool]]]:
-    """Return by revision which KeyValues changed, and whether they were deleted."""
+    """Return the changed KeyValues by revision, each with whether it was deleted."""
     found: dict[int, list[tuple[Any, bool]]] = {}
     with Watches(client.endpoint) as watches:
         stream = watches.stream()
@@ -310,7 +310,9 @@ def explain(
             _check_put(revision, key, before.get(key), after[key])
             author = by_value.pop((key, after[key].value), None)
             if author is None:
-                raise HistoryError(f"revision {revision}, {after[key]} of {key!r}: put by nobody")
+                raise HistoryError(
+                    f"revision {revision}, {after[key]} of {key!r}: put by no client"
+                )
             if operation is not None and operation is not author:
                 raise HistoryError(f"revision {revision} is {author}, answered was {operation}")
             if author.outcome is Outcome.OK and operation is None:
@@ -324,7 +326,9 @@ def explain(
         else:
             left = deletes.get(key)
             if not left:
-                raise HistoryError(f"revision {revision} deleted {key!r}, which nobody asked for")
+                raise HistoryError(
+                    f"revision {revision} deleted {key!r}, which no client requested"
+                )
             author = left.pop(0)
         made[revision] = author
     for revision, operation in acknowledged.items():
@@ -375,10 +379,10 @@ def check_answers(first: int, timeline: list[State], operations: Iterable[Operat
     for each in operations:
         if each.outcome is not Outcome.OK:
             continue
-        place = each.revision - first
-        if not 0 <= place < len(timeline):
+        index = each.revision - first
+        if not 0 <= index < len(timeline):
             raise HistoryError(f"outside revisions {first}..{first + len(timeline) - 1}: {each}")
-        state = timeline[place]
+        state = timeline[index]
         expected: State | None = None
         if each.kind is Kind.SCAN:
             expected = state
@@ -395,10 +399,10 @@ def check_answers(first: int, timeline: list[State], operations: Iterable[Operat
 def check_order(
     floor: int, operations: Iterable[Operation], at_revision: Mapping[int, Operation]
 ) -> int:
-    """Check that nothing is ordered before what had returned when it was called.
+    """Check real-time order: no operation precedes one that had returned before it was called.
 
-    `floor` is a revision that had been answered before the first of them was called. Returns the
-    greatest revision answered. Raises HistoryError.
+    `floor` is a revision that was returned before any of the operations was called. Returns the
+    highest revision returned. Raises HistoryError.
     """
     answered = [each for each in operations if each.outcome is Outcome.OK]
     late = [
@@ -411,12 +415,12 @@ def check_order(
     )
     returns = sorted(answered, key=lambda each: each.returned)
     newest: Operation | str = "what the last check had seen"
-    place = 0
+    index = 0
     for called, revision, each in calls:
-        while place < len(returns) and returns[place].returned < called:
-            if returns[place].revision >= floor:
-                floor, newest = returns[place].revision, returns[place]
-            place += 1
+        while index < len(returns) and returns[index].returned < called:
+            if returns[index].revision >= floor:
+                floor, newest = returns[index].revision, returns[index]
+            index += 1
         writes = each.outcome is Outcome.UNKNOWN or each.writes
         if revision <= floor if writes else revision < floor:
             raise HistoryError(f"ordered before revision {floor}:\n{each}\nalthough\n{newest}")

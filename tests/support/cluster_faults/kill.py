@@ -1,4 +1,4 @@
-"""Shared by the tests of kill and other test modules."""
+"""Repeatedly kills the leader or its actors under load, and measures the write outages."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ CHECK_EVERY = 6  # rounds
 # The supervisor waits longer before each further restart within this period, and gives up at 20.
 PERIOD_SECONDS = 30.0
 KILLS_IN_PERIOD = 15
-RAFT_NODE_KILLS_IN_PERIOD = 2  # what is measured is the recovery, not the supervisor's patience
+RAFT_NODE_KILLS_IN_PERIOD = 2  # measures recovery, not the supervisor's restart backoff
 
 
 class Pace:
-    """Finds a leader whose actor has not been killed too often lately; one for each actor."""
+    """Spreads kills over the members, to stay below the supervisor's restart limit."""
 
     def __init__(self, cluster: Cluster, most: int) -> None:
         self._cluster, self._most = cluster, most
         self._struck: dict[str, list[float]] = {member.name: [] for member in cluster.members}
 
     def leader(self) -> ClusterMember:
-        """Wait until there is one, passing leadership round, and count the kill to come."""
+        """Return a leader that may be hit again, moving leadership if needed; count the kill."""
         cluster = self._cluster
         while True:
             leader = cluster.leader()
             if self._recent(leader) < self._most:
                 self._struck[leader.name].append(time.monotonic())
                 return leader
-            heir = min(cluster.others(leader), key=self._recent)
-            if self._recent(heir) < self._most:
-                heir_id = cluster.status(heir).header.member_id
-                request = pb.MoveLeaderRequest(targetID=heir_id)
+            transferee = min(cluster.others(leader), key=self._recent)
+            if self._recent(transferee) < self._most:
+                transferee_id = cluster.status(transferee).header.member_id
+                request = pb.MoveLeaderRequest(targetID=transferee_id)
                 cluster.client(leader).call(request, pb.MoveLeaderResponse)
             else:
                 time.sleep(0.2)
@@ -58,10 +58,10 @@ class Pace:
 def under_load(
     cluster: Cluster, history: History, seed: int, interval: float
 ) -> Iterator[tuple[Load, Probe]]:
-    """Run clients at all endpoints and a probe; check the history after them.
+    """Run clients at all endpoints and a probe, and check the history afterwards.
 
-    Not that of etcd 3.5.0 to 3.5.2: killed under load they lose writes (etcd-io/etcd #13766), and
-    are here for their times alone.
+    etcd's history is not checked. Versions 3.5.0 to 3.5.2 lose writes when killed under load
+    (etcd-io/etcd #13766), and they are run here only to compare timings.
     """
     with ExitStack() as stack:
         if cluster.is_trouped:
@@ -109,7 +109,7 @@ def kill_actors(
     seed: int,
     interval: float = PROBE_SECONDS,
 ) -> tuple[list[float], int]:
-    """Kill actors of the leader in turn, under load; return seconds without writes, terms."""
+    """Kill the leader's actors one by one under load; return (write outages in s, new terms)."""
     chance, gaps, checked = Random(seed), [], history.checked
     measured = "raft-node" in victims
     pace = Pace(cluster, RAFT_NODE_KILLS_IN_PERIOD if measured else KILLS_IN_PERIOD)
@@ -122,7 +122,7 @@ def kill_actors(
                 time.sleep(chance.uniform(0.0, 0.1))  # the random moment
                 term = cluster.term()
                 cluster.kill_actor(leader, actor)
-                moment = time.monotonic()  # to find the process takes milliseconds
+                moment = time.monotonic()  # after the kill: finding the process takes milliseconds
                 gaps.append(probe.wait_after(moment))
                 leader.actor(actor)
                 load.wait_for(CLIENTS)

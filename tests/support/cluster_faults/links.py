@@ -1,4 +1,4 @@
-"""Shared by the tests of links and other test modules."""
+"""Builds a test cluster whose members authenticate each other with CURVE keys."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def keyed(folder: Path, names: list[str]) -> Cluster:
         ]
     for member in cluster.members:
         if member.name not in names:
-            stranger = folder / "strangers"
-            secret, public = generate_keys(stranger, member.name)
+            outsider_dir = folder / "outsiders"
+            secret, public = generate_keys(outsider_dir, member.name)
             member.flags[-2:] = [
                 f"--peer-curve-secret-file={secret}",
-                f"--peer-curve-allow-dir={stranger}",
+                f"--peer-curve-allow-dir={outsider_dir}",
             ]
             for other in cluster.others(member):
                 known = allowed / f"{other.name}.pub"
-                (stranger / known.name).write_bytes(known.read_bytes())
+                (outsider_dir / known.name).write_bytes(known.read_bytes())
     return cluster

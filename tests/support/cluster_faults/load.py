@@ -1,7 +1,7 @@
-"""Clients at work: threads with mixed operations, and a probe that puts on a schedule.
+"""Client load for fault tests: threads with mixed operations, and a fixed-rate write probe.
 
-A client has an endpoint at a time and goes on to the next one when an attempt fails. Nothing is
-tried twice: every attempt is an operation of its own in the history, with its own outcome.
+A client uses one endpoint at a time and moves to the next when an attempt fails. Nothing is
+retried: each attempt is a separate operation in the history, with its own outcome.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ PROBE_KEYS: Final = 4
 CALL_SECONDS: Final = 2.0
 PROBE_SECONDS: Final = 2.0
 PATIENT_SECONDS: Final = 20.0
-"""For whom an error is a fault: a busy machine shall not make one."""
+"""The timeout for tests in which any error is a failure; long enough for a busy machine."""
 WAIT_SECONDS: Final = 120.0
-PAUSE_SECONDS: Final = 0.01  # of a client whose attempt failed at once
+PAUSE_SECONDS: Final = 0.01  # after a failed attempt
 JOIN_SECONDS: Final = 30.0
 _KINDS: Final = (
     *(Kind.PUT,) * 4, *(Kind.GET,) * 3, *(Kind.SWAP,) * 2, Kind.DELETE, Kind.SCAN,
 )  # fmt: skip
 
 _NUMBERS: Final = itertools.count(1)
-"""No two loads or probes of a history write the same value: checkers tell writes apart by it."""
+"""Numbers the loads and probes, so that every written value is unique, as the checkers need."""
 
 
 class Load:
@@ -88,7 +88,7 @@ class Load:
             raise self._crash
 
     def wait_for(self, writes: int, timeout: float = WAIT_SECONDS) -> float:
-        """Wait until so many further writes are acknowledged; return the seconds it took."""
+        """Wait for `writes` more acknowledged writes; return the elapsed seconds."""
         begun, seen = time.monotonic(), len(self.writes)
         while len(self.writes) < seen + writes:
             waited = time.monotonic() - begun
@@ -109,16 +109,16 @@ class Load:
 
     def _work(self, number: int, chance: Random) -> None:
         clients = [Client(endpoint) for endpoint in self.endpoints]
-        turn, sequence, seen = number % len(clients), 0, dict[bytes, int]()
+        current, sequence, seen = number % len(clients), 0, dict[bytes, int]()
         name = f"{self._name}-{number}"
         try:
             while not self._ending.is_set():
                 sequence += 1
                 operation = _choose(chance, self._keys, f"{name}-{sequence}".encode(), seen)
-                self._attempt(clients[turn], operation)
+                self._attempt(clients[current], operation)
                 _learn(seen, operation)
                 if operation.outcome is not Outcome.OK:
-                    turn = turn if self._pinned else (turn + 1) % len(clients)
+                    current = current if self._pinned else (current + 1) % len(clients)
                     self._ending.wait(PAUSE_SECONDS)
                 elif self._pause:
                     self._ending.wait(self._pause)
@@ -160,9 +160,9 @@ def _learn(seen: dict[bytes, int], operation: Operation) -> None:
 
 
 class Probe:
-    """One put every `interval` seconds at each endpoint, answered or not: when do writes flow?
+    """Measures write availability with one put every `interval` seconds at each endpoint.
 
-    It waits for nothing, so a member without a leader shows as a gap and not as fewer tries.
+    It does not wait for responses, so a leaderless member shows as a gap and not as fewer attempts.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
-"""The same history before the simulation's checker, which knows nothing of the store's contents.
+"""Cross-checks a history with the simulation's checker, which never reads the store.
 
-It shares no code with `history`: it runs etcd's model over what clients saw and searches for an
-order, where `history` reads the true order back from the store.
+That checker shares no code with history.py. It searches for a valid order with etcd's model,
+whereas history.py reads the true order back from the store.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.support.cluster_faults.history import (
 
 
 def judge(revision: int, state: State, operations: Iterable[Operation]) -> Verdict:
-    """Judge a history that began with a store at a revision. Raises UndecidedError."""
+    """Check a history that starts from `state` at `revision`. Raises UndecidedError."""
     judged = [
         translated(number, each)
         for number, each in enumerate(operations)
@@ -33,7 +33,7 @@ def judge(revision: int, state: State, operations: Iterable[Operation]) -> Verdi
 
 
 def translated(number: int, operation: Operation) -> Judged:
-    """Return an operation in the other checker's words; an unknown one has no return."""
+    """Convert an operation for the simulation's checker; an unknown outcome has no return."""
     request = _request(operation)
     if operation.outcome is Outcome.UNKNOWN:
         return Judged(number, operation.called, request)

@@ -1,4 +1,4 @@
-"""What brings a member so far behind that it needs a snapshot, and whether it got one."""
+"""Writes enough to make a lagging member need a snapshot, and counts installed snapshots."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FILL_IN_FLIGHT: Final = 200
 
 
 def fill(member: ClusterMember, count: int) -> None:
-    """Put so many keys."""
+    """Put `count` distinct keys."""
     options = Options(
         op="put", in_flight=FILL_IN_FLIGHT, count=count, keys=count, value_bytes=VALUE_BYTES
     )

@@ -1,4 +1,4 @@
-"""The members' timeouts in these tests, and figures as text."""
+"""The members' timeouts in the fault tests, and formatting of latency percentiles."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from benchmarks import latency
 ELECTION_SECONDS: Final = 0.5
 # A fifth of etcd's defaults would be less than a busy machine's hiccups.
 FAST: Final = ("--heartbeat-interval=50", f"--election-timeout={ELECTION_SECONDS * 1e3:.0f}")
-DEFAULT_ELECTION_SECONDS: Final = 1.0  # etcd's --election-timeout when nothing is said
+DEFAULT_ELECTION_SECONDS: Final = 1.0  # etcd's default --election-timeout
 
 PROBE_SECONDS: Final = 0.01
-"""Between puts where the time until writes flow again is measured; see load.Probe."""
+"""The interval between puts when a test measures a write outage; see load.Probe."""
 CALM_SECONDS: Final = 0.05
-"""The same where it is only bounded: clients leave the machine to the members, and to others."""
+"""A longer interval for tests that only bound the outage, which leaves CPU to the members."""
 
 
 def percentile(numbers: Sequence[float], percent: float) -> float:

@@ -1,4 +1,4 @@
-"""Shared by the tests of auth and other test modules."""
+"""Creates CURVE keys and an allow directory for tests of peer authentication."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ import zmq.auth
 from trouped.transport.peers.zeromq.curve import Keys
 
 
-def make_keys(folder: Path, *names: str, outsiders: tuple[str, ...] = ()) -> dict[int, Keys]:
+def make_keys(directory: Path, *names: str, outsiders: tuple[str, ...] = ()) -> dict[int, Keys]:
     """Make certificates; the public keys of `names` are allowed, those of `outsiders` are not."""
-    allowed = folder / "allowed"
+    allowed = directory / "allowed"
     allowed.mkdir()
     for name in (*names, *outsiders):
-        public, _ = zmq.auth.create_certificates(folder, name)
+        public, _ = zmq.auth.create_certificates(directory, name)
         if name in names:
             Path(public).rename(allowed / f"{name}.pub")
     return {
-        number: Keys(folder / f"{name}.key_secret", allowed)
+        number: Keys(directory / f"{name}.key_secret", allowed)
         for number, name in enumerate((*names, *outsiders), start=1)
     }

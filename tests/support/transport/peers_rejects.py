@@ -1,4 +1,4 @@
-"""Shared by the tests of rejects and other test modules."""
+"""A raw ZeroMQ client and hand-built frames, for tests of what the peer port rejects."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ SESSION = 99
 
 
 @contextmanager
-def stranger(world: World, member_id: int = 1) -> Iterator[zmq.Socket[bytes]]:
-    """Speak ZeroMQ to a member's port as anybody may."""
+def raw_client(world: World, member_id: int = 1) -> Iterator[zmq.Socket[bytes]]:
+    """Yield a plain PUSH socket, without keys, connected to a member's peer port."""
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     dialler = context.socket(zmq.PUSH)
     dialler.setsockopt(zmq.LINGER, 0)

@@ -1,4 +1,4 @@
-"""Shared by the tests of tls and other test modules."""
+"""Builds the --peer-* TLS flags for a test certificate and its CA."""
 
 from __future__ import annotations
 

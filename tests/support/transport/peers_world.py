@@ -1,4 +1,4 @@
-"""Several members' links in one process: one loop turns them all, over real loopback sockets."""
+"""Runs the peer links of several members in one process, over real loopback sockets."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.curve import Keys
 
 CLUSTER: Final = 0xC1
-PATIENCE_SECONDS: Final = 60.0
+TIMEOUT_SECONDS: Final = 60.0
 
 
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Return ports of the loopback that nobody listens on."""
+    """Return unused loopback ports."""
     return [free_port(host) for _ in range(count)]
 
 
@@ -34,7 +34,10 @@ def url(port: int, scheme: str = "http") -> str:
 
 
 class World:
-    """Members 1 to `count`, named m1, m2 …; `ids` of them run. A context manager."""
+    """Members 1 to `count`, named m1, m2 …, on one event loop. A context manager.
+
+    Only the members in `start` are started, or all by default.
+    """
 
     def __init__(
         self,
@@ -79,7 +82,7 @@ class World:
         return self.peers[member_id]
 
     def start(self, number: int, **changes: Any) -> Peers:
-        """Start the links of a member; `changes` go into its settings."""
+        """Start a member's links; `changes` override its PeerSettings."""
         member = self.members[number - 1]
         settings: dict[str, Any] = {
             "member_id": number,
@@ -96,25 +99,27 @@ class World:
         return peers
 
     def stop(self, member_id: int) -> None:
-        """End the links of a member as when its process dies."""
+        """Close a member's links, as if its process had died."""
         self.peers.pop(member_id).close()
 
     def run(self, until: Callable[[], object]) -> float:
-        """Turn until the condition holds; return how long that took, in seconds.
+        """Run the event loop until the condition holds; return the elapsed seconds.
 
-        `waited` is how long threads of this process had no CPU meanwhile, one after the other: so
-        much longer it may take.
+        `waited` is set to the time that this process's threads spent waiting for a CPU, which
+        timing assertions add to their limits.
         """
         watch = Stopwatch()
         while not until():
-            assert time.monotonic() - watch.began < PATIENCE_SECONDS, "it never happened"
+            assert time.monotonic() - watch.began < TIMEOUT_SECONDS, (
+                "timed out waiting for the condition"
+            )
             self.turn()
         own, passed = watch.seconds, time.monotonic() - watch.began
         self.waited = passed - own
         return passed
 
     def run_for(self, seconds: float) -> None:
-        """Turn for a while."""
+        """Run the event loop for a fixed time."""
         until = time.monotonic() + seconds
         self.run(lambda: time.monotonic() >= until)
 
@@ -125,10 +130,10 @@ class World:
             peers.tick(now)
 
     def connect(self) -> None:
-        """Turn until everybody hears everybody, over all connections."""
-        self.run(lambda: all(self.is_whole(peers) for peers in self.peers.values()))
+        """Run the event loop until all running members are fully connected."""
+        self.run(lambda: all(self.is_fully_connected(peers) for peers in self.peers.values()))
 
-    def is_whole(self, peers: Peers) -> bool:
+    def is_fully_connected(self, peers: Peers) -> bool:
         return all(
             link.active_since is not None and all(connection.up for connection in link.connections)
             for member_id, link in peers.links.items()
@@ -136,7 +141,7 @@ class World:
         )
 
     def take(self, member_id: int, count: int) -> Received:
-        """Turn until a member has received so many payloads; return all of them."""
+        """Run the event loop until a member has received `count` payloads; return them all."""
         self.run(lambda: len(self[member_id].received.payloads) >= count)
         return self[member_id].take()
 
@@ -145,7 +150,7 @@ class World:
 
 
 class Proxy:
-    """A TCP relay whose traffic can be frozen: bytes stay where they are, as in a blackhole."""
+    """A TCP relay that can be frozen, which holds back all bytes like a network black hole."""
 
     def __init__(self, target: int) -> None:
         self._target = target

@@ -1,12 +1,12 @@
-"""How members that don't know each other yet are introduced.
+"""Membership announcements, through which members learn of peers that they do not know yet.
 
-A member says to every peer that does not answer it who all the members are, as of some log index.
-So a member that was away while others were added learns what its own database can't tell it yet:
-one of those may lead now, and nobody else sends it the entries that tell of them (`UnknownPeers`).
-etcd calls them remotes.
+A member sends its member list, as of some Raft log index, to every peer that does not answer its
+pings. A member that was down while others were added needs this: one of the new members may now be
+the leader, and only the leader can send it the entries that add them. It tracks such members in
+`UnknownPeers`; etcd calls them remotes.
 
-Who is no member yet asks for the same (query.py). Members of older releases don't answer,
-but dial whoever was added, and introduce themselves.
+A process that is about to join requests the same list (query.py). Members of older releases ignore
+that request, but they dial every added member and send it an announcement.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ from trouped.transport.peers.peer import PeerMember
 
 IDS: Final = range(1, 1 << 64)
 SILENT_SECONDS: Final = 5.0
-STRANGERS_MAX: Final = 64
-PLACES_MAX: Final = 8
+UNKNOWN_PEERS_MAX: Final = 64
+REPLY_URLS_MAX: Final = 8
 
 
 @frozen
 class MemberAnnouncement:
-    """Who the members are, as of a log index; the cluster's version is packed, 0 if not known."""
+    """The member list as of a Raft log index. `cluster_version` is packed, or 0 if unknown."""
 
     index: int
     members: tuple[PeerMember, ...]
     cluster_version: int = 0
 
     def encode(self) -> bytes:
-        """Return the payload of an INTRODUCE."""
+        """Return the payload of an INTRODUCE frame."""
         rows = [
             (one.id, one.name, one.urls, one.bootstrapped, one.client_urls, one.is_learner)
             for one in self.members
@@ -44,16 +44,16 @@ class MemberAnnouncement:
 
     @classmethod
     def decode(cls, data: bytes) -> MemberAnnouncement:
-        """Read what `encode` has written, here or in an older release. Raises ValueError."""
+        """Decode an announcement from this or an older release. Raises ValueError."""
         try:
             index, rows, *more = msgpack.unpackb(data)
             members = tuple(_member(*row) for row in rows)
             return cls(int(index), members, int(more[0]) if more else 0)
         except (TypeError, OverflowError, msgpack.UnpackException) as error:
-            raise ValueError("not an introduction") from error
+            raise ValueError("malformed membership announcement") from error
 
     def find(self, member_id: int) -> PeerMember | None:
-        """Return one of the members."""
+        """Return the member with this id, or None."""
         return next((member for member in self.members if member.id == member_id), None)
 
 
@@ -66,50 +66,50 @@ def _member(
     is_learner: bool = False,
     *_: object,
 ) -> PeerMember:
-    # The type first: a range is searched number by number for what is no int.
+    # Check the type first: for a non-integer, `in` would scan the whole range.
     if not isinstance(member_id, int) or member_id not in IDS:
         raise ValueError("not a list of members")
     if not (isinstance(name, str) and isinstance(urls, list)):
         raise ValueError("not a list of members")
-    told = tuple(map(str, client_urls))
+    client = tuple(map(str, client_urls))
     return PeerMember(
-        member_id, name, tuple(map(str, urls)), bool(bootstrapped), told, bool(is_learner)
+        member_id, name, tuple(map(str, urls)), bool(bootstrapped), client, bool(is_learner)
     )
 
 
 @frozen
 class Question:
-    """Who are the members? `urls` are where the answer is to go, the likeliest first."""
+    """A request for the member list. `urls` are where to send the reply, the most likely first."""
 
     urls: tuple[str, ...]
 
     def encode(self) -> bytes:
-        """Return the payload of an ASK."""
-        data: bytes = msgpack.packb((self.urls[:PLACES_MAX],))
+        """Return the payload of an ASK frame."""
+        data: bytes = msgpack.packb((self.urls[:REPLY_URLS_MAX],))
         return data
 
     @classmethod
     def decode(cls, data: bytes) -> Question:
-        """Read what `encode` has written. Raises ValueError."""
+        """Decode the payload of an ASK frame. Raises ValueError."""
         try:
             urls, *_ = msgpack.unpackb(data)
             if not isinstance(urls, list):
-                raise ValueError("not a question")
-            return cls(tuple(map(str, urls[:PLACES_MAX])))
+                raise ValueError("malformed member list request")
+            return cls(tuple(map(str, urls[:REPLY_URLS_MAX])))
         except (TypeError, msgpack.UnpackException) as error:
-            raise ValueError("not a question") from error
+            raise ValueError("malformed member list request") from error
 
-    def places(self, listens: Iterable[str]) -> list[str]:
-        """Return where to answer; the path of a socket counts for who `listens` at one himself."""
-        is_local = any(url.startswith("unix") for url in listens)
+    def reply_urls(self, listen_urls: Iterable[str]) -> list[str]:
+        """Return the URLs to reply to; unix:// URLs count only if `listen_urls` has one too."""
+        is_local = any(url.startswith("unix") for url in listen_urls)
         return [url for url in self.urls if is_local or not url.startswith("unix")]
 
 
 @frozen
 class JoinInfo:
-    """What a member that joins has to know: who it is, in which cluster, and who the others are.
+    """What a joining member must know: its own id, the cluster id and the other members.
 
-    That of an older release names nobody.
+    `members` is empty if an older release wrote the record.
     """
 
     member_id: int
@@ -117,14 +117,14 @@ class JoinInfo:
     members: tuple[PeerMember, ...] = ()
 
     def encode(self) -> bytes:
-        """Return the bytes that `decode` reads."""
+        """Serialise the record for the data directory."""
         members = MemberAnnouncement(0, self.members).encode()
         data: bytes = msgpack.packb((self.member_id, self.cluster_id, members))
         return data
 
     @classmethod
     def decode(cls, data: bytes) -> JoinInfo:
-        """Read what `encode` has written."""
+        """Decode a record written by `encode`."""
         member_id, cluster_id, *more = msgpack.unpackb(data)
         return cls(
             member_id, cluster_id, MemberAnnouncement.decode(more[0]).members if more else ()
@@ -132,8 +132,8 @@ class JoinInfo:
 
 
 @slotted
-class Stranger:
-    """Times are CLOCK_MONOTONIC in seconds: when it was first and last heard."""
+class UnknownPeer:
+    """An announced but unlisted member, and when it was first and last heard (CLOCK_MONOTONIC)."""
 
     member: PeerMember
     since: float
@@ -141,10 +141,10 @@ class Stranger:
 
 
 class UnknownPeers:
-    """Members that have introduced themselves and that the database does not list yet."""
+    """The members that have announced themselves but that the database does not list yet."""
 
     def __init__(self) -> None:
-        self._by_id: dict[int, Stranger] = {}
+        self._by_id: dict[int, UnknownPeer] = {}
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -152,20 +152,20 @@ class UnknownPeers:
     def __contains__(self, member_id: int) -> bool:
         return member_id in self._by_id
 
-    def meet(self, member: PeerMember, now: float) -> None:
-        """Somebody says who it is."""
+    def record(self, member: PeerMember, now: float) -> None:
+        """Record a member's announcement. New members are ignored once the table is full."""
         known = self._by_id.get(member.id)
         if known is not None:
             known.member, known.heard = member, now
-        elif len(self._by_id) < STRANGERS_MAX:
-            self._by_id[member.id] = Stranger(member, now, now)
+        elif len(self._by_id) < UNKNOWN_PEERS_MAX:
+            self._by_id[member.id] = UnknownPeer(member, now, now)
 
-    def left(
+    def prune(
         self, listed: Container[int], heard: Callable[[int], float], now: float
-    ) -> list[Stranger]:
-        """Return those who are still strangers; who is silent is forgotten.
+    ) -> list[UnknownPeer]:
+        """Return the members that are still unknown, and drop the listed and the silent ones.
 
-        `heard(id)` says when a member was last heard on a link, 0.0 if there is none.
+        `heard(id)` returns when a member was last heard on its link, or 0.0 if it has none.
         """
         for member_id, one in list(self._by_id.items()):
             if member_id in listed or now >= max(one.heard, heard(member_id)) + SILENT_SECONDS:

@@ -1,8 +1,8 @@
-"""Visits to somebody who is no peer: this member dials, says one thing and leaves.
+"""Sends a single message to a process that is not a peer, over a short-lived connection.
 
-A former member that still speaks is told that it was removed. Who asks is told who the members are.
-Both are dialled on somebody's word, so there are few visits at a time and none lasts, and names are
-looked up for them apart: who gives many that take long holds up no peer.
+It is used to notify a former member of its removal, and to reply to a member list request.
+Non-members trigger both, so the connections are limited in number and lifetime. They also use their
+own DNS resolver, so that slow host names from a non-member cannot delay a peer.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from trouped.transport.peers.zeromq.curve import Keys
 if TYPE_CHECKING:
     from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel
 
-VISIT_SECONDS: Final = 2.0
-VISITS_MAX: Final = 16
+DELIVERY_SECONDS: Final = 2.0
+DELIVERIES_MAX: Final = 16
 
 
 @frozen
-class Word:
-    """What is said: `body()` on a lane, under the ids of a route (see wire.py).
+class OneShotMessage:
+    """A message to send once: the result of `body()`, with a frame's route and lane (frame.py).
 
-    An empty body is not said yet.
+    Sending is postponed while `body()` returns no bytes.
     """
 
     route: tuple[int, int, int, int]
@@ -44,7 +44,7 @@ class Word:
 
 
 class OneShotSender:
-    """See the module docstring. Times are CLOCK_MONOTONIC in seconds."""
+    """Delivers one-shot messages to non-peers. Times are CLOCK_MONOTONIC in seconds."""
 
     def __init__(
         self,
@@ -52,72 +52,76 @@ class OneShotSender:
         poll: Poll,
         timing: Timing,
         keys: Keys | None,
-        door: TlsTunnel | None,
+        tunnel: TlsTunnel | None,
     ) -> None:
         self._context = context
         self._poll = poll
         self._timing = timing
         self._keys = keys
-        self._door = door
+        self._tunnel = tunnel
         self._resolver = Resolver()
-        self._under_way: dict[int, _Visit] = {}
+        self._in_flight: dict[int, _Delivery] = {}
 
-    def begin(self, whom: int, urls: Sequence[str], key: bytes, word: Word) -> bool:
-        """Dial the holder of `key` at any of the URLs.
+    def begin(
+        self, recipient: int, urls: Sequence[str], key: bytes, message: OneShotMessage
+    ) -> bool:
+        """Start delivering a message to the holder of CURVE key `key` at any of the URLs.
 
-        False if a visit to `whom` is under way, or too many to others.
+        Returns False if a delivery to `recipient` is in flight, or if too many are.
         """
-        if whom in self._under_way or len(self._under_way) >= VISITS_MAX:
+        if recipient in self._in_flight or len(self._in_flight) >= DELIVERIES_MAX:
             return False
         now = time.monotonic()
-        visit = _Visit(urls, key, word, until=now + VISIT_SECONDS)
-        visit.connection = Connection(
+        delivery = _Delivery(urls, key, message, until=now + DELIVERY_SECONDS)
+        delivery.connection = Connection(
             self._context,
             self._poll,
-            visit,
+            delivery,
             channel=CHANNELS[0],
             timing=self._timing,
             keys=self._keys,
-            door=self._door,
-            route=word.route,
+            tunnel=self._tunnel,
+            route=message.route,
         )
-        self._under_way[whom] = visit
-        visit.look(self._resolver, now)
+        self._in_flight[recipient] = delivery
+        delivery.advance(self._resolver, now)
         return True
 
     def tick(self, now: float) -> None:
-        """Try other addresses, say what could not be said yet, end what took its time."""
-        for whom, visit in list(self._under_way.items()):
-            if now >= visit.until:
-                visit.connection.close()
-                del self._under_way[whom]
+        """Expire old deliveries, and let the others redial or send a postponed message."""
+        for recipient, delivery in list(self._in_flight.items()):
+            if now >= delivery.until:
+                delivery.connection.close()
+                del self._in_flight[recipient]
             else:
-                visit.look(self._resolver, now)
+                delivery.advance(self._resolver, now)
 
     def close(self) -> None:
-        """End all visits."""
-        for visit in self._under_way.values():
-            visit.connection.close()
-        self._under_way = {}
+        """Abort all deliveries."""
+        for delivery in self._in_flight.values():
+            delivery.connection.close()
+        self._in_flight = {}
         self._resolver.close()
 
 
-class _Visit:
-    """One connection, and what is to be said on it as soon as it is taken."""
+class _Delivery:
+    """One short-lived connection and the message to send on it."""
 
-    __slots__ = ("_key", "_said", "_urls", "_word", "connection", "until")
+    __slots__ = ("_key", "_message", "_sent", "_urls", "connection", "until")
 
     connection: Connection
 
-    def __init__(self, urls: Sequence[str], key: bytes, word: Word, until: float) -> None:
+    def __init__(
+        self, urls: Sequence[str], key: bytes, message: OneShotMessage, until: float
+    ) -> None:
         self._urls = urls
         self._key = key
-        self._word = word
-        self._said = False
+        self._message = message
+        self._sent = False
         self.until = until
 
-    def look(self, resolver: Resolver, now: float) -> None:
-        """Go on where it stands."""
+    def advance(self, resolver: Resolver, now: float) -> None:
+        """Send the message if the connection is up; otherwise dial the next target."""
         connection = self.connection
         if connection.up:
             self.connection_up(connection)
@@ -127,17 +131,17 @@ class _Visit:
             connection.dial(target)
 
     def connection_up(self, connection: Connection) -> None:
-        """Say it, once."""
-        body = b"" if self._said else self._word.body()
+        """Send the message, unless it has already been sent on this connection."""
+        body = b"" if self._sent else self._message.body()
         if body:
-            self._said = True
+            self._sent = True
             now = time.monotonic()
-            connection.put(now, self._word.lane, body)
+            connection.put(now, self._message.lane, body)
             connection.flush(now)
 
     def connection_down(self, connection: Connection) -> None:
-        """It may not have got through: say it again on the next."""
-        self._said = False
+        """Send the message again after a reconnect, since it may have been lost."""
+        self._sent = False
 
     def connection_failed(self, connection: Connection) -> None:
-        """Nobody is there, or nobody any more."""
+        """Ignore the failure; attempts continue until the delivery expires."""

@@ -1,14 +1,15 @@
-"""Asking a cluster who its members are, by somebody who is none of them yet.
+"""Queries a cluster for its member list, from a process that is not a member yet.
 
-etcd gets the list over HTTP from a member's peer URL. Here links are one-way: who asks listens at
-its own peer URLs, says where that is, and is dialled for the answer (one_shot.py).
+etcd fetches the list over HTTP from a peer URL. Here connections are one-way, so the requester
+listens on its own peer URLs and names them in the request. Each member then dials it to reply
+(one_shot.py).
 
-Of all who answer the one that has applied most is believed: others may not have heard yet who was
-added, removed or started. Members of older releases don't answer; but they introduce themselves to
-whoever was added at this place, and after a while that counts instead.
+The reply with the highest applied index wins, because other members may not know yet which members
+were added, removed or started. Members of older releases do not reply. They do send an announcement
+to a member that was added at this address, and after a delay that is used instead.
 
-Others may be asking just now, as all members of a new cluster do: they tell each other that they
-know nobody.
+Other processes may be querying at the same time, as all members of a new cluster do. They reply to
+each other with an empty list.
 """
 
 from __future__ import annotations
@@ -43,23 +44,28 @@ from trouped.transport.peers.frame import (
     decode_payloads,
 )
 from trouped.transport.peers.lanes import CHANNELS
-from trouped.transport.peers.membership.announce import STRANGERS_MAX, MemberAnnouncement, Question
-from trouped.transport.peers.membership.one_shot import OneShotSender, Word
+from trouped.transport.peers.membership.announce import (
+    UNKNOWN_PEERS_MAX,
+    MemberAnnouncement,
+    Question,
+)
+from trouped.transport.peers.membership.one_shot import OneShotMessage, OneShotSender
 from trouped.transport.peers.poll_loop import PollLoop
 from trouped.transport.peers.zeromq.connection import Connection, Context, Poll, Target
-from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_door
+from trouped.transport.peers.zeromq.listener import Listener, PeerSettings, open_tunnel
 
-TURN_SECONDS: Final = 0.02
-AGAIN_SECONDS: Final = 1.0
-QUESTIONS_MAX: Final = 64
-NOBODY: Final = MemberAnnouncement(0, ())
+POLL_SECONDS: Final = 0.02
+RESEND_SECONDS: Final = 1.0
+REQUESTS_MAX: Final = 64
+NO_MEMBERS: Final = MemberAnnouncement(0, ())
 
 
 @frozen
 class Patience:
-    """How long is waited for a connection to be taken, and for an answer; seconds in all.
+    """The timeouts of a member list query, in seconds since its start.
 
-    A host that does not react at all is given up after `dial`.
+    `connection` limits the wait for a connection and `answer` the wait for a reply. A host that
+    does not respond at all is abandoned after `dial`.
     """
 
     connection: float
@@ -69,7 +75,7 @@ class Patience:
 
 @frozen
 class Heard:
-    """The word that is believed, and whose cluster it is of."""
+    """A member list received from a cluster, and that cluster's id."""
 
     introduction: MemberAnnouncement
     cluster_id: int
@@ -77,7 +83,7 @@ class Heard:
 
 @frozen
 class Outcome:
-    """What came of it: nothing if nobody answered, and why, by URL."""
+    """The result of a member list query: the best reply, or None and the error for each URL."""
 
     heard: Heard | None
     troubles: Mapping[str, str]
@@ -87,63 +93,64 @@ def ask(
     settings: PeerSettings,
     others: Mapping[str, Sequence[str]],
     own_urls: Sequence[str],
-    patience: Patience,
+    timeouts: Patience,
     log: Logger,
 ) -> Outcome:
-    """Ask all `others` (name -> peer URLs) at once and wait for what is to be believed.
+    """Query all `others` (name -> peer URLs) concurrently, and block until there is a result.
 
-    `own_urls` are where others should reach this member. Listening sockets stay open behind it.
-    Raises PeerUrlError and PeerBindError.
+    `own_urls` are where the others can reach this process. The listening sockets in `settings` stay
+    open afterwards. Raises PeerUrlError or PeerBindError.
     """
     loop = PollLoop()
     settings = replaced(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
-    with closing(MemberQuery(settings, others, own_urls, patience, loop, log)) as inquiry:
-        while not inquiry.look(time.monotonic()):
-            loop.turn(TURN_SECONDS)
-        if inquiry.outcome().heard is None:  # else members have tried which key this one has
-            inquiry.tell_rejected()
-        return inquiry.outcome()
+    with closing(MemberQuery(settings, others, own_urls, timeouts, loop, log)) as query:
+        while not query.advance(time.monotonic()):
+            loop.turn(POLL_SECONDS)
+        # after a success, rejections were only members trying out keys
+        if query.outcome().heard is None:
+            query.log_rejections()
+        return query.outcome()
 
 
 class MemberQuery:
-    """See the module docstring. Times are CLOCK_MONOTONIC in seconds."""
+    """One member list query in progress. Times are CLOCK_MONOTONIC in seconds."""
 
     def __init__(
         self,
         settings: PeerSettings,
         others: Mapping[str, Sequence[str]],
         own_urls: Sequence[str],
-        patience: Patience,
+        timeouts: Patience,
         poll: Poll,
         log: Logger,
     ) -> None:
-        """Listen. Raises PeerUrlError and PeerBindError."""
+        """Start listening for replies. Raises PeerUrlError or PeerBindError."""
         self._settings = settings
         self._others = others
         self._own_urls = own_urls
-        self._patience = patience
+        self._timeouts = timeouts
         self._poll = poll
         self._began = time.monotonic()
-        self._questions: dict[int, _Question] = {}
+        self._requests: dict[int, _Request] = {}
         self._wanted = [
-            (name, url, *place)
+            (name, url, *location)
             for name, urls in others.items()
             for url in urls
-            for place in split_urls([url])
+            for location in split_urls([url])
         ]
         self._addresses: dict[str, tuple[str, ...] | None] = {
             host: (host,) if is_numeric(host) else None for _, _, host, _ in self._wanted
         }
         self._answers: list[Heard] = []
-        self._introduced: dict[int, Heard] = {}
-        self._first_answer = self._first_introduction = 0.0
+        self._announced: dict[int, Heard] = {}
+        self._first_answer = self._first_announcement = 0.0
         self._context: Context = zmq.Context()
         timing, keys = settings.timing, settings.keys
         self._log = log
-        self._door = open_door(settings)
-        self._visits = OneShotSender(self._context, poll, timing, keys, self._door)
+        self._tunnel = open_tunnel(settings)
+        self._one_shots = OneShotSender(self._context, poll, timing, keys, self._tunnel)
         self._threads: list[threading.Thread] = []
-        self._listener = Listener(self._context, settings, poll, log, self._hear, self._door)
+        self._listener = Listener(self._context, settings, poll, log, self._hear, self._tunnel)
         try:
             self._listener.open()
         except (OSError, ValueError):
@@ -158,58 +165,59 @@ class MemberQuery:
             thread.start()
 
     def close(self) -> None:
-        """Stop asking and listening; whoever has dialled dials again.
+        """Stop querying and listening. Members that are connected will reconnect.
 
-        No thread is left behind, unless a name server does not answer: root forks after this.
+        The supervisor forks afterwards, so all threads are joined, except any stuck in a DNS
+        lookup.
         """
-        for question in self._questions.values():
-            question.connection.close()
-        self._visits.close()
+        for request in self._requests.values():
+            request.connection.close()
+        self._one_shots.close()
         self._listener.close()
-        if self._door is not None:
-            self._door.close()
+        if self._tunnel is not None:
+            self._tunnel.close()
         for thread in self._threads:
             if self._addresses[thread.name] is not None:
                 thread.join()
         self._context.term()
 
-    def look(self, now: float) -> bool:
-        """Go on asking; return whether there is nothing more to wait for."""
-        self._visits.tick(now)
-        if self._door is not None:
-            self._door.tick(self._log)
-        unknown = self._ask_known(now) and now < self._began + self._patience.connection
-        for question in self._questions.values():
-            question.look(now, self._patience)
+    def advance(self, now: float) -> bool:
+        """Advance the query; return True when there is nothing more to wait for."""
+        self._one_shots.tick(now)
+        if self._tunnel is not None:
+            self._tunnel.tick(self._log)
+        unknown = self._ask_known(now) and now < self._began + self._timeouts.connection
+        for request in self._requests.values():
+            request.advance(now, self._timeouts)
         election = self._settings.timing.election_seconds
         return (
-            now >= self._began + self._patience.answer
-            or not (unknown or any(question.is_open for question in self._questions.values()))
+            now >= self._began + self._timeouts.answer
+            or not (unknown or any(request.is_open for request in self._requests.values()))
             or (self._first_answer > 0 and now >= self._first_answer + election)
-            or (self._first_introduction > 0 and now >= self._first_introduction + 2 * election)
+            or (self._first_announcement > 0 and now >= self._first_announcement + 2 * election)
         )
 
-    def tell_rejected(self) -> None:
-        """Log whose answers were turned away, if any."""
+    def log_rejections(self) -> None:
+        """Log the replies that were rejected, if any."""
         self._listener.tick(time.monotonic())
 
     def outcome(self) -> Outcome:
-        """Return what is believed by now."""
-        told = self._answers or list(self._introduced.values())
-        heard = max(told, key=lambda one: one.introduction.index) if told else None
+        """Return the best result so far."""
+        candidates = self._answers or list(self._announced.values())
+        heard = max(candidates, key=lambda one: one.introduction.index) if candidates else None
         troubles = {url: "no such host" for urls in self._others.values() for url in urls}
-        troubles |= {url: "look-up takes too long" for _, url, _, _ in self._wanted}
-        for question in self._questions.values():
-            troubles[question.url] = question.trouble or "no answer"
+        troubles |= {url: "DNS lookup timed out" for _, url, _, _ in self._wanted}
+        for request in self._requests.values():
+            troubles[request.url] = request.error or "no answer"
         return Outcome(heard, {} if heard else troubles)
 
-    # ---- asking ----
+    # ---- sending requests ----
 
     def _look_up(self, host: str) -> None:
         self._addresses[host] = look_up(host)
 
     def _ask_known(self, now: float) -> bool:
-        """Ask wherever the address is known by now; tell whether one is still looked up."""
+        """Send a request to each newly resolved address; return whether a lookup is pending."""
         for name, url, host, port in self._wanted[:]:
             addresses = self._addresses[host]
             if addresses is None:
@@ -217,48 +225,51 @@ class MemberQuery:
             self._wanted.remove((name, url, host, port))
             for address in addresses:
                 for key in self._keys_of(name):
-                    if len(self._questions) < QUESTIONS_MAX:
-                        place = endpoint(address, port)
-                        self._ask(url, Target(host, port, place, key, is_secure(url)), now)
+                    if len(self._requests) < REQUESTS_MAX:
+                        location = endpoint(address, port)
+                        self._ask(url, Target(host, port, location, key, is_secure(url)), now)
         return bool(self._wanted)
 
     def _keys_of(self, name: str) -> list[bytes]:
-        """Return the keys that a member may hold; any if its name here is not the one it has."""
+        """Return the CURVE keys to try for a member: its own, or all keys if its name has none."""
         keys = self._settings.keys
         return [b""] if keys is None else keys.of(name, ()) or list(keys.members.values())
 
     def _ask(self, url: str, target: Target, now: float) -> None:
         session = random.SystemRandom().getrandbits(64)
-        places = dict.fromkeys((*self._own_urls, *self._places(target)))
+        reply_urls = dict.fromkeys((*self._own_urls, *self._observed_urls(target)))
         timing = self._settings.timing
-        question = _Question(url, Question(tuple(places)).encode(), now, timing.silence_seconds)
-        question.connection = Connection(
+        request = _Request(url, Question(tuple(reply_urls)).encode(), now, timing.silence_seconds)
+        request.connection = Connection(
             self._context,
             self._poll,
-            question,
+            request,
             channel=CHANNELS[0],
             timing=timing,
             keys=self._settings.keys,
-            door=self._door,
+            tunnel=self._tunnel,
             route=(0, 0, 0, session),
         )
-        self._questions[session] = question
-        question.connection.dial(target)
+        self._requests[session] = request
+        request.connection.dial(target)
 
-    def _places(self, target: Target) -> Iterable[str]:
-        """Yield where this machine listens, as seen from a target: own URLs may be mistaken."""
+    def _observed_urls(self, target: Target) -> Iterable[str]:
+        """Yield this process's listening URLs as the target sees them.
+
+        They are sent in addition to the advertised URLs, which may be wrong.
+        """
         tls = self._settings.tls
         listening = [(descriptor, "http") for descriptor in self._settings.descriptors]
         listening += [(descriptor, "https") for descriptor in tls.descriptors] if tls else []
         for descriptor, scheme in listening:
             with socket.socket(fileno=os.dup(descriptor)) as listener:
-                place = listener.getsockname()
-            if isinstance(place, tuple) and target.port:
+                location = listener.getsockname()
+            if isinstance(location, tuple) and target.port:
                 host = local_address(target.endpoint)
                 shown = f"[{host}]" if ":" in host else host
-                yield f"{scheme}://{shown}:{place[1]}"
+                yield f"{scheme}://{shown}:{location[1]}"
 
-    # ---- hearing ----
+    # ---- receiving replies ----
 
     def _hear(self, frame: bytes, key: str) -> None:
         header = decode_header(frame)
@@ -268,85 +279,89 @@ class MemberQuery:
             return
         try:
             if header.lane == ASK:
-                urls = Question.decode(payloads[0]).places(self._settings.urls)
-                word = Word((0, 0, 0, header.session), INTRODUCE, NOBODY.encode)
-                self._visits.begin(header.session, urls, key.encode(), word)
+                urls = Question.decode(payloads[0]).reply_urls(self._settings.urls)
+                message = OneShotMessage((0, 0, 0, header.session), INTRODUCE, NO_MEMBERS.encode)
+                self._one_shots.begin(header.session, urls, key.encode(), message)
             elif header.lane == INTRODUCE:
-                self._told(header, MemberAnnouncement.decode(payloads[0]), time.monotonic())
+                self._on_announcement(
+                    header, MemberAnnouncement.decode(payloads[0]), time.monotonic()
+                )
         except ValueError:
             self._listener.reject(Reason.MALFORMED, f"member {header.sender:x}")
 
-    def _told(self, header: Header, introduction: MemberAnnouncement, now: float) -> None:
+    def _on_announcement(
+        self, header: Header, introduction: MemberAnnouncement, now: float
+    ) -> None:
         heard = Heard(introduction, header.cluster_id)
-        question = self._questions.get(header.session)
-        if question is not None and not header.receiver:
-            question.is_open = False
+        request = self._requests.get(header.session)
+        if request is not None and not header.receiver:
+            request.is_open = False
             if introduction.members:
                 self._answers.append(heard)
                 self._first_answer = self._first_answer or now
-        elif introduction.find(header.receiver) and len(self._introduced) < STRANGERS_MAX:
-            self._introduced[header.sender] = heard
-            self._first_introduction = self._first_introduction or now
+        elif introduction.find(header.receiver) and len(self._announced) < UNKNOWN_PEERS_MAX:
+            self._announced[header.sender] = heard
+            self._first_announcement = self._first_announcement or now
 
 
-class _Question:
-    """To one address. `trouble` says why there will be no answer."""
+class _Request:
+    """The request to one address. `error` says why no reply will arrive."""
 
     __slots__ = (
         "_began",
         "_body",
-        "_say_at",
+        "_send_at",
         "_timeout",
         "_tried",
         "connection",
+        "error",
         "is_open",
-        "trouble",
         "url",
     )
 
     connection: Connection
 
     def __init__(self, url: str, body: bytes, now: float, timeout: float) -> None:
-        """A try to connect that takes `timeout` seconds has timed out."""
+        """A connection attempt that fails after `timeout` seconds or more counts as timed out."""
         self.url = url
         self.is_open = True
-        self.trouble = ""
+        self.error = ""
         self._body = body
         self._timeout = timeout
         self._began = self._tried = now
-        self._say_at = 0.0
+        self._send_at = 0.0
 
-    def look(self, now: float, patience: Patience) -> None:
-        """Ask again after a while: who is asked may have been too busy to answer."""
+    def advance(self, now: float, timeouts: Patience) -> None:
+        """Repeat the request, since the member may have been too busy to reply, or time out."""
         if self.connection.up:
-            self._say(now)
-        elif now >= self._began + patience.connection:
-            self._give_up("connection not taken")
-        elif self._tried >= self._began + patience.dial:
+            self._send(now)
+        elif now >= self._began + timeouts.connection:
+            self._give_up("connection timed out")
+        elif self._tried >= self._began + timeouts.dial:
             self._give_up("i/o timeout")
 
-    def _say(self, now: float) -> None:
-        if self.is_open and now >= self._say_at:
-            self._say_at = now + AGAIN_SECONDS
+    def _send(self, now: float) -> None:
+        if self.is_open and now >= self._send_at:
+            self._send_at = now + RESEND_SECONDS
             self.connection.put(now, ASK, self._body)
             self.connection.flush(now)
 
     def connection_up(self, connection: Connection) -> None:
-        """Ask."""
-        self._say(time.monotonic())
+        """Send the request."""
+        self._send(time.monotonic())
 
     def connection_down(self, connection: Connection) -> None:
-        """Whoever it was has gone."""
+        """Give up, because the other side has closed the connection."""
         self._give_up("connection closed")
 
     def connection_failed(self, connection: Connection) -> None:
-        """Nobody took it. A try that did not time out was refused."""
+        """Give up if the connection was refused, which means that it failed before the timeout."""
         now = time.monotonic()
         if now < self._tried + self._timeout:
             self._give_up("connection refused")
         self._tried = now
 
-    def _give_up(self, trouble: str) -> None:
+    def _give_up(self, error: str) -> None:
         if self.is_open:
             self.is_open = False
-            self.trouble = self.connection.trouble or trouble
+            self.error = self.connection.last_error or error

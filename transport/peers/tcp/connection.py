@@ -1,15 +1,21 @@
-"""Connections between raft nodes themselves: what consensus says passes no other process.
+"""Direct TCP connections between raft nodes, which let Raft messages bypass the transport actor.
 
-Each side dials the other, once for each lane, and only the dialler speaks: a cut may be one-way. A
-connection begins with GREETING, by which the peer port knows whose it is; then TLS, if that is
-spoken there; then frames as in wire.py, each behind its length in 4 bytes. The first has no payload
-and says who speaks. Until it is answered by TAKEN nothing else is sent: a port may take connections
-while nobody is there to handle them.
+Each side dials the other once per lane, and only the dialling side sends, so a partition can be
+one-way. A connection is set up in these steps:
+
+1. The dialling side sends GREETING, by which the peer port recognises a raft node.
+2. Both sides perform a TLS handshake, if the port uses TLS.
+3. The dialling side sends an empty frame that identifies it. Every frame (frame.py) is prefixed
+   with its length in 4 bytes.
+4. The receiving raft node replies with TAKEN. Nothing more is sent until then, because the port
+   also accepts connections while no raft node is running.
 
 Rules:
-1. No call waits. What the socket does not take waits in an outbox, as in connection.py.
-2. All frames of a connection have one route and count up from 1. Anything else ends it.
-3. There may be no such connection at any time: then messages go by the transport.
+1. No call blocks once the connection is set up. Data that the socket does not accept waits in an
+   outbox (outbox.py).
+2. All frames on a connection have the same route, and their counters run from 1. Any other frame
+   closes the connection.
+3. A direct connection may be missing at any time. Messages then go through the transport actor.
 """
 
 from __future__ import annotations
@@ -35,12 +41,12 @@ from trouped.transport.peers.outbox import Outbox
 
 TAKEN: Final = b"\x01"
 SOCKET_NAME: Final = "raft-node.in"
-"""Where in the run directory a raft node is handed the sockets that are for it."""
-PIECE_BYTES: Final = 64 << 10
-"""Above the longest record of TLS: nothing stays behind in OpenSSL, where epoll does not see it."""
+"""The Unix socket in the run directory on which the raft node receives inbound connections."""
+READ_BYTES: Final = 64 << 10
+"""The read size. It exceeds the largest TLS record, so no data hides from epoll in OpenSSL."""
 RECORD_BYTES: Final = 16 << 10
-"""Of TLS, which gives one record at a time and does not read ahead."""
-PIECES_PER_TURN: Final = 16
+"""The largest TLS record. OpenSSL returns one record per read and does not read ahead."""
+READS_PER_POLL: Final = 16
 FRAME_BYTES_MAX: Final = 512 << 20
 _LENGTH_BYTES: Final = 4
 _ROUTE: Final = slice(8, 40)
@@ -48,12 +54,12 @@ _PLAIN: Final = (BlockingIOError,)
 
 
 class RefusedError(Exception):
-    """Whoever is there is not to be spoken with; the text says why."""
+    """A peer connection was rejected by either side; the message gives the reason."""
 
 
 @frozen
 class Place:
-    """Where the raft node of a member can be dialled: by TLS as `host` if it `is_secure`."""
+    """The address of a peer's raft node. If `is_secure`, it is dialled with TLS as `host`."""
 
     member: int
     host: str
@@ -62,8 +68,8 @@ class Place:
     is_secure: bool
 
 
-def _not_now(connection: socket.socket) -> tuple[type[OSError], ...]:
-    """Return what a socket raises that can't go on yet."""
+def _would_block(connection: socket.socket) -> tuple[type[OSError], ...]:
+    """Return the exceptions that this socket raises when an operation would block."""
     if type(connection) is socket.socket:
         return _PLAIN
     import ssl
@@ -72,24 +78,39 @@ def _not_now(connection: socket.socket) -> tuple[type[OSError], ...]:
 
 
 def inbox_path(run_dir: Path) -> Path:
-    """Return the socket by which a member's raft node is handed others."""
+    """Return the path of the Unix socket on which the raft node receives inbound connections."""
     return run_dir / SOCKET_NAME
 
 
 def hand_over(connection: socket.socket, run_dir: Path, *, is_secure: bool) -> bool:
-    """Give a connection to the member's raft node and close it here; False if it takes none."""
-    with connection, suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as way:
-        way.setblocking(False)
-        way.connect(str(inbox_path(run_dir)))
-        socket.send_fds(way, [b"\1" if is_secure else b"\0"], [connection.fileno()])
+    """Pass a connection's descriptor to the local raft node, and close it in this process.
+
+    Returns False if the raft node could not receive it.
+    """
+    with connection, suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as inbox:
+        inbox.setblocking(False)
+        inbox.connect(str(inbox_path(run_dir)))
+        socket.send_fds(inbox, [b"\1" if is_secure else b"\0"], [connection.fileno()])
         return True
     return False
 
 
 class Outbound:
-    """What is said to one member on one lane. Times are CLOCK_MONOTONIC in seconds."""
+    """The sending end of a direct connection for one peer and lane.
 
-    __slots__ = ("_channel", "_counter", "_not_now", "_outbox", "_rest", "_route", "lane", "socket")
+    Times are CLOCK_MONOTONIC in seconds.
+    """
+
+    __slots__ = (
+        "_channel",
+        "_counter",
+        "_outbox",
+        "_route",
+        "_unsent",
+        "_would_block",
+        "lane",
+        "socket",
+    )
 
     def __init__(
         self,
@@ -99,34 +120,37 @@ class Outbound:
         *,
         patience: float,
     ) -> None:
-        """`connection` was greeted, and waits. What waits longer than `patience` is dropped."""
+        """Wrap a blocking socket that has sent GREETING.
+
+        Queued payloads expire after `patience`.
+        """
         self.socket = connection
         self.lane = lane
         self._route = route
         self._channel: Channel = CHANNELS[lane]
         self._outbox = Outbox(self._channel.outbox_bytes, patience)
         self._counter = 0
-        self._rest: bytes | memoryview = b""
-        self._not_now = _not_now(connection)
+        self._unsent: bytes | memoryview = b""
+        self._would_block = _would_block(connection)
 
     def begin(self) -> None:
-        """Say who speaks and wait until the other side takes it. Raises OSError."""
+        """Identify this member and block until the peer accepts the connection. Raises OSError."""
         self.send(time.monotonic(), [])
         if self.socket.recv(len(TAKEN)) != TAKEN:
-            raise ConnectionRefusedError("the peer's raft node takes no connection")
+            raise ConnectionRefusedError("the peer's raft node did not accept the connection")
         self.socket.setblocking(False)
 
     @property
     def is_full(self) -> bool:
-        """Whether something waits for room."""
-        return bool(self._rest)
+        """Whether part of a frame is waiting for space in the socket buffer."""
+        return bool(self._unsent)
 
     def send(self, now: float, payloads: Sequence[bytes]) -> tuple[int, int]:
-        """Say something; return (bytes that were framed, payloads that were dropped).
+        """Send or queue payloads; return (bytes of frames sent, number of payloads dropped).
 
-        Raises OSError when the connection is over.
+        Raises OSError if the connection is broken.
         """
-        if not self._rest:
+        if not self._unsent:
             return self._send_frame(payloads), 0
         dropped = 0
         for payload in payloads:
@@ -134,10 +158,10 @@ class Outbound:
         return 0, dropped
 
     def go_on(self, now: float) -> tuple[int, int]:
-        """There may be room again; returns and raises as `send`."""
-        self._write(self._rest)
+        """Resume sending when the socket is writable again. Returns and raises like `send`."""
+        self._write(self._unsent)
         size, dropped = 0, len(self._outbox.expire(now))
-        while not self._rest:
+        while not self._unsent:
             _, payloads = self._outbox.head(now, self._channel.frame_bytes)
             if not payloads:
                 break
@@ -146,7 +170,7 @@ class Outbound:
         return size, dropped
 
     def expire(self, now: float) -> int:
-        """Drop what has waited too long; return how much."""
+        """Drop the payloads that have waited too long, and return their number."""
         return len(self._outbox.expire(now))
 
     def _send_frame(self, payloads: Sequence[bytes]) -> int:
@@ -160,64 +184,72 @@ class Outbound:
         try:
             sent = self.socket.send(data)
             if sent == len(data):
-                self._rest = b""
+                self._unsent = b""
                 return
             rest = memoryview(data)[sent:]
             while rest:
                 rest = rest[self.socket.send(rest) :]
-        except self._not_now:
+        except self._would_block:
             pass
-        self._rest = rest
+        self._unsent = rest
 
     def is_over(self) -> bool:
-        """Tell whether the other side has closed it: it never says anything."""
+        """Return whether the peer has closed the connection. The peer never sends data on it."""
         try:
-            return not self.socket.recv(PIECE_BYTES)
-        except self._not_now:
+            return not self.socket.recv(READ_BYTES)
+        except self._would_block:
             return False
         except OSError:
             return True
 
 
 class Inbound:
-    """What one member says on one lane."""
+    """The receiving end of a direct connection for one peer and lane."""
 
     __slots__ = (
-        *("_buffer", "_counter", "_is_stranger", "_is_wrong", "_needed", "_not_now", "_route"),
+        *(
+            "_buffer",
+            "_counter",
+            "_is_unknown_sender",
+            "_is_rejected",
+            "_needed",
+            "_would_block",
+            "_route",
+        ),
         *("lane", "sender", "socket"),
     )
 
     def __init__(self, connection: socket.socket) -> None:
-        """`connection` has been read up to the first frame, and does not wait."""
+        """Wrap a non-blocking socket whose next bytes are the first frame."""
         self.socket = connection
         self.sender = 0
-        """Who speaks; 0 until it was said."""
+        """The peer's member id; 0 until the first frame has arrived."""
         self.lane = 0
         self._route = b""
         self._counter = 0
         self._buffer = bytearray()
         self._needed = _LENGTH_BYTES
-        self._is_wrong = False
-        """Whether a frame was not as it must be."""
-        self._is_stranger = False
-        self._not_now = _not_now(connection)
+        self._is_rejected = False
+        """Whether a frame was rejected, which ends the connection."""
+        self._is_unknown_sender = False
+        self._would_block = _would_block(connection)
 
     @property
     def is_malformed(self) -> bool:
-        """Whether it has said what no raft node says; one that is not known here yet has not."""
-        return self._is_wrong and not self._is_stranger
+        """Whether the sender has violated the protocol. An unknown sender does not count."""
+        return self._is_rejected and not self._is_unknown_sender
 
     def read(self, admits: Callable[[int, int, int], bool]) -> tuple[list[bytes], int, bool]:
-        """Return (payloads that have come, bytes of their frames, whether more may come).
+        """Read what has arrived; return (payloads, bytes read, whether the connection is open).
 
-        `admits(cluster, sender, receiver)` is asked once.
+        `admits(cluster, sender, receiver)` is called once, to authorise the first frame.
         """
         payloads: list[bytes] = []
         size = 0
-        for _ in range(PIECES_PER_TURN):
+        for _ in range(READS_PER_POLL):
             try:
-                data = self.socket.recv(PIECE_BYTES)
-            except self._not_now:
+                data = self.socket.recv(READ_BYTES)
+            except self._would_block:
                 break
             except OSError:
                 return payloads, size, False
@@ -229,14 +261,14 @@ class Inbound:
                 if len(self._buffer) >= self._needed:
                     used = self._parse(self._buffer, payloads, admits)
                     del self._buffer[:used]
-            else:  # mostly whole frames come
+            else:  # the common case: whole frames, parsed without buffering
                 used = self._parse(data, payloads, admits)
                 if used < len(data):
                     self._buffer += data[used:]
-            if self._is_wrong:
+            if self._is_rejected:
                 return payloads, size, False
-            if len(data) < (PIECE_BYTES if self._not_now is _PLAIN else RECORD_BYTES):
-                break  # mostly there is no more; else epoll tells, for less than an exception
+            if len(data) < (READ_BYTES if self._would_block is _PLAIN else RECORD_BYTES):
+                break  # probably drained; asking epoll is cheaper than a BlockingIOError
         return payloads, size, True
 
     def _parse(
@@ -245,7 +277,7 @@ class Inbound:
         payloads: list[bytes],
         admits: Callable[[int, int, int], bool],
     ) -> int:
-        """Take whole frames out of a buffer; return how long they were."""
+        """Append the payloads of all complete frames to `payloads`; return the bytes consumed."""
         at = 0
         while True:
             self._needed = _LENGTH_BYTES
@@ -253,21 +285,21 @@ class Inbound:
                 break
             length = int.from_bytes(buffer[at : at + _LENGTH_BYTES], "little")
             if not HEADER.size <= length <= (FRAME_BYTES_MAX if self._route else HEADER.size):
-                self._is_wrong = True
+                self._is_rejected = True
                 break
             self._needed += length
             if len(buffer) - at < self._needed:
                 break
             frame = bytes(buffer[at + _LENGTH_BYTES : at + self._needed])
             at += self._needed
-            found = self._open(frame, admits)
+            found = self._decode(frame, admits)
             if found is None:
-                self._is_wrong = True
+                self._is_rejected = True
                 break
             payloads += found
         return at
 
-    def _open(self, frame: bytes, admits: Callable[[int, int, int], bool]) -> list[bytes] | None:
+    def _decode(self, frame: bytes, admits: Callable[[int, int, int], bool]) -> list[bytes] | None:
         header = decode_header(frame)
         if header is None or header.version != PROTOCOL_VERSION:
             return None
@@ -278,10 +310,10 @@ class Inbound:
             if header.lane not in (0, 1):
                 return None
             if not admits(header.cluster_id, header.sender, header.receiver):
-                self._is_stranger = True
+                self._is_unknown_sender = True
                 return None
             self._route, self.lane, self.sender = frame[_ROUTE], header.lane, header.sender
-            with suppress(OSError):  # it is over then, as the next read tells
+            with suppress(OSError):  # the next read detects the broken connection
                 self.socket.send(TAKEN)
         elif frame[_ROUTE] != self._route or header.lane != self.lane:
             return None

@@ -1,8 +1,8 @@
-"""Makes the connections of a raft node (direct.py): dials, and takes what the transport hands over.
+"""Sets up a raft node's direct connections (connection.py), both outbound and inbound.
 
-A place may not answer, and TLS takes milliseconds of CPU: each has a thread of its own, so that no
-heartbeat waits. What has become of a try is told through `descriptor`, on the thread that waits for
-it.
+A peer may not respond, and a TLS handshake takes milliseconds of CPU time. Each handshake therefore
+runs on its own thread, so that it never delays a heartbeat. An eventfd signals the results to the
+raft node's thread.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from trouped.transport.peers.timing import Timing
 if TYPE_CHECKING:
     from trouped.transport.peers.security import Security
 
-GUESTS_MAX: Final = 64
+INBOUND_HANDSHAKES_MAX: Final = 64
 
 
 @frozen
 class Dialled:
-    """What has become of a try to dial: `outbound` is None if it has failed."""
+    """The result of dialling a peer's raft node; `outbound` is None if the attempt failed."""
 
     place: Place
     lane: int
@@ -45,7 +45,10 @@ class Dialled:
 
 
 class Handshakes:
-    """See the module docstring. One thread uses it."""
+    """Dials peers and accepts the connections that the transport passes to the raft node.
+
+    Only the raft node's thread may call its methods.
+    """
 
     def __init__(
         self,
@@ -54,27 +57,33 @@ class Handshakes:
         timing: Timing,
         security: Callable[[], Security],
     ) -> None:
-        """`identity` is (cluster id, own id); threads ask `security()`, where TLS is spoken."""
+        """`identity` is (cluster id, member id).
+
+        `security()` is called only for TLS connections.
+        """
         self._inbox = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._inbox.setblocking(False)
         path = inbox_path(run_dir)
         path.unlink(missing_ok=True)
         self._inbox.bind(str(path))
         self.inbox = self._inbox.fileno()
-        """Readable when `handed` has something."""
+        """A descriptor that is readable when `handed` has connections to receive."""
         self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        """Readable when `made` has something."""
+        """An eventfd that is readable when `made` has results."""
         self.refusals = RefusalLog()
-        """Whom TLS has refused, and who has refused this member."""
-        self._own = identity
+        """The TLS rejections, by either side, that are waiting to be logged."""
+        self._identity = identity
         self._timing = timing
         self._security = security
-        self._made: SimpleQueue[Dialled | Inbound | None] = SimpleQueue()
-        self._guests = 0
+        self._results: SimpleQueue[Dialled | Inbound | None] = SimpleQueue()
+        self._inbound_handshakes = 0
         self._failure: BaseException | None = None
 
     def made(self) -> list[Dialled | Inbound]:
-        """Return what has been made since, of both directions; raises what no thread expected."""
+        """Return the dial results and inbound TLS connections completed since the last call.
+
+        Re-raises any unexpected exception from a handshake thread.
+        """
         with suppress(BlockingIOError):
             os.eventfd_read(self.descriptor)
         if self._failure is not None:
@@ -82,109 +91,112 @@ class Handshakes:
         found: list[Dialled | Inbound] = []
         with suppress(Empty):
             while True:
-                made = self._made.get_nowait()
+                made = self._results.get_nowait()
                 if not isinstance(made, Dialled):
-                    self._guests -= 1
+                    self._inbound_handshakes -= 1
                 if made is not None:
                     found.append(made)
         return found
 
     def dial(self, place: Place, lane: int) -> None:
-        """Begin to dial a member."""
-        self._start(lambda: self._tell(Dialled(place, lane, self._reach(place, lane))))
+        """Start dialling a peer in the background."""
+        self._start(lambda: self._publish(Dialled(place, lane, self._connect(place, lane))))
 
     def handed(self, *, takes: bool) -> list[Inbound]:
-        """Return who has dialled this member in plaintext; who speaks TLS comes out of `made`.
+        """Receive the connections passed on by the transport, and return the plaintext ones.
 
-        Unless it `takes` them all are hung up on.
+        TLS connections are returned by `made` after their handshake. If `takes` is false, all
+        connections are closed instead.
         """
         found: list[Inbound] = []
-        for _ in range(GUESTS_MAX):  # a crowd does not keep the actor from its other work
+        for _ in range(INBOUND_HANDSHAKES_MAX):  # bounded, so that a flood cannot starve the actor
             try:
-                said, descriptors, _, _ = socket.recv_fds(
+                tls_flag, descriptors, _, _ = socket.recv_fds(
                     self._inbox, 1, 1, socket.MSG_CMSG_CLOEXEC
                 )
             except BlockingIOError:
                 break
             for descriptor in descriptors:
-                guest = socket.socket(fileno=descriptor)
-                if not (_has_greeted(guest) and takes):
-                    guest.close()
-                elif said == b"\1":
-                    self._receive(guest)
+                accepted = socket.socket(fileno=descriptor)
+                if not (_read_greeting(accepted) and takes):
+                    accepted.close()
+                elif tls_flag == b"\1":
+                    self._start_inbound_tls(accepted)
                 else:
-                    found.append(Inbound(guest))
+                    found.append(Inbound(accepted))
         return found
 
-    def _receive(self, guest: socket.socket) -> None:
-        """Begin TLS with somebody who has dialled this member and greeted."""
-        if self._guests >= GUESTS_MAX:
-            guest.close()
+    def _start_inbound_tls(self, accepted: socket.socket) -> None:
+        """Start the TLS handshake of an inbound connection whose GREETING has been read."""
+        if self._inbound_handshakes >= INBOUND_HANDSHAKES_MAX:
+            accepted.close()
             return
-        self._guests += 1
-        self._start(lambda: self._tell(self._let_in(guest)))
+        self._inbound_handshakes += 1
+        self._start(lambda: self._publish(self._accept_tls(accepted)))
 
     def _start(self, work: Callable[[], None]) -> None:
         def run() -> None:
             try:
                 work()
-            except BaseException as error:  # noqa: BLE001 - raised again by `made`
+            except BaseException as error:  # noqa: BLE001  # re-raised by `made`
                 self._failure = error
                 os.eventfd_write(self.descriptor, 1)
 
         threading.Thread(target=run, name="handshake", daemon=True).start()
 
-    def _tell(self, made: Dialled | Inbound | None) -> None:
-        self._made.put(made)
+    def _publish(self, made: Dialled | Inbound | None) -> None:
+        self._results.put(made)
         os.eventfd_write(self.descriptor, 1)
 
-    def _reach(self, place: Place, lane: int) -> Outbound | None:
+    def _connect(self, place: Place, lane: int) -> Outbound | None:
         unit_ms = self._timing.unit_ms
         user_timeout_ms = 5 * unit_ms * CHANNELS[lane].patience
         try:
-            far = socket.socket(socket.AF_INET6 if ":" in place.address else socket.AF_INET)
-        except OSError:  # no descriptor or no memory is left; the transport goes on
+            outgoing = socket.socket(socket.AF_INET6 if ":" in place.address else socket.AF_INET)
+        except OSError:  # out of descriptors or memory; messages keep going through the transport
             return None
         try:
-            far.settimeout(self._timing.silence_seconds)
-            far.connect((place.address, place.port))
-            far.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            far.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, user_timeout_ms)
-            far.settimeout(self._timing.dial_seconds)
-            far.sendall(GREETING)
+            outgoing.settimeout(self._timing.silence_seconds)
+            outgoing.connect((place.address, place.port))
+            outgoing.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            outgoing.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, user_timeout_ms)
+            outgoing.settimeout(self._timing.dial_seconds)
+            outgoing.sendall(GREETING)
             if place.is_secure:
-                far = self._shake_hands(far, place.host)
+                outgoing = self._handshake(outgoing, place.host)
             session = int.from_bytes(os.urandom(8), "little")
-            route = (*self._own, place.member, session)
-            outbound = Outbound(far, lane, route, patience=self._timing.election_seconds)
+            route = (*self._identity, place.member, session)
+            outbound = Outbound(outgoing, lane, route, patience=self._timing.election_seconds)
             outbound.begin()
         except (OSError, RefusedError) as error:
-            far.close()
+            outgoing.close()
             if place.is_secure:
-                self._note(PEER_REFUSED, error, place.address, place.port)
+                self._log_failure(PEER_REFUSED, error, place.address, place.port)
             return None
         return outbound
 
-    def _let_in(self, guest: socket.socket) -> Inbound | None:
-        remote = remote_of(guest)
+    def _accept_tls(self, accepted: socket.socket) -> Inbound | None:
+        remote = remote_of(accepted)
         try:
-            guest.settimeout(self._timing.handshake_seconds)
-            guest = self._shake_hands(guest, "")
-            guest.setblocking(False)
+            accepted.settimeout(self._timing.handshake_seconds)
+            accepted = self._handshake(accepted, "")
+            accepted.setblocking(False)
         except (OSError, RefusedError) as error:
-            guest.close()
-            self._note(GUEST_REFUSED, error, *remote)
+            accepted.close()
+            self._log_failure(GUEST_REFUSED, error, *remote)
             return None
-        return Inbound(guest)
+        return Inbound(accepted)
 
-    def _note(self, msg: str, error: OSError | RefusedError, address: str, port: int) -> None:
-        """Have the log say what TLS has against a connection; one that just ended is no news."""
+    def _log_failure(
+        self, msg: str, error: OSError | RefusedError, address: str, port: int
+    ) -> None:
+        """Queue a log line about a TLS failure. A connection that merely closed is not logged."""
         why = str(error) if isinstance(error, RefusedError) else self._security().reason(error)
         if why:
             self.refusals.note(msg, why, address, port)
 
-    def _shake_hands(self, connection: socket.socket, host: str) -> socket.socket:
-        """Return the connection as TLS has it. Raises OSError and RefusedError."""
+    def _handshake(self, connection: socket.socket, host: str) -> socket.socket:
+        """Perform the TLS handshake and check the certificate. Raises OSError or RefusedError."""
         security = self._security()
         tls = security.wrap(connection, host)
         try:
@@ -192,15 +204,15 @@ class Handshakes:
             if refusal := security.refusal(tls, host):
                 raise RefusedError(refusal)
         except (OSError, RefusedError):
-            tls.close()  # it has taken the descriptor
+            tls.close()  # the TLS socket now owns the descriptor
             raise
         return tls
 
 
-def _has_greeted(guest: socket.socket) -> bool:
-    """Read what the transport has only looked at."""
-    guest.setblocking(False)
+def _read_greeting(accepted: socket.socket) -> bool:
+    """Consume the GREETING, which the transport has only peeked at; return whether it is valid."""
+    accepted.setblocking(False)
     try:
-        return guest.recv(len(GREETING)) == GREETING
+        return accepted.recv(len(GREETING)) == GREETING
     except OSError:
         return False

@@ -1,10 +1,11 @@
-"""Sorts who comes to the peer port in plaintext: raft nodes of other members, and all others.
+"""Routes each plaintext connection on the peer port by its first bytes: Raft, HTTP or ZeroMQ.
 
-A raft node says so at once (direct.GREETING), and its connection is handed, unread, to that of this
-member. Who speaks HTTP is answered here. All others are ZeroMQ's, which listens at a private Unix
-socket. A pump joins the two: what ZeroMQ tells of a connection's end, and what it turns away, stays
-as it is. Who says nothing for SILENCE_SECONDS is ZeroMQ's too, since there are some that wait for
-its greeting.
+- A peer's raft node sends GREETING first. Its connection is passed, unread, to the local raft node.
+- An HTTP request is answered here.
+- Any other connection is relayed to ZeroMQ, which listens on a private Unix socket. ZeroMQ still
+  sees disconnects and rejects bad handshakes, as it would without the relay.
+- A connection that is silent for SILENCE_SECONDS is relayed to ZeroMQ too, because some clients
+  wait for ZeroMQ's greeting.
 """
 
 from __future__ import annotations
@@ -21,37 +22,43 @@ from typing import Final
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.tcp.connection import hand_over
 from trouped.transport.peers.zeromq.connection import Poll
-from trouped.transport.peers.zeromq.relay import NO_ROOM, Pair, SocketRelay
+from trouped.transport.peers.zeromq.relay import RESOURCE_ERRNOS, Pair, SocketRelay
 
 SILENCE_SECONDS: Final = 0.05
-ACCEPTS_PER_TURN: Final = 64
+ACCEPTS_PER_POLL: Final = 64
 HEAD_BYTES_MAX: Final = 16 * 1024
 HEAD_SECONDS: Final = 5.0
-ASKING_MAX: Final = 64
-"""Who asks by HTTP when there are so many takes the place of the first."""
+HTTP_REQUESTS_MAX: Final = 64
+"""The limit on incomplete HTTP requests. A new request beyond it evicts the oldest."""
 
 
 class PortMux:
-    """See the module docstring. One thread uses it; the pump begins with the first who needs it."""
+    """Accepts plaintext connections on the peer port and routes them by protocol.
+
+    Only the owning thread may use it. The relay thread starts with the first ZeroMQ connection.
+    """
 
     def __init__(
-        self, poll: Poll, run_dir: Path, page: Callable[[bytes], bytes] | None = None
+        self, poll: Poll, run_dir: Path, http_handler: Callable[[bytes], bytes] | None = None
     ) -> None:
-        """`page` answers the head of an HTTP request."""
+        """`http_handler` returns the response to an HTTP request line and headers."""
         self.inner = run_dir / "peers-in"
-        """Where ZeroMQ has to listen."""
+        """The Unix socket on which ZeroMQ must listen."""
         self.inner.unlink(missing_ok=True)
         self._poll = poll
         self._run_dir = run_dir
         self._listeners: list[socket.socket] = []
-        self._resting = False
-        self._page = page
+        self._paused = False
+        self._http_handler = http_handler
         self._silent: dict[socket.socket, float] = {}
-        self._asking: dict[socket.socket, tuple[float, bytearray]] = {}
-        self._pump: SocketRelay | None = None
+        self._http_requests: dict[socket.socket, tuple[float, bytearray]] = {}
+        self._socket_relay: SocketRelay | None = None
 
     def open(self, descriptors: Sequence[int]) -> None:
-        """Let others in, as soon as ZeroMQ listens at `inner`. The descriptors become its own."""
+        """Take over listening descriptors and start accepting.
+
+        ZeroMQ must be on `inner` already.
+        """
         for descriptor in descriptors:
             listener = socket.socket(fileno=descriptor)
             listener.setblocking(False)
@@ -59,133 +66,139 @@ class PortMux:
         self._watch()
 
     def close(self) -> None:
-        """Close everything; root keeps the port open."""
+        """Close all sockets. The port stays open, because the supervisor also holds it."""
         for listener in self._listeners:
-            if not self._resting:
+            if not self._paused:
                 self._poll.unwatch(listener.fileno())
             listener.close()
-        for guest in list(self._silent):
-            self._take(guest).close()
-        for guest in list(self._asking):
-            self._hang_up(guest)
-        if self._pump is not None:
-            self._pump.stop()
-            self._pump.close()
+        for connection in list(self._silent):
+            self._pop_silent(connection).close()
+        for connection in list(self._http_requests):
+            self._close_http(connection)
+        if self._socket_relay is not None:
+            self._socket_relay.stop()
+            self._socket_relay.close()
         self.inner.unlink(missing_ok=True)
 
     def tick(self, now: float) -> None:
-        """Let go of who says nothing. Call it often."""
-        if self._pump is not None and self._pump.failure is not None:
-            raise self._pump.failure
-        if self._resting:
+        """Relay silent connections and time out slow HTTP requests. Call this frequently."""
+        if self._socket_relay is not None and self._socket_relay.failure is not None:
+            raise self._socket_relay.failure
+        if self._paused:
             self._watch()
-        for guest in [guest for guest, until in self._silent.items() if now >= until]:
-            self._relay(self._take(guest))
-        for guest in [guest for guest, (until, _) in self._asking.items() if now >= until]:
-            self._hang_up(guest)
+        for connection in [
+            connection for connection, until in self._silent.items() if now >= until
+        ]:
+            self._relay_to_zeromq(self._pop_silent(connection))
+        for connection in [
+            connection for connection, (until, _) in self._http_requests.items() if now >= until
+        ]:
+            self._close_http(connection)
 
     def _watch(self) -> None:
-        self._resting = False
+        self._paused = False
         for listener in self._listeners:
             self._poll.watch(listener.fileno(), partial(self._accept, listener))
 
-    def _rest(self) -> None:
-        """Let others wait until the next tick."""
-        if not self._resting:
-            self._resting = True
+    def _pause(self) -> None:
+        """Stop accepting connections until the next tick."""
+        if not self._paused:
+            self._paused = True
             for listener in self._listeners:
                 self._poll.unwatch(listener.fileno())
 
     def _accept(self, listener: socket.socket) -> None:
-        for _ in range(ACCEPTS_PER_TURN):
-            if self._resting:
+        for _ in range(ACCEPTS_PER_POLL):
+            if self._paused:
                 return
             try:
-                guest, _ = listener.accept()
+                connection, _ = listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError as error:
-                if error.errno not in NO_ROOM:
+                if error.errno not in RESOURCE_ERRNOS:
                     raise
-                self._rest()
+                self._pause()
                 return
-            guest.setblocking(False)
-            if not self._sort(guest):
+            connection.setblocking(False)
+            if not self._route(connection):
                 until = time.monotonic() + SILENCE_SECONDS
-                self._silent[guest] = until
-                self._poll.watch(guest.fileno(), partial(self._spoken, guest))
+                self._silent[connection] = until
+                self._poll.watch(connection.fileno(), partial(self._on_first_bytes, connection))
                 self._poll.wake_at(until)
 
-    def _spoken(self, guest: socket.socket) -> None:
-        self._take(guest)
-        if not self._sort(guest):
-            self._relay(guest)
+    def _on_first_bytes(self, connection: socket.socket) -> None:
+        self._pop_silent(connection)
+        if not self._route(connection):
+            self._relay_to_zeromq(connection)
 
-    def _take(self, guest: socket.socket) -> socket.socket:
-        del self._silent[guest]
-        self._poll.unwatch(guest.fileno())
-        return guest
+    def _pop_silent(self, connection: socket.socket) -> socket.socket:
+        del self._silent[connection]
+        self._poll.unwatch(connection.fileno())
+        return connection
 
-    def _sort(self, guest: socket.socket) -> bool:
-        """Send somebody on; False if he has said nothing yet."""
+    def _route(self, connection: socket.socket) -> bool:
+        """Route a connection by its first bytes; return False if it has sent nothing yet."""
         try:
-            first = guest.recv(len(GREETING), socket.MSG_PEEK)
+            first = connection.recv(len(GREETING), socket.MSG_PEEK)
         except BlockingIOError:
             return False
         except OSError:
-            guest.close()
+            connection.close()
             return True
         if first == GREETING:
-            hand_over(guest, self._run_dir, is_secure=False)
-        elif self._page is not None and first[:1].isupper():  # a method of HTTP
-            if len(self._asking) >= ASKING_MAX:
-                self._hang_up(next(iter(self._asking)))
-            self._asking[guest] = time.monotonic() + HEAD_SECONDS, bytearray()
-            self._poll.watch(guest.fileno(), partial(self._asked, guest, self._page))
+            hand_over(connection, self._run_dir, is_secure=False)
+        elif self._http_handler is not None and first[:1].isupper():  # an HTTP method
+            if len(self._http_requests) >= HTTP_REQUESTS_MAX:
+                self._close_http(next(iter(self._http_requests)))
+            self._http_requests[connection] = time.monotonic() + HEAD_SECONDS, bytearray()
+            self._poll.watch(
+                connection.fileno(), partial(self._read_http, connection, self._http_handler)
+            )
         else:
-            self._relay(guest)
+            self._relay_to_zeromq(connection)
         return True
 
-    def _asked(self, guest: socket.socket, page: Callable[[bytes], bytes]) -> None:
-        """Read on, and answer when the head of the request is there."""
-        head = self._asking[guest][1]
+    def _read_http(self, connection: socket.socket, http_handler: Callable[[bytes], bytes]) -> None:
+        """Read more of an HTTP request, and respond once its headers are complete."""
+        head = self._http_requests[connection][1]
         try:
-            said = guest.recv(HEAD_BYTES_MAX)
+            data = connection.recv(HEAD_BYTES_MAX)
         except BlockingIOError:
             return
         except OSError:
-            said = b""
-        head += said
+            data = b""
+        head += data
         if b"\r\n\r\n" in head:
             with suppress(OSError):
-                guest.send(page(bytes(head)))  # pages are short: there is room for them
-        elif said and len(head) < HEAD_BYTES_MAX:
+                connection.send(http_handler(bytes(head)))  # responses fit in the socket buffer
+        elif data and len(head) < HEAD_BYTES_MAX:
             return
-        self._hang_up(guest)
+        self._close_http(connection)
 
-    def _hang_up(self, guest: socket.socket) -> None:
-        del self._asking[guest]
-        self._poll.unwatch(guest.fileno())
-        guest.close()
+    def _close_http(self, connection: socket.socket) -> None:
+        del self._http_requests[connection]
+        self._poll.unwatch(connection.fileno())
+        connection.close()
 
-    def _relay(self, guest: socket.socket) -> None:
-        """Join somebody with ZeroMQ. If there is no room for him he is let go, and dials again."""
+    def _relay_to_zeromq(self, connection: socket.socket) -> None:
+        """Relay a connection to ZeroMQ. If resources are exhausted, close it; the peer retries."""
         try:
-            if self._pump is None:
-                self._pump = SocketRelay()
+            if self._socket_relay is None:
+                self._socket_relay = SocketRelay()
             inner = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         except OSError as error:
-            guest.close()
-            if error.errno not in NO_ROOM:
+            connection.close()
+            if error.errno not in RESOURCE_ERRNOS:
                 raise
-            self._rest()
+            self._pause()
             return
         inner.setblocking(False)
         try:
             inner.connect(os.fspath(self.inner))
-        except OSError:  # its queue is full
+        except OSError:  # ZeroMQ's listen backlog is full
             inner.close()
-            guest.close()
+            connection.close()
             return
-        pair = Pair(self._pump, inner, guest)
-        self._pump.call(lambda: pair.begin(b""))
+        pair = Pair(self._socket_relay, inner, connection)
+        self._socket_relay.call(lambda: pair.begin(b""))

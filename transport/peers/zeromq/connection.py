@@ -1,17 +1,17 @@
-"""One of the connections a member dials to a peer: a PUSH socket, its monitor and its outbox.
+"""One outbound ZeroMQ connection to a peer: a PUSH socket, its monitor and its outbox.
 
-PUSH, because a link is one-way: each side dials the other, so a cut in one direction is a cut in
-one direction, and a sender never has to read. The socket is IMMEDIATE: libzmq holds messages for a
-living connection only, and few of them; what waits, waits in the outbox, where it has a bound in
-bytes and in time. A connection that ends takes what libzmq held with it; raft is told.
+Connections are one-way, and each side dials the other. A one-way partition therefore affects only
+one direction, and a sender never has to read. With IMMEDIATE, libzmq buffers only a few messages,
+and only for a live connection. The rest wait in the outbox, which is bounded in bytes and in time.
+When a connection closes, libzmq's buffer is lost and Raft is notified.
 
-The monitor tells when a connection is up (its handshake is done), when it ended and when a try
-failed. Every try goes to one target; after a few failures the next one is tried. To a target by TLS
-it goes through the door (tls_tunnel.py), which accepts every connection.
+The monitor reports completed handshakes, disconnects and failed attempts. After a few failures, the
+next target address is tried. A TLS target is reached through the tunnel (tls_tunnel.py), which
+accepts every connection and closes it again if the peer is unreachable.
 
-On an overloaded machine the liveness check times out although the peer lives, and over TLS every
-new connection adds a handshake to the load. So a TLS connection that ends soon after it came up is
-dialled again with twice the time for the check, until one has lasted.
+On an overloaded machine the liveness check can time out although the peer is alive, and each TLS
+reconnect adds a handshake to the load. So a TLS connection that closes soon after it came up is
+redialled with twice the liveness timeout, until one connection has lasted.
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 TRIES_PER_TARGET: Final = 2
 LASTING_SECONDS: Final = 10.0
 SLACK_MAX: Final = 16
-"""The greatest factor on the time for the liveness check: 4.8 s by default, about etcd's 5 s."""
-_NO_TLS: Final = "it is to speak TLS, and this member has no flags for that (--peer-cert-file)"
-_MONITORED: Final = struct.Struct("=Hi")  # event and value; the endpoint is a part of its own
+"""The largest multiplier for the liveness timeout: 4.8 s by default, close to etcd's 5 s."""
+_NO_TLS: Final = "the peer requires TLS, but this member has no certificate (set --peer-cert-file)"
+_MONITORED: Final = struct.Struct("=Hi")  # event and value; the endpoint is a separate part
 _HANDSHAKE_FAILED: Final = (
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
     | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
     | zmq.EVENT_HANDSHAKE_FAILED_AUTH
 )
 _EVENTS: Final = (
-    zmq.EVENT_CONNECT_RETRIED  # a wait before the next try begins, after a connection ended too
-    | zmq.EVENT_CLOSED  # a try failed
+    zmq.EVENT_CONNECT_RETRIED  # a reconnect is scheduled, also after a disconnect
+    | zmq.EVENT_CLOSED  # a connection attempt failed
     | zmq.EVENT_DISCONNECTED
     | zmq.EVENT_HANDSHAKE_SUCCEEDED
     | _HANDSHAKE_FAILED
@@ -60,7 +60,7 @@ _EVENTS: Final = (
 
 @frozen
 class Target:
-    """Where to dial, by TLS if it `is_secure`; with CURVE the key of who must be there."""
+    """An address to dial. `is_secure` selects TLS; `server_key` is the peer's CURVE key, if any."""
 
     host: str
     port: int
@@ -70,35 +70,41 @@ class Target:
 
 
 class Poll(Protocol):
-    """Who waits for sockets on behalf of links: the actor's mailbox. A Flush follows callbacks."""
+    """The event loop that waits on peer sockets, usually the actor's mailbox.
+
+    A mailbox delivers a Flush after it has run callbacks.
+    """
 
     def watch(
         self, source: int | zmq.Socket[Any], callback: Callable[[], None], events: int = zmq.POLLIN
     ) -> None:
-        """Call back when the socket, or descriptor, is ready."""
+        """Call `callback` whenever the socket or descriptor is ready."""
 
     def unwatch(self, source: int | zmq.Socket[Any]) -> None:
-        """Stop that; before the socket is closed."""
+        """Stop watching `source`. Call this before closing it."""
 
     def wake_at(self, when: float) -> None:
-        """Tick at `when` (CLOCK_MONOTONIC), if nothing ticks before."""
+        """Schedule the next tick for time `when` (CLOCK_MONOTONIC) at the latest."""
 
 
 class Owner(Protocol):
-    """Who is told what becomes of a connection."""
+    """Receives the state changes of a connection."""
 
     def connection_up(self, connection: Connection) -> None:
-        """It can carry messages now, or again after it was full."""
+        """Called when the connection is established, or has buffer space again."""
 
     def connection_down(self, connection: Connection) -> None:
-        """It ended after it had been up."""
+        """Called when an established connection closes."""
 
     def connection_failed(self, connection: Connection) -> None:
-        """Nobody took the connection."""
+        """Called when a connection attempt fails."""
 
 
 class Connection:
-    """See the module docstring. One thread uses it: the actor's."""
+    """An outbound ZeroMQ connection that reconnects by itself and never blocks the sender.
+
+    Only the actor's thread may use it, except where a property says otherwise.
+    """
 
     def __init__(
         self,
@@ -109,10 +115,10 @@ class Connection:
         channel: Channel,
         timing: Timing,
         keys: Keys | None,
-        door: TlsTunnel | None,
+        tunnel: TlsTunnel | None,
         route: tuple[int, int, int, int],
     ) -> None:
-        """`route` is (cluster id, from, to, session), see wire.py."""
+        """`route` is the frames' (cluster id, sender, receiver, session); see frame.py."""
         self.channel = channel
         self.outbox = Outbox(channel.outbox_bytes, timing.election_seconds)
         self.up = False
@@ -124,10 +130,10 @@ class Connection:
         self._owner = owner
         self._timing = timing
         self._keys = keys
-        self._door = door
-        self._way: TunnelRoute | None = None
-        self._unreached = 0
-        self._refusal = ""
+        self._tunnel = tunnel
+        self._tunnel_route: TunnelRoute | None = None
+        self._seen_connect_failures = 0
+        self._dial_error = ""
         self._route = route
         self._counter = 0
         self._slack = 1
@@ -137,38 +143,40 @@ class Connection:
         self._monitor: zmq.Socket[bytes] | None = None
 
     def dial(self, target: Target) -> None:
-        """Give up the connection there is, if any, and dial a target until it answers.
+        """Close the current connection, if any, and keep dialling `target` until it answers.
 
-        One that can't be dialled, or not now, counts as one that has failed.
+        If the socket cannot even be set up, the target counts as failed.
         """
         self.close()
         self.target = target
         self.tries = 0
         try:
             self._dial(target)
-        except (zmq.ZMQError, OSError) as error:  # of libzmq, and of the door
+        except (zmq.ZMQError, OSError) as error:  # from libzmq or the TLS tunnel
             self.close()
             self.tries = TRIES_PER_TARGET
-            self._refusal = error.strerror or str(error)
+            self._dial_error = error.strerror or str(error)
 
     def needs(self, target: Target) -> bool:
-        """Whether `target` has to be dialled: another than before, or one that could not be."""
+        """Return whether `dial` is needed: the target has changed, or its socket setup failed."""
         return target != self.target or self._socket is None
 
     def _dial(self, target: Target) -> None:
-        has_tls = self._door is not None or self._keys is not None
-        self._refusal = _NO_TLS if target.is_secure and not has_tls else ""
+        has_tls = self._tunnel is not None or self._keys is not None
+        self._dial_error = _NO_TLS if target.is_secure and not has_tls else ""
         self._socket = socket = self._context.socket(zmq.PUSH)
         self._set_options(socket, target)
         self._monitor = socket.get_monitor_socket(_EVENTS)
         self._poll.watch(self._monitor, self._on_events)
-        if self._door is not None and target.is_secure:
-            # Only a last resort: the door has deadlines of its own, and dials one link at a time.
+        if self._tunnel is not None and target.is_secure:
+            # Only a last resort: the tunnel has its own deadlines, and serialises handshakes.
             socket.setsockopt(zmq.HANDSHAKE_IVL, round(2000 * self._timing.dial_seconds))
-            place = (target.host, urlsplit(target.endpoint).hostname or "", target.port)
-            self._way = self._door.outbound.add_route(place, self.channel.patience)
-            self._unreached = 0
-        socket.connect(target.endpoint if self._way is None else self._way.endpoint)
+            destination = (target.host, urlsplit(target.endpoint).hostname or "", target.port)
+            self._tunnel_route = self._tunnel.outbound.add_route(destination, self.channel.patience)
+            self._seen_connect_failures = 0
+        socket.connect(
+            target.endpoint if self._tunnel_route is None else self._tunnel_route.endpoint
+        )
 
     def _set_options(self, socket: zmq.Socket[bytes], target: Target) -> None:
         unit, patience = self._timing.unit_ms, self.channel.patience
@@ -179,23 +187,23 @@ class Connection:
             (zmq.IPV6, int("[" in target.endpoint)),
             (zmq.HEARTBEAT_IVL, unit * patience),
             (zmq.HEARTBEAT_TIMEOUT, 3 * unit * max(patience, self._slack)),
-            (zmq.CONNECT_TIMEOUT, 3 * unit),  # as long as an answer to a check may take
-            (zmq.RECONNECT_IVL, unit // 20),  # soon: a refusal tells that the peer has gone
+            (zmq.CONNECT_TIMEOUT, 3 * unit),  # the same as the liveness timeout
+            (zmq.RECONNECT_IVL, unit // 20),  # short: a refusal shows that the peer is gone
             (zmq.RECONNECT_IVL_MAX, unit // 2),
             (zmq.TCP_MAXRT, 5 * unit * patience),
             (zmq.HANDSHAKE_IVL, 10 * unit),
-            (zmq.MAXMSGSIZE, 1024),  # nobody sends anything in this direction
+            (zmq.MAXMSGSIZE, 1024),  # the peer never sends in this direction
         ):
             socket.setsockopt(option, value)
         if self._keys is not None:
             self._keys.secure_dialler(socket, target.server_key)
 
     def put(self, at: float, lane: int, payload: bytes) -> list[int]:
-        """Queue a payload; return the lanes of what was dropped."""
+        """Queue a payload; return the lanes of the payloads dropped to make space for it."""
         return self.outbox.put(at, lane, payload)
 
     def flush(self, now: float) -> None:
-        """Send what waits and may leave, as far as there is room; never waits."""
+        """Send the queued payloads that are due, until libzmq's buffer is full. Never blocks."""
         if not self.up or self._full or not self.outbox:
             return
         assert self._socket is not None
@@ -208,14 +216,14 @@ class Connection:
                 self._socket.send(frame, zmq.NOBLOCK)
             except zmq.Again:
                 self._full = True
-                self._poll.watch(self._socket, self._on_room, zmq.POLLOUT)
+                self._poll.watch(self._socket, self._on_writable, zmq.POLLOUT)
                 return
             self._counter += 1
             self.sent_bytes += len(frame)
             self.outbox.remove(payloads)
 
     def hang_up(self) -> None:
-        """Close and dial nobody."""
+        """Close the connection and clear its target, so that it does not reconnect."""
         was_up = self.up
         self.close()
         self.target = None
@@ -223,50 +231,50 @@ class Connection:
             self._owner.connection_down(self)
 
     def close(self) -> None:
-        """Close without waiting; the outbox stays."""
+        """Close the socket without waiting. Queued payloads stay in the outbox."""
         self.up = False
         if self._socket is None:
             return
-        self._room_again()
+        self._clear_full()
         if self._monitor is not None:
             self._poll.unwatch(self._monitor)
             self._socket.disable_monitor()
             self._monitor.close(linger=0)
         self._socket.close(linger=0)
         self._socket = self._monitor = None
-        if self._way is not None and self._door is not None:
-            self._door.outbound.remove_route(self._way)
-            self._way = None
+        if self._tunnel_route is not None and self._tunnel is not None:
+            self._tunnel.outbound.remove_route(self._tunnel_route)
+            self._tunnel_route = None
 
     @property
-    def trouble(self) -> str:
-        """Why the target can't be dialled, or what TLS has against it; runs on any thread."""
-        way = self._way
-        return way.last_error if way is not None else self._refusal
+    def last_error(self) -> str:
+        """Why the target cannot be dialled or TLS has failed, or "". Any thread may read it."""
+        tunnel_route = self._tunnel_route
+        return tunnel_route.last_error if tunnel_route is not None else self._dial_error
 
     @property
     def protection(self) -> str:
-        """What protects it: "tls", "curve" or ""; runs on any thread."""
-        way = self._way
-        if way is not None and way.plaintext_pair is None:
+        """The encryption in use: "tls", "curve" or "". Any thread may read it."""
+        tunnel_route = self._tunnel_route
+        if tunnel_route is not None and tunnel_route.plaintext_pair is None:
             return "tls"
         return "curve" if self._keys is not None else ""
 
     def _adapt_slack(self) -> None:
-        """Set the time for the liveness check by how long the TLS connection has lasted."""
-        if self._way is None or self.target is None:
+        """Double the liveness timeout after a short-lived TLS connection; otherwise reset it."""
+        if self._tunnel_route is None or self.target is None:
             return
         has_lasted = time.monotonic() - self._up_since >= LASTING_SECONDS
         slack = 1 if has_lasted else min(2 * self._slack, SLACK_MAX)
         if slack != self._slack:
             self._slack = slack
-            self.dial(self.target)  # libzmq reads its options only when it is told to connect
+            self.dial(self.target)  # libzmq applies socket options only on connect
 
-    def _on_room(self) -> None:
-        self._room_again()
+    def _on_writable(self) -> None:
+        self._clear_full()
         self._owner.connection_up(self)
 
-    def _room_again(self) -> None:
+    def _clear_full(self) -> None:
         if self._full and self._socket is not None:
             self._full = False
             self._poll.unwatch(self._socket)
@@ -281,12 +289,15 @@ class Connection:
                 self._owner.connection_up(self)
             elif event == zmq.EVENT_DISCONNECTED:
                 was_up, self.up = self.up, False
-                self._room_again()
+                self._clear_full()
                 if was_up:
                     self._adapt_slack()
                     self._owner.connection_down(self)
-                elif self._way is not None and self._way.connect_failures > self._unreached:
-                    self._unreached = self._way.connect_failures
+                elif (
+                    self._tunnel_route is not None
+                    and self._tunnel_route.connect_failures > self._seen_connect_failures
+                ):
+                    self._seen_connect_failures = self._tunnel_route.connect_failures
                     self._owner.connection_failed(self)
             elif event == zmq.EVENT_CLOSED:
                 self._owner.connection_failed(self)
@@ -297,7 +308,7 @@ class Connection:
 def targets_of(
     urls: Iterable[str], server_keys: Sequence[bytes], resolver: Resolver, now: float
 ) -> list[Target]:
-    """Return where URLs may be dialled, as far as their host names are known."""
+    """Return a target for each resolved address of each URL, and each candidate key."""
     return [
         Target(host, port, endpoint(address, port), key, is_secure(url))
         for url in urls
@@ -308,7 +319,7 @@ def targets_of(
 
 
 def next_event(monitor: zmq.Socket[bytes]) -> tuple[int, int] | None:
-    """Return (event, its value) as a socket's monitor tells it next, None when there is nothing."""
+    """Return the next (event, value) from a socket monitor, or None if there is none."""
     try:
         parts = monitor.recv_multipart(zmq.NOBLOCK)
     except zmq.Again:
@@ -318,7 +329,7 @@ def next_event(monitor: zmq.Socket[bytes]) -> tuple[int, int] | None:
 
 
 def next_target(targets: Sequence[Target], connection: Connection) -> Target | None:
-    """Return what to dial: the next target after a few failures, else the one there is."""
+    """Return the target to dial: the current one, or the next after TRIES_PER_TARGET failures."""
     if not targets:
         return None
     current = connection.target

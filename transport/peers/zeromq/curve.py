@@ -1,15 +1,15 @@
-"""Keys between members: CURVE authenticates both sides and encrypts the link.
+"""CURVE keys, with which ZeroMQ authenticates both ends of a peer link and encrypts it.
 
-A member has its own secret key in one file and the public keys of all members it speaks to in a
-folder, each as `<member name>.pub`; both kinds of file are ZeroMQ certificates, as
-`zmq.auth.create_certificates` writes them. The folder is read again when it changes.
+A member keeps its secret key in one file, and its peers' public keys in an allow directory as
+`<member name>.pub`. Both are ZeroMQ certificates, as written by `zmq.auth.create_certificates`. The
+directory is reloaded when it changes.
 
 Rules:
-1. A socket with CURVE and without a ZAP handler lets any key in, so there is always a handler; it
-   allows what is in the folder and nothing else.
-2. A frame counts only if the key of its connection is the one of the member that it names.
-3. A member that has not told its name yet (it has just been added) may hold any key of the folder
-   that belongs to no other member.
+1. A CURVE socket without a ZAP handler accepts any key, so there is always a handler. It allows
+   only the keys in the directory.
+2. A frame is accepted only if its connection's key belongs to the member named as its sender.
+3. A newly added member that has not yet published its name may use any key in the directory that
+   belongs to no other member.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ SUFFIX: Final = ".pub"
 
 
 class PeerKeyError(Exception):
-    """A key file that can't be read."""
+    """A CURVE key file cannot be read."""
 
 
 def _load(path: Path) -> tuple[bytes, bytes | None]:
-    from zmq.auth import load_certificate  # most members have no keys
+    from zmq.auth import load_certificate  # imported late: most members do not use CURVE
 
     try:
         return load_certificate(path)
@@ -40,29 +40,32 @@ def _load(path: Path) -> tuple[bytes, bytes | None]:
 
 
 class Keys:
-    """The keys a member knows. All are in Z85, as in the files."""
+    """A member's own CURVE key pair and its peers' public keys, all Z85-encoded as in the files."""
 
     def __init__(self, secret_file: Path, allow_dir: Path) -> None:
-        """Raises PeerKeyError."""
+        """Load the key pair and the allow directory. Raises PeerKeyError."""
         self.public, secret = _load(secret_file)
         if secret is None:
             raise PeerKeyError(f"peer key {secret_file}: it holds no secret key")
         self.secret: bytes = secret
-        self._folder = allow_dir
+        self._allow_dir = allow_dir
         self._state: list[tuple[str, int, int, int]] | None = None
         self.members: dict[str, bytes] = {}
         self.reload()
 
     def reload(self) -> bool:
-        """Read the folder again if it has changed; True if it had. Raises PeerKeyError."""
+        """Reload the allow directory if it has changed; return whether it has.
+
+        Raises PeerKeyError.
+        """
         try:
-            # Not by glob: to it a folder that can't be read is an empty one.
-            names = sorted(name for name in os.listdir(self._folder) if name.endswith(SUFFIX))
-            paths = [self._folder / name for name in names]
+            # Not with glob, which treats an unreadable directory as empty.
+            names = sorted(name for name in os.listdir(self._allow_dir) if name.endswith(SUFFIX))
+            paths = [self._allow_dir / name for name in names]
             stats = [path.stat() for path in paths]
         except OSError as error:
-            raise PeerKeyError(f"peer keys {self._folder}: {error}") from error
-        # A file may be written over: the folder's own time tells nothing of that.
+            raise PeerKeyError(f"peer keys {self._allow_dir}: {error}") from error
+        # Overwriting a file does not change the directory's mtime, so compare each file.
         state = [
             (path.name, stat.st_ino, stat.st_size, stat.st_mtime_ns)
             for path, stat in zip(paths, stats, strict=True)
@@ -75,31 +78,34 @@ class Keys:
         return True
 
     def allows(self, key: bytes) -> bool:
-        """Tell whether a key is in the folder."""
+        """Return whether a public key is in the allow directory."""
         return key in self.members.values()
 
     def of(self, name: str, names: Collection[str]) -> list[bytes]:
-        """Return the keys that the member `name` may hold; `names` are those of all members."""
+        """Return the keys that member `name` may use; `names` are the names of all members."""
         if name:
             return [self.members[name]] if name in self.members else []
         return [key for owner, key in self.members.items() if owner not in names]
 
     def secure_dialler(self, socket: zmq.Socket[bytes], server_key: bytes) -> None:
-        """Make a socket speak to the holder of `server_key` only."""
+        """Configure an outbound socket to connect only to the holder of `server_key`."""
         socket.curve_publickey = self.public
         socket.curve_secretkey = self.secret
         socket.curve_serverkey = server_key
 
     def secure_listener(self, socket: zmq.Socket[bytes]) -> None:
-        """Make a socket accept only who shows a key that the handler of its context allows."""
+        """Configure a listening socket to accept only the keys that the ZAP handler allows."""
         socket.curve_secretkey = self.secret
         socket.curve_publickey = self.public
         socket.curve_server = True
         socket.setsockopt_string(zmq.ZAP_DOMAIN, DOMAIN)
 
 
-class Gate:
-    """The ZAP handler of a context, on a thread of its own. `refused` counts keys not allowed."""
+class ZapHandler:
+    """The ZAP handler of a ZeroMQ context, which checks clients' keys on its own thread.
+
+    `refused` counts the rejected keys.
+    """
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], keys: Keys) -> None:
         from zmq.auth.thread import ThreadAuthenticator
@@ -114,7 +120,7 @@ class Gate:
         self._authenticator.configure_curve_callback(DOMAIN, self)
 
     def callback(self, domain: str, key: bytes) -> bool:
-        """Decide over a client's key; on the handler's thread, the only writer of `refused`."""
+        """Return whether to accept a key. Runs on the ZAP thread, the only writer of `refused`."""
         if domain == DOMAIN and self._keys.allows(key):
             return True
         self.refused += 1

@@ -1,8 +1,9 @@
-"""The one socket on which a member hears all its peers, and who is turned away at it.
+"""The ZeroMQ PULL socket on which a member receives frames from all of its peers.
 
-PULL takes a frame from each connection in turn. What is rejected is counted by reason and logged at
-most once a second; who hangs up before he has said who he is, is only counted. Root may keep the
-listening socket: it then outlives the process, and peers that dial meanwhile wait in its queue.
+PULL reads from its connections round-robin. Rejections are counted by reason and logged at most
+once a second; a disconnect during the handshake is counted but not logged. The supervisor may hold
+the listening socket. It then survives a restart of this process, and peers that dial meanwhile wait
+in its backlog.
 """
 
 from __future__ import annotations
@@ -23,17 +24,19 @@ from trouped.transport.peers.reject_log import GUEST_REFUSED
 from trouped.transport.peers.tcp.port_mux import PortMux
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.connection import Context, Poll, next_event
-from trouped.transport.peers.zeromq.curve import Gate, Keys, PeerKeyError
+from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError, ZapHandler
 
 if TYPE_CHECKING:
     from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel, TunnelSettings
 
-FRAMES_PER_TURN: Final = 256
-BYTES_PER_TURN: Final = 16 << 20
+FRAMES_PER_POLL: Final = 256
+BYTES_PER_POLL: Final = 16 << 20
 RECEIVE_HWM: Final = 32
 FRAME_BYTES_MAX: Final = 512 << 20
-"""As etcd's peers read, whatever their own --max-request-bytes: what is in a leader's log must get
-through to members that are set otherwise."""
+"""The same fixed limit as between etcd's peers, independent of --max-request-bytes.
+
+Any entry in the leader's Raft log must reach members that are configured differently.
+"""
 RELOAD_KEYS_SECONDS: Final = 2.0
 LOG_SECONDS: Final = 1.0
 DEFAULT_TIMING: Final = Timing()
@@ -43,16 +46,16 @@ _EVENTS: Final = (
     | zmq.EVENT_HANDSHAKE_FAILED_AUTH
     | zmq.EVENT_DISCONNECTED
 )
-_GONE: Final = (errno.ECONNRESET, errno.EPIPE)
-"""Why a handshake failed: the other side has closed the connection."""
+_DISCONNECT_ERRNOS: Final = (errno.ECONNRESET, errno.EPIPE)
+"""The handshake errors that mean only that the other side has closed the connection."""
 
 
 @frozen
 class PeerSettings:
-    """Who this member is, where it listens and how patient it is.
+    """The configuration of a member's peer links: identity, listeners, timeouts and security.
 
-    `descriptors` are sockets that listen already; without them the URLs are bound. Those that speak
-    TLS are in `tls`.
+    `descriptors` are plaintext sockets that are already listening; without them, `urls` are bound.
+    The listening sockets for TLS are in `tls`.
     """
 
     member_id: int
@@ -64,13 +67,13 @@ class PeerSettings:
     keys: Keys | None = None
     tls: TunnelSettings | None = None
     run_dir: Path | None = None
-    """Where a raft node takes connections of its own (direct.py); None if there are none."""
-    page: Callable[[bytes], bytes] | None = None
-    """Answers the head of an HTTP request that came in plaintext; only with `run_dir`."""
+    """The run directory, where the raft node receives direct connections; None if they are off."""
+    http_handler: Callable[[bytes], bytes] | None = None
+    """Returns the response to a plaintext HTTP request. Used only if `run_dir` is set."""
 
 
-def open_door(settings: PeerSettings) -> TlsTunnel | None:
-    """Return what speaks TLS with other members, if this one does."""
+def open_tunnel(settings: PeerSettings) -> TlsTunnel | None:
+    """Create the TLS tunnel, or return None if the member does not use peer TLS."""
     if settings.tls is None:
         return None
     from trouped.transport.peers.zeromq.tls_tunnel import TlsTunnel
@@ -79,9 +82,10 @@ def open_door(settings: PeerSettings) -> TlsTunnel | None:
 
 
 class Listener:
-    """See the module docstring. `rejected` counts by Reason, `closed` the connections that ended.
+    """Receives frames from peers and keeps the rejection counters.
 
-    One thread uses it, the actor's; with keys, a thread of its own decides over them.
+    `rejected` counts by Reason, and `closed` counts closed connections. Only the actor's thread may
+    use it. CURVE keys are checked on a separate thread.
     """
 
     def __init__(
@@ -91,26 +95,26 @@ class Listener:
         poll: Poll,
         log: Logger,
         on_frame: Callable[[bytes, str], None],
-        door: TlsTunnel | None,
+        tunnel: TlsTunnel | None,
     ) -> None:
-        """`on_frame` is given each frame, and the key its sender has proved to hold ("": none)."""
+        """`on_frame` is called with each frame and its sender's verified CURVE key, or ""."""
         self.rejected = [0] * len(Reason)
         self.closed = 0
         self._settings = settings
         self._poll = poll
         self._log = log
         self._on_frame = on_frame
-        self._door = door
+        self._tunnel = tunnel
         self._next_keys = self._next_log = 0.0
-        self._told = self._refused = 0
+        self._logged = self._refused = 0
         self._example = ""
-        self._usher: PortMux | None = None
-        self._gate = Gate(context, settings.keys) if settings.keys else None
+        self._port_mux: PortMux | None = None
+        self._zap_handler = ZapHandler(context, settings.keys) if settings.keys else None
         self._socket = context.socket(zmq.PULL)
         self._monitor = self._socket.get_monitor_socket(_EVENTS)
 
     def open(self) -> None:
-        """Listen. Raises PeerUrlError and PeerBindError."""
+        """Start listening. Raises PeerUrlError or PeerBindError."""
         unit = self._settings.timing.unit_ms
         for option, value in (
             (zmq.LINGER, 0),
@@ -125,102 +129,106 @@ class Listener:
         if self._settings.keys is not None:
             self._settings.keys.secure_listener(self._socket)
         if self._settings.run_dir is not None and self._settings.descriptors:
-            self._usher = PortMux(self._poll, self._settings.run_dir, self._settings.page)
-            self._socket.bind(f"ipc://{self._usher.inner}")
-            self._usher.open(self._settings.descriptors)
+            self._port_mux = PortMux(
+                self._poll, self._settings.run_dir, self._settings.http_handler
+            )
+            self._socket.bind(f"ipc://{self._port_mux.inner}")
+            self._port_mux.open(self._settings.descriptors)
         elif self._settings.descriptors:
             adopt(self._socket, self._settings.descriptors)
-        elif self._door is None:
+        elif self._tunnel is None:
             bind(self._socket, self._settings.urls)
-        if self._door is not None:
-            patience_ms = round(1000 * self._settings.timing.handshake_seconds)
-            self._socket.setsockopt(zmq.HANDSHAKE_IVL, patience_ms)  # a retry repeats TLS too
-            self._socket.bind(f"ipc://{self._door.zeromq_path}")
-            self._door.open()
+        if self._tunnel is not None:
+            timeout_ms = round(1000 * self._settings.timing.handshake_seconds)
+            self._socket.setsockopt(zmq.HANDSHAKE_IVL, timeout_ms)  # a retry would repeat TLS too
+            self._socket.bind(f"ipc://{self._tunnel.zeromq_path}")
+            self._tunnel.open()
         self._poll.watch(self._socket, self._on_readable)
         self._poll.watch(self._monitor, self._on_events)
 
     def close(self) -> None:
-        """Close without waiting."""
+        """Close all sockets without waiting."""
         self._poll.unwatch(self._socket)
         self._poll.unwatch(self._monitor)
-        if self._usher is not None:
-            self._usher.close()
+        if self._port_mux is not None:
+            self._port_mux.close()
         self._socket.disable_monitor()
         self._monitor.close(linger=0)
         self._socket.close(linger=0)
-        if self._gate is not None:
-            self._gate.close()
+        if self._zap_handler is not None:
+            self._zap_handler.close()
 
     def reject(self, reason: Reason, example: str, count: int = 1) -> None:
-        """Count what was turned away; `example` is for the log."""
+        """Count a rejection; `example` describes it in the next log line."""
         self.rejected[reason] += count
         self._example = f"{reason.name.lower()}: {example}"
 
     def tick(self, now: float) -> None:
-        """Log what was rejected, and look for new keys."""
-        if self._usher is not None:
-            self._usher.tick(now)
-        if self._door is not None:
-            self._door.tick(self._log)
-            refused = self._door.inbound.refused
+        """Log recent rejections and reload changed CURVE keys."""
+        if self._port_mux is not None:
+            self._port_mux.tick(now)
+        if self._tunnel is not None:
+            self._tunnel.tick(self._log)
+            refused = self._tunnel.inbound.refused
             self.rejected[Reason.HANDSHAKE] += refused - self._refused
-            self._told += refused - self._refused  # the door has said more of them
+            self._logged += refused - self._refused  # the tunnel has already logged these
             self._refused = refused
-        if self._gate is not None:
-            refused = self._gate.refused - self.rejected[Reason.KEY_UNKNOWN]
+        if self._zap_handler is not None:
+            refused = self._zap_handler.refused - self.rejected[Reason.KEY_UNKNOWN]
             if refused:
-                self.reject(Reason.KEY_UNKNOWN, "a key that is not in the folder", refused)
+                self.reject(Reason.KEY_UNKNOWN, "a key that is not in the allow directory", refused)
         if now >= self._next_keys and self._settings.keys is not None:
             self._next_keys = now + RELOAD_KEYS_SECONDS
             try:
                 self._settings.keys.reload()
             except PeerKeyError as error:
-                self._log.warning("keys of peers stay as they are", error=str(error))
+                self._log.warning(
+                    "failed to reload peer keys; keeping the previous ones", error=str(error)
+                )
         total = sum(self.rejected)
-        if total > self._told and now >= self._next_log:
+        if total > self._logged and now >= self._next_log:
             self._next_log = now + LOG_SECONDS
             self._log.warning(
                 GUEST_REFUSED,
-                count=total - self._told,
+                count=total - self._logged,
                 last=self._example,
                 total={reason.name.lower(): self.rejected[reason] for reason in Reason},
             )
-            self._told = total
+            self._logged = total
 
     def _on_readable(self) -> None:
         size = 0
-        secured = self._gate is not None
-        for _ in range(FRAMES_PER_TURN):
+        secured = self._zap_handler is not None
+        for _ in range(FRAMES_PER_POLL):
             key = ""
             try:
                 if secured:
-                    held = self._socket.recv(zmq.NOBLOCK, copy=False)
-                    frame, key = held.bytes, _key_of(held)
+                    message = self._socket.recv(zmq.NOBLOCK, copy=False)
+                    frame, key = message.bytes, _key_of(message)
                 else:
                     frame = self._socket.recv(zmq.NOBLOCK)
             except zmq.Again:
                 return
             self._on_frame(frame, key)
             size += len(frame)
-            if size > BYTES_PER_TURN or not has_more(self._socket):
+            if size > BYTES_PER_POLL or not has_more(self._socket):
                 return
 
     def _on_events(self) -> None:
-        for _ in range(FRAMES_PER_TURN):
+        for _ in range(FRAMES_PER_POLL):
             happened = next_event(self._monitor)
             if happened is None:
                 return
             event, value = happened
             if event == zmq.EVENT_DISCONNECTED:
                 self.closed += 1
-            elif event != zmq.EVENT_HANDSHAKE_FAILED_AUTH:  # the gate counts these
-                self.reject(Reason.HANDSHAKE, "somebody who is no peer")
-                if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and value in _GONE:
-                    self._told += 1  # mostly a peer that was not taken in time: nothing to warn of
+            elif event != zmq.EVENT_HANDSHAKE_FAILED_AUTH:  # the ZAP handler counts these
+                self.reject(Reason.HANDSHAKE, "invalid or incomplete ZeroMQ handshake")
+                if event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL and value in _DISCONNECT_ERRNOS:
+                    self._logged += 1  # not logged: usually a peer that has timed out
 
 
 def _key_of(frame: zmq.Frame) -> str:
-    """Return the client key that libzmq's handshake has proved, as the handler named it."""
+    """Return the sender's CURVE key, which the ZAP handler has recorded as the User-Id."""
     key = frame.get("User-Id")
     return key if isinstance(key, str) else ""

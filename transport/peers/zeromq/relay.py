@@ -1,7 +1,8 @@
-"""Joins sockets in pairs, on a thread of its own: what comes in at one leaves by the other.
+"""Relays bytes in both directions between pairs of sockets, on one background thread.
 
-It reads only what it can pass on, so a receiver that is slow holds up its sender, and a pair holds
-PIECE_BYTES each way at most. When one of a pair ends, both are closed.
+The relay applies backpressure: it reads from a socket only when the previous data has been written.
+A pair therefore buffers at most READ_BYTES per direction. When one socket of a pair closes, both
+are closed.
 """
 
 from __future__ import annotations
@@ -16,34 +17,37 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-PIECE_BYTES: Final = 64 * 1024
-"""Above the longest record of TLS: nothing stays behind in OpenSSL, where epoll does not see it."""
-PIECES_PER_TURN: Final = 4
-NO_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
-"""Why somebody can't be accepted now. He waits, and epoll tells of him for ever."""
+READ_BYTES: Final = 64 * 1024
+"""The read size. It exceeds the largest TLS record, so no data hides from epoll in OpenSSL."""
+READS_PER_POLL: Final = 4
+RESOURCE_ERRNOS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+"""The errors with which accept() reports a lack of descriptors or memory.
+
+The connection stays queued, so the caller must pause the listener or epoll would spin.
+"""
 _READ: Final = selectors.EVENT_READ
 _WRITE: Final = selectors.EVENT_WRITE
 _NOTHING: Final = memoryview(b"")
 
 
 class Pair:
-    """Two joined sockets. `is_open` may be read by any thread."""
+    """Two sockets between which bytes are relayed. Any thread may read `is_open`."""
 
-    __slots__ = ("_ends", "_pump", "is_open")
+    __slots__ = ("_ends", "_relay", "is_open")
 
-    def __init__(self, pump: SocketRelay, first: socket.socket, second: socket.socket) -> None:
+    def __init__(self, relay: SocketRelay, first: socket.socket, second: socket.socket) -> None:
         self.is_open = True
-        self._pump = pump
-        self._ends = (_End(first, pump.not_now), _End(second, pump.not_now))
+        self._relay = relay
+        self._ends = (_End(first, relay.would_block), _End(second, relay.would_block))
 
     def begin(self, for_first: bytes) -> None:
-        """Pass on what was read from the second before; then whatever comes."""
+        """Start relaying. `for_first` holds bytes that were already read from the second socket."""
         if not self.is_open:
             return
         for end, other in (self._ends, self._ends[::-1]):
             end.socket.setblocking(False)
             end.on_ready = partial(self._ready, end, other)
-            self._pump.watch(end.socket, end.on_ready)
+            self._relay.watch(end.socket, end.on_ready)
         self._ends[0].waiting = memoryview(for_first)
         self._ready(*self._ends, _WRITE | _READ)
 
@@ -53,7 +57,7 @@ class Pair:
         try:
             if events & _WRITE:
                 end.send()
-            if events & _READ and not end.pass_on(other):
+            if events & _READ and not end.copy_to(other):
                 self.close()
                 return
         except OSError:
@@ -62,30 +66,30 @@ class Pair:
         for one, sink in ((end, other), (other, end)):
             interest = (0 if sink.waiting else _READ) | (_WRITE if one.waiting else 0)
             if interest != one.interest:
-                # Who waits for nothing is not watched: epoll tells of a hang-up again and again.
-                self._pump.forget(one.socket)
+                # Unregister an idle socket, or epoll would report its hang-up repeatedly.
+                self._relay.forget(one.socket)
                 if interest:
-                    self._pump.watch(one.socket, one.on_ready, interest)
+                    self._relay.watch(one.socket, one.on_ready, interest)
                 one.interest = interest
 
     def close(self) -> None:
-        """Close both, on the pump's thread."""
+        """Close both sockets. Must run on the relay thread."""
         if self.is_open:
             self.is_open = False
             for end in self._ends:
-                self._pump.end(end.socket)
+                self._relay.end(end.socket)
 
 
 class _End:
-    """One socket of a pair, and what waits to leave by it."""
+    """One socket of a pair, and the data waiting to be written to it."""
 
-    __slots__ = ("_not_now", "interest", "on_ready", "socket", "waiting")
+    __slots__ = ("_would_block", "interest", "on_ready", "socket", "waiting")
 
     on_ready: Callable[[int], None]
 
-    def __init__(self, connection: socket.socket, not_now: tuple[type[OSError], ...]) -> None:
+    def __init__(self, connection: socket.socket, would_block: tuple[type[OSError], ...]) -> None:
         self.socket = connection
-        self._not_now = not_now
+        self._would_block = would_block
         self.waiting = _NOTHING
         self.interest = _READ
 
@@ -93,18 +97,18 @@ class _End:
         while self.waiting:
             try:
                 sent = self.socket.send(self.waiting)
-            except self._not_now:
+            except self._would_block:
                 return
             self.waiting = self.waiting[sent:]
 
-    def pass_on(self, other: _End) -> bool:
-        """Hand the other what has come, as far as it takes it; False when nothing will come."""
-        for _ in range(PIECES_PER_TURN):
+    def copy_to(self, other: _End) -> bool:
+        """Copy received data to `other` until it would block; return False at end of file."""
+        for _ in range(READS_PER_POLL):
             if other.waiting:
                 break
             try:
-                data = self.socket.recv(PIECE_BYTES)
-            except self._not_now:
+                data = self.socket.recv(READ_BYTES)
+            except self._would_block:
                 break
             if not data:
                 return False
@@ -114,67 +118,71 @@ class _End:
 
 
 class SocketRelay:
-    """See the module docstring. `call` is for any thread, all else for the pump's own."""
+    """A thread with a selector loop that serves socket pairs and listeners.
 
-    def __init__(self, not_now: tuple[type[OSError], ...] = ()) -> None:
-        """`not_now` are what sockets raise that can't go on yet, beside BlockingIOError: TLS's."""
-        self.not_now: tuple[type[OSError], ...] = (BlockingIOError, *not_now)
+    Other threads submit work with `call`. `watch`, `forget` and `end` must run on the relay thread;
+    `stop` and `close` are for its owner.
+    """
+
+    def __init__(self, would_block: tuple[type[OSError], ...] = ()) -> None:
+        """`would_block` lists the exceptions that act like BlockingIOError, such as TLS's."""
+        self.would_block: tuple[type[OSError], ...] = (BlockingIOError, *would_block)
         self._selector = selectors.DefaultSelector()
         self._calls: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
-        self._bell, self._ear = socket.socketpair()
-        for end in (self._bell, self._ear):
+        self._wake_sender, self._wake_receiver = socket.socketpair()
+        for end in (self._wake_sender, self._wake_receiver):
             end.setblocking(False)
         self._stops = False
         self.failure: BaseException | None = None
-        """What has ended the thread; for its owner to crash with."""
-        self.watch(self._ear, self._answer)
-        self._thread = threading.Thread(target=self._run, name="pump", daemon=True)
+        """The exception that has ended the thread, for the owner to re-raise."""
+        self.watch(self._wake_receiver, self._on_wake)
+        self._thread = threading.Thread(target=self._run, name="relay", daemon=True)
         self._thread.start()
 
-    def call(self, what: Callable[[], None]) -> None:
-        """Have something done on the pump's thread."""
-        self._calls.put(what)
-        with suppress(BlockingIOError):  # it has been woken already
-            self._bell.send(b"\0")
+    def call(self, function: Callable[[], None]) -> None:
+        """Schedule a function to run on the relay thread."""
+        self._calls.put(function)
+        with suppress(BlockingIOError):  # a wake-up is already pending
+            self._wake_sender.send(b"\0")
 
     def watch(
         self, source: socket.socket, callback: Callable[[int], None], events: int = _READ
     ) -> None:
-        """Call back with the selector's events when there are any."""
+        """Call `callback` with the selector's event mask whenever `source` is ready."""
         self._selector.register(source, events, callback)
 
     def forget(self, source: socket.socket) -> None:
-        """Watch it no longer; before it is closed."""
+        """Stop watching a socket. Call this before closing it."""
         with suppress(KeyError, ValueError):
             self._selector.unregister(source)
 
     def end(self, source: socket.socket) -> None:
-        """Watch it no longer, and close it."""
+        """Stop watching a socket, and close it."""
         self.forget(source)
         source.close()
 
     def stop(self) -> None:
-        """Return when the thread has ended."""
+        """Stop the thread and wait for it to exit."""
         self.call(self._stop)
         self._thread.join()
 
     def close(self) -> None:
-        """Close all that is watched, or is to be; after `stop`."""
-        self._call()
+        """Run the remaining calls, then close every watched socket. Call `stop` first."""
+        self._run_calls()
         for key in list(self._selector.get_map().values()):
             assert isinstance(key.fileobj, socket.socket)
             key.fileobj.close()
         self._selector.close()
-        self._bell.close()
+        self._wake_sender.close()
 
     def _stop(self) -> None:
         self._stops = True
 
-    def _answer(self, _: int) -> None:
-        self._ear.recv(4096)
-        self._call()
+    def _on_wake(self, _: int) -> None:
+        self._wake_receiver.recv(4096)
+        self._run_calls()
 
-    def _call(self) -> None:
+    def _run_calls(self) -> None:
         with suppress(queue.Empty):
             while True:
                 self._calls.get_nowait()()
@@ -184,7 +192,7 @@ class SocketRelay:
             while not self._stops:
                 for key, events in self._selector.select():
                     assert isinstance(key.fileobj, socket.socket)
-                    if key.fileobj.fileno() >= 0:  # else closed since, by what came before it
+                    if key.fileobj.fileno() >= 0:  # otherwise an earlier callback has closed it
                         key.data(events)
-        except BaseException as error:  # noqa: BLE001 - raised again where it ends the process
+        except BaseException as error:  # noqa: BLE001  # re-raised by the owner
             self.failure = error

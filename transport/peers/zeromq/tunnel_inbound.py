@@ -23,7 +23,7 @@ from trouped.transport.peers.reject_log import GUEST_REFUSED, RefusalLog, remote
 from trouped.transport.peers.security import Security
 from trouped.transport.peers.tcp.connection import RefusedError, hand_over
 from trouped.transport.peers.timing import Timing
-from trouped.transport.peers.zeromq.relay import PIECE_BYTES, Pair
+from trouped.transport.peers.zeromq.relay import READ_BYTES, Pair
 from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback
 from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
 
@@ -84,11 +84,11 @@ class InboundTunnel:
                 hand_over(remote, run_dir, is_secure=True)
                 return
             if first != _TLS_HANDSHAKE_RECORD:
-                remote.recv(PIECE_BYTES)  # closing with unread data would reset the connection
+                remote.recv(READ_BYTES)  # closing with unread data would reset the connection
                 raise RefusedError(_NO_HANDSHAKE)
         tls = self._workers.handshake(remote, "")
         with self._workers.closing_on_error(tls):
-            received = tls.recv(PIECE_BYTES)
+            received = tls.recv(READ_BYTES)
             if received.startswith(ZMTP_FIRST_BYTE):
                 self._relay_to_zeromq(tls, received)
             else:
@@ -98,7 +98,7 @@ class InboundTunnel:
         """Read the rest of an HTTP request's headers, respond, and close the connection."""
         deadline = time.monotonic() + self._timing.handshake_seconds
         while b"\r\n\r\n" not in head:
-            more = tls.recv(PIECE_BYTES)
+            more = tls.recv(READ_BYTES)
             if not more or len(head) > HEAD_BYTES_MAX or time.monotonic() > deadline:
                 raise ConnectionAbortedError
             head += more

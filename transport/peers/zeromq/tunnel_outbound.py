@@ -27,7 +27,7 @@ from trouped.transport.peers.reject_log import PEER_REFUSED, RefusalLog
 from trouped.transport.peers.security import DISCONNECT_ERRORS
 from trouped.transport.peers.tcp.connection import RefusedError
 from trouped.transport.peers.timing import Timing
-from trouped.transport.peers.zeromq.relay import PIECE_BYTES, Pair
+from trouped.transport.peers.zeromq.relay import READ_BYTES, Pair
 from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback, greets_in_plaintext
 from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
 
@@ -39,7 +39,7 @@ REFUSED_RETRY_SECONDS: Final = 0.5
 """The delay before redialling a peer after either side has rejected the other's certificate."""
 ADDRESS_LOCKS_MAX: Final = 256
 _ZMTP_SIGNATURE: Final = ZMTP_FIRST_BYTE + bytes(8) + b"\x7f"
-_CLOSED_BY_PEER: Final = "the peer has hung up after the handshake: its log says why"
+_CLOSED_BY_PEER: Final = "the peer closed the connection after the TLS handshake; see its log"
 
 
 class TunnelRoute:
@@ -179,7 +179,7 @@ class OutboundTunnel:
         with self._workers.closing_on_error(remote):
             if self._fallback.is_enabled and greets_in_plaintext(remote):
                 return remote, b""
-            greeting = local.recv(PIECE_BYTES)
+            greeting = local.recv(READ_BYTES)
         try:
             return self._start_tls(route, remote, greeting)
         except RefusedError as error:
@@ -219,7 +219,7 @@ class OutboundTunnel:
             with self._workers.closing_on_error(tls):
                 try:
                     tls.sendall(greeting)
-                    reply = tls.recv(PIECE_BYTES)
+                    reply = tls.recv(READ_BYTES)
                 except (*DISCONNECT_ERRORS, ConnectionError):
                     reply = b""
                 if not reply:

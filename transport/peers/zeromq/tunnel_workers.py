@@ -17,7 +17,7 @@ from typing import Final
 
 from trouped.transport.peers.security import Security
 from trouped.transport.peers.tcp.connection import RefusedError
-from trouped.transport.peers.zeromq.relay import NO_ROOM, SocketRelay
+from trouped.transport.peers.zeromq.relay import RESOURCE_ERRNOS, SocketRelay
 
 INBOUND_HANDSHAKES_MAX: Final = 64
 """With more inbound handshakes than this in progress, the oldest one is aborted."""
@@ -98,7 +98,7 @@ class TunnelWorkers:
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError as error:
-                if error.errno not in NO_ROOM:
+                if error.errno not in RESOURCE_ERRNOS:
                     raise
                 self.relay.forget(listener)
                 self._paused_listeners.append(watch)

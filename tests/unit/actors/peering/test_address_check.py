@@ -1,4 +1,4 @@
-"""The check by DNS of the address that a peer connects from."""
+"""The DNS check of a peer's source address against its certificate."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""raft's messages survive the way to another member."""
+"""Serialisation and validation of the Raft messages between members."""
 
 from __future__ import annotations
 
@@ -47,12 +47,12 @@ FULL: list[PeerMessage] = [
 
 
 @pytest.mark.parametrize("message", FULL, ids=lambda m: type(m).__name__)
-def test_a_message_comes_back_as_it_was(message: PeerMessage) -> None:
+def test_message_round_trip(message: PeerMessage) -> None:
     assert decode_peer(encode_peer(message)) == message
 
 
 @pytest.mark.parametrize("kind", PEER_MESSAGES, ids=lambda kind: kind.__name__)
-def test_every_message_between_members_can_travel(kind: type[PeerMessage]) -> None:
+def test_every_peer_message_type_round_trips(kind: type[PeerMessage]) -> None:
     message = kind(1, 2, 3)
     assert decode_peer(encode_peer(message)) == message
 
@@ -60,7 +60,7 @@ def test_every_message_between_members_can_travel(kind: type[PeerMessage]) -> No
 @pytest.mark.parametrize(
     "data", [b"", b"\xc1", b"\x93\x63\x01\x02", b"\x92\x02\x01", b"\x01", b"\x80"]
 )
-def test_what_is_no_message_is_refused(data: bytes) -> None:
+def test_malformed_bytes_are_rejected(data: bytes) -> None:
     with pytest.raises(PeerMessageError):
         decode_peer(data)
 
@@ -87,7 +87,7 @@ CONF = [[1, 2], [], [], [], False]
         (1, 1, 2, 0, [0], [0], [None]),
     ],
 )
-def test_a_field_of_another_type_is_refused(fields: tuple[object, ...]) -> None:
+def test_field_of_wrong_type_is_rejected(fields: tuple[object, ...]) -> None:
     assert read_peer(2, 1, msgpack.packb(fields)) is None
 
 
@@ -103,37 +103,37 @@ def test_a_field_of_another_type_is_refused(fields: tuple[object, ...]) -> None:
         (b"name", 900, 3, 5),
     ],
 )
-def test_a_snapshot_of_another_shape_is_refused(fields: tuple[object, ...]) -> None:
+def test_malformed_snapshot_message_is_rejected(fields: tuple[object, ...]) -> None:
     with pytest.raises(PeerMessageError):
         decode_peer(msgpack.packb((8, 1, 2, 3, *fields)))
 
 
-def test_heartbeats_and_votes_go_beside_entries() -> None:
+def test_heartbeats_and_votes_use_a_separate_lane_from_entries() -> None:
     assert lane_of(MsgApp(1, 2, 3)) == Lane.APPEND
     assert lane_of(MsgProp(1, 2, 3)) == Lane.APPEND
     assert lane_of(MsgHeartbeat(1, 2, 3)) == Lane.CONTROL
     assert lane_of(MsgVote(1, 2, 3)) == Lane.CONTROL
 
 
-def test_what_was_passed_on_keeps_the_name_of_who_asked() -> None:
-    """Member 2 led a moment ago: what 3 has sent it goes on to the leader, 1."""
-    for passed_on in (
+def test_only_forwarded_messages_may_name_another_sender() -> None:
+    """Member 2 was the leader a moment ago, and forwards member 3's requests to the new leader."""
+    for forwarded in (
         MsgProp(1, 3, 0, (Entry(0, 0, b"x"),)),
         MsgReadIndex(1, 3, 0, b"context"),
         MsgTransferLeader(1, 3, 7),
     ):
-        assert read_peer(2, 1, encode_peer(passed_on)) == passed_on
+        assert read_peer(2, 1, encode_peer(forwarded)) == forwarded
     for own in (MsgAppResp(1, 3, 7), MsgVote(1, 3, 7), MsgHeartbeat(1, 3, 7)):
         assert read_peer(2, 1, encode_peer(own)) is None
 
 
-def test_without_entries_or_a_term_a_message_is_none_of_raft_s() -> None:
+def test_message_without_entries_or_term_is_rejected() -> None:
     assert read_peer(2, 1, encode_peer(MsgProp(1, 2, 0))) is None
     for message in (MsgApp(1, 2, 0), MsgHeartbeat(1, 2, 0), MsgVote(1, 2, 0), MsgAppResp(1, 2, 0)):
         assert read_peer(2, 1, encode_peer(message)) is None
 
 
-def test_a_proposal_that_is_no_change_of_the_configuration_is_refused() -> None:
+def test_undecodable_conf_change_proposal_is_rejected() -> None:
     change = encode(ConfChange(ConfChangeType.ADD_NODE, 4))[1]
     good, bad = (
         MsgProp(1, 2, 0, (Entry(0, 0, data, EntryType.CONF_CHANGE),))

@@ -1,4 +1,4 @@
-"""Two members' transports as whole actors, each with a real database and the test as neighbours."""
+"""The transport actors of two members, with real databases and fake neighbouring actors."""
 
 from __future__ import annotations
 
@@ -39,19 +39,19 @@ from trouped.transport.shm.table import SharedTable
 pytestmark = pytest.mark.thorough
 
 CLUSTER: Final = 0xC1
-PATIENCE_SECONDS: Final = 10.0
+TIMEOUT_SECONDS: Final = 10.0
 
 
 class Neighbour:
-    """What a raft node, snapshotter or lessor is to the transport."""
+    """A fake raft node, snapshotter or lessor that records what the transport sends it."""
 
-    def __init__(self, folder: Path, shm: SharedTable, name: str) -> None:
+    def __init__(self, directory: Path, shm: SharedTable, name: str) -> None:
         self.got: list[Any] = []
         self.links = Links(
             shm=shm,
             name=name,
             incarnation=1,
-            run_dir=folder,
+            run_dir=directory,
             neighbours=["transport"],
             codec=codec,
             have=lambda sender: 0,
@@ -71,17 +71,17 @@ class Neighbour:
         return [message for message in self.got if type(message) is kind]
 
 
-class Desk:
-    """One member: its board, its database, its transport on a thread, and who talks to it."""
+class TransportMember:
+    """One member: its shared memory, database, transport thread and fake neighbours."""
 
-    def __init__(self, folder: Path, member_id: int, port: int, *, enable_faults: bool) -> None:
-        folder.mkdir()
-        self.folder = folder
+    def __init__(self, directory: Path, member_id: int, port: int, *, enable_faults: bool) -> None:
+        directory.mkdir()
+        self.directory = directory
         self.member_id = member_id
-        self.shm = make_shm(folder)
+        self.shm = make_shm(directory)
         self.database: Filled | None = None
         self.neighbours = {
-            name: Neighbour(folder, self.shm, name)
+            name: Neighbour(directory, self.shm, name)
             for name in ("raft-node", "snapshotter", "lessor")
         }
         config = {
@@ -91,32 +91,32 @@ class Desk:
             "max_request_bytes": 1 << 20,
             "enable_faults": enable_faults,
         }
-        made = context(folder, "transport", config)
+        made = context(directory, "transport", config)
         self.failure: BaseException | None = None
         self._thread = threading.Thread(target=self._run, args=(made,))
         self._thread.start()
-        self.control = ControlClient(folder / "transport.ctl")
+        self.control = ControlClient(directory / "transport.ctl")
 
     def _run(self, made: Any) -> None:
         try:
             Transport.start(made)
-        except BaseException as error:  # noqa: BLE001 - shown by the test's own thread
+        except BaseException as error:  # noqa: BLE001  # reported by the test's thread
             self.failure = error
 
-    def know(self, members: list[Member]) -> None:
-        """Let the member be told who it is, and apply its configuration."""
-        for word, value in (
+    def bootstrap(self, members: list[Member]) -> None:
+        """Publish the member and cluster ids, and add `members` to a new database."""
+        for slot, value in (
             (RaftState.member_id, self.member_id),
             (RaftState.cluster_id, CLUSTER),
         ):
-            self.shm.set("raft-node", cell_of(word), value)
-        (self.folder / "member").mkdir()
-        self.database = filled(self.folder / "member")
+            self.shm.set("raft-node", cell_of(slot), value)
+        (self.directory / "member").mkdir()
+        self.database = filled(self.directory / "member")
         for member in members:
             self.change("add", member)
 
     def change(self, kind: Any, member: Member) -> int:
-        """Apply a change of the members; return its index."""
+        """Apply a membership change; return its Raft log index."""
         assert self.database is not None
         machine, store = self.database.machine, self.database.store
         index = machine.applied_index + 1
@@ -134,11 +134,11 @@ class Desk:
         for neighbour in self.neighbours.values():
             neighbour.turn()
 
-    def word(self, word: Slot | int) -> int:
-        return self.shm.get("transport", cell_of(word))
+    def slot(self, slot: Slot | int) -> int:
+        return self.shm.get("transport", cell_of(slot))
 
     def stop(self) -> None:
-        self.control.ask("stop", PATIENCE_SECONDS)
+        self.control.ask("stop", TIMEOUT_SECONDS)
         self._thread.join()
         self.control.close()
         for neighbour in self.neighbours.values():
@@ -147,11 +147,11 @@ class Desk:
             self.database.close()
 
 
-Pair = tuple[Desk, Desk]
+Pair = tuple[TransportMember, TransportMember]
 
 
 @pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def fast_health_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport_module, "UNHEALTHY_SECONDS", 0.2)
 
 
@@ -166,11 +166,11 @@ def members() -> list[Member]:
 
 @pytest.fixture
 def pair(members: list[Member]) -> Iterator[Pair]:
-    """Both, not yet knowing who they are. Only the first may be hurt on purpose."""
-    with tempfile.TemporaryDirectory(prefix="tr-", dir="/tmp") as folder:
-        desks = [
-            Desk(
-                Path(folder, member.name),
+    """Two members that have no identity yet. Only the first has --enable-faults."""
+    with tempfile.TemporaryDirectory(prefix="tr-", dir="/tmp") as directory:
+        nodes = [
+            TransportMember(
+                Path(directory, member.name),
                 member.id,
                 int(member.peer_urls[0].rpartition(":")[2]),
                 enable_faults=member.id == 1,
@@ -178,43 +178,43 @@ def pair(members: list[Member]) -> Iterator[Pair]:
             for member in members
         ]
         try:
-            yield desks[0], desks[1]
+            yield nodes[0], nodes[1]
         finally:
-            for desk in desks:
-                desk.stop()
+            for node in nodes:
+                node.stop()
 
 
 def run(pair: Pair, until: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while not until():
-        assert time.monotonic() < deadline, "it never happened"
-        for desk in pair:
-            desk.turn()
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
+        for node in pair:
+            node.turn()
 
 
 def connect(pair: Pair, members: list[Member]) -> None:
-    for desk in pair:
-        desk.know(members)
-    run(pair, lambda: all(desk.word(TransportState.active_peers) == 1 for desk in pair))
+    for node in pair:
+        node.bootstrap(members)
+    run(pair, lambda: all(node.slot(TransportState.active_peers) == 1 for node in pair))
     run(
         pair,
         lambda: all(
             neighbour.links.is_open("transport")
-            for desk in pair
-            for neighbour in desk.neighbours.values()
+            for node in pair
+            for neighbour in node.neighbours.values()
         ),
     )
 
 
-def payloads(desk: Desk, name: str) -> list[tuple[int, int, bytes]]:
+def payloads(node: TransportMember, name: str) -> list[tuple[int, int, bytes]]:
     return [
         row
-        for message in desk.neighbours[name].of(PeerReceived)
+        for message in node.neighbours[name].of(PeerReceived)
         for row in zip(message.senders, message.lanes, message.payloads, strict=True)
     ]
 
 
-def test_each_lane_goes_to_its_actor_and_says_who_sent_it(
+def test_each_lane_is_delivered_to_its_actor_with_the_sender_id(
     pair: Pair, members: list[Member]
 ) -> None:
     connect(pair, members)
@@ -229,22 +229,20 @@ def test_each_lane_goes_to_its_actor_and_says_who_sent_it(
     assert payloads(pair[1], "lessor") == [(1, 3, b"l")]
 
 
-def test_the_board_tells_who_is_active_since_when_and_the_lowest_version(
-    pair: Pair, members: list[Member]
-) -> None:
+def test_active_peers_and_lowest_version_are_published(pair: Pair, members: list[Member]) -> None:
     connect(pair, members)
     first = pair[0]
-    run(pair, lambda: first.word(TransportState.lowest_version))
+    run(pair, lambda: first.slot(TransportState.lowest_version))
     run(pair, lambda: list(round_trips(first.shm).read()) == [2])
 
-    assert first.word(TransportState.lowest_version) == pack_version(VERSION)
-    assert first.word(TransportMetric.SENT_BYTES) > 0
-    assert first.word(TransportMetric.PEERS + PeerMetric.ID) == 2
-    assert first.word(TransportMetric.PEERS + PeerMetric.ACTIVE_SINCE_NS) > 0
-    assert first.control.ask("peers", PATIENCE_SECONDS)["peers"][0]["name"] == "m2"
+    assert first.slot(TransportState.lowest_version) == pack_version(VERSION)
+    assert first.slot(TransportMetric.SENT_BYTES) > 0
+    assert first.slot(TransportMetric.PEERS + PeerMetric.ID) == 2
+    assert first.slot(TransportMetric.PEERS + PeerMetric.ACTIVE_SINCE_NS) > 0
+    assert first.control.ask("peers", TIMEOUT_SECONDS)["peers"][0]["name"] == "m2"
 
 
-def test_before_it_knows_who_it_is_it_counts_what_it_drops(
+def test_payloads_sent_before_the_member_id_is_known_count_as_dropped(
     pair: Pair, members: list[Member]
 ) -> None:
     first = pair[0]
@@ -253,72 +251,72 @@ def test_before_it_knows_who_it_is_it_counts_what_it_drops(
 
     first.send("raft-node", PeerMessages([2], [Lane.CONTROL], [b"early"]))
 
-    run(pair, lambda: first.word(TransportMetric.DROPPED) == 1)
+    run(pair, lambda: first.slot(TransportMetric.DROPPED) == 1)
 
 
-def test_who_was_invited_hears_its_peers_before_its_database_lists_them(
+def test_joining_member_accepts_peers_before_its_database_lists_them(
     pair: Pair, members: list[Member]
 ) -> None:
     first, joiner = pair
     peers = tuple(PeerMember(member.id, member.name, member.peer_urls) for member in members)
-    joiner.know([])
-    first.know(members)
-    invite(joiner.folder, JoinInfo(joiner.member_id, CLUSTER, peers))
-    run(pair, lambda: all(desk.word(TransportState.active_peers) == 1 for desk in pair))
+    joiner.bootstrap([])
+    first.bootstrap(members)
+    invite(joiner.directory, JoinInfo(joiner.member_id, CLUSTER, peers))
+    run(pair, lambda: all(node.slot(TransportState.active_peers) == 1 for node in pair))
 
     first.send("raft-node", PeerMessages([2], [Lane.APPEND], [b"entries"]))
     run(pair, lambda: payloads(joiner, "raft-node"))
 
     assert payloads(joiner, "raft-node") == [(1, Lane.APPEND, b"entries")]
-    assert not joiner.word(TransportMetric.REJECTED + Reason.SENDER)
+    assert not joiner.slot(TransportMetric.REJECTED + Reason.SENDER)
 
 
-def test_the_raft_node_is_told_of_a_peer_that_has_gone_and_of_what_was_dropped(
+def test_lost_and_unreachable_peer_is_reported_to_the_raft_node(
     pair: Pair, members: list[Member]
 ) -> None:
     connect(pair, members)
     first, second = pair
-    second.control.ask("stop", PATIENCE_SECONDS)
+    second.control.ask("stop", TIMEOUT_SECONDS)
 
-    told = first.neighbours["raft-node"]
-    run(pair, lambda: any(message.lost == [2] for message in told.of(PeerLinks)))
-    run(pair, lambda: any(message.unreachable == [2] for message in told.of(PeerLinks)))
-    run(pair, lambda: first.word(TransportState.active_peers) == 0)
+    neighbour = first.neighbours["raft-node"]
+    run(pair, lambda: any(message.lost == [2] for message in neighbour.of(PeerLinks)))
+    run(pair, lambda: any(message.unreachable == [2] for message in neighbour.of(PeerLinks)))
+    run(pair, lambda: first.slot(TransportState.active_peers) == 0)
 
-    assert first.word(TransportMetric.PEERS + PeerMetric.DISCONNECTED) == 1
-    assert sum(message.lost == [2] for message in told.of(PeerLinks)) == 1
+    assert first.slot(TransportMetric.PEERS + PeerMetric.DISCONNECTED) == 1
+    assert sum(message.lost == [2] for message in neighbour.of(PeerLinks)) == 1
 
 
-def test_a_member_is_cast_out_once_the_database_says_so(pair: Pair, members: list[Member]) -> None:
+def test_removed_member_is_rejected_once_the_removal_is_applied(
+    pair: Pair, members: list[Member]
+) -> None:
     connect(pair, members)
     first, second = pair
 
     first.send("raft-node", PeersChanged(first.change("remove", members[1])))
-    run(pair, lambda: first.word(TransportMetric.PEERS + PeerMetric.ID) == 0)
+    run(pair, lambda: first.slot(TransportMetric.PEERS + PeerMetric.ID) == 0)
     second.send("raft-node", PeerMessages([1], [Lane.CONTROL], [b"elect me"]))
 
-    run(pair, lambda: first.word(TransportMetric.REJECTED + Reason.SENDER))
+    run(pair, lambda: first.slot(TransportMetric.REJECTED + Reason.SENDER))
     assert payloads(first, "raft-node") == []
 
 
-def test_links_are_cut_and_mended_by_request_where_faults_are_enabled(
-    pair: Pair, members: list[Member]
-) -> None:
+def test_cut_and_mend_work_only_with_faults_enabled(pair: Pair, members: list[Member]) -> None:
     connect(pair, members)
     first, second = pair
 
-    refused = second.control.ask("cut", PATIENCE_SECONDS)
-    cut = first.control.ask("cut", PATIENCE_SECONDS, peer="m2", direction="out")
-    run(pair, lambda: second.word(TransportState.active_peers) == 0)
-    mended = first.control.ask("mend", PATIENCE_SECONDS)
-    run(pair, lambda: second.word(TransportState.active_peers) == 1)
+    refused = second.control.ask("cut", TIMEOUT_SECONDS)
+    cut = first.control.ask("cut", TIMEOUT_SECONDS, peer="m2", direction="out")
+    run(pair, lambda: second.slot(TransportState.active_peers) == 0)
+    mended = first.control.ask("mend", TIMEOUT_SECONDS)
+    run(pair, lambda: second.slot(TransportState.active_peers) == 1)
 
     assert "--enable-faults" in refused["error"]
     assert cut == mended == {"peers": ["2"]}
-    assert "no peer" in first.control.ask("cut", PATIENCE_SECONDS, peer="m7")["error"]
+    assert "no peer" in first.control.ask("cut", TIMEOUT_SECONDS, peer="m7")["error"]
 
 
-def test_a_cut_ends_by_itself_and_none_is_longer_than_an_hour(
+def test_cut_expires_and_lasts_at_most_an_hour(
     pair: Pair, members: list[Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("trouped.actors.runtime.faults.FOR_SECONDS", 1.6)
@@ -326,24 +324,24 @@ def test_a_cut_ends_by_itself_and_none_is_longer_than_an_hour(
     first, second = pair
     lost = TransportMetric.PEERS + PeerMetric.DISCONNECTED
 
-    first.control.ask("cut", PATIENCE_SECONDS)
-    run(pair, lambda: second.word(lost) == 1)
-    run(pair, lambda: second.word(TransportState.active_peers) == 1)
+    first.control.ask("cut", TIMEOUT_SECONDS)
+    run(pair, lambda: second.slot(lost) == 1)
+    run(pair, lambda: second.slot(TransportState.active_peers) == 1)
 
     for seconds in (0, -1, 4000):
-        order: dict[str, Any] = {"for": seconds}
-        answer = first.control.ask("cut", PATIENCE_SECONDS, **order)
+        request: dict[str, Any] = {"for": seconds}
+        answer = first.control.ask("cut", TIMEOUT_SECONDS, **request)
         assert f"not {seconds} s" in answer["error"]
-    assert "ratio must be" in first.control.ask("drop", PATIENCE_SECONDS, ratio=-1)["error"]
+    assert "ratio must be" in first.control.ask("drop", TIMEOUT_SECONDS, ratio=-1)["error"]
 
 
-@pytest.mark.usefixtures("impatient")
-def test_peers_that_do_not_answer_are_named_now_and_then(
+@pytest.mark.usefixtures("fast_health_warnings")
+def test_unresponsive_peers_are_logged_periodically(
     pair: Pair, members: list[Member], capfd: pytest.CaptureFixture[str]
 ) -> None:
     text = ""
-    pair[0].know(members)  # the other one does not know anybody
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    pair[0].bootstrap(members)  # the second member never starts listening
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while text.count("prober detected unhealthy status") < 2:
         assert time.monotonic() < deadline, text
         time.sleep(0.05)

@@ -1,4 +1,4 @@
-"""Messages as bytes, and who may send to whom."""
+"""Serialisation of actor messages, and the table of which actors are neighbours."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class New:
     b: int = 7
 
 
-def test_every_message_of_the_table_comes_back_as_it_was() -> None:
+def test_message_round_trip() -> None:
     for sent in (
         Propose(2**63, 1, 2, b"batch"),
         Apply(4, 5, [1, 1], [0, 2], [b"a", b""]),
@@ -30,11 +30,11 @@ def test_every_message_of_the_table_comes_back_as_it_was() -> None:
         assert codec.decode(codec.encode(sent)) == sent
 
 
-def test_an_older_reader_ignores_what_it_does_not_know() -> None:
+def test_older_reader_ignores_unknown_fields() -> None:
     assert Codec({1: Old}).decode(Codec({1: New}).encode(New(1, 2))) == Old(1)
 
 
-def test_a_newer_reader_fills_in_what_is_missing() -> None:
+def test_newer_reader_fills_in_missing_fields() -> None:
     assert Codec({1: New}).decode(Codec({1: Old}).encode(Old(1))) == New(1, 7)
 
 
@@ -56,5 +56,5 @@ def test_a_gateway_is_a_neighbour_by_its_kind() -> None:
     assert neighbours("applier", names) == ["raft-node", "lessor", "gateway-0", "gateway-1"]
 
 
-def test_tags_leave_room_for_local_messages() -> None:
+def test_highest_tags_are_reserved_for_local_messages() -> None:
     assert max(WIRE) < 250

@@ -1,4 +1,4 @@
-"""The control mailbox: answers while the actor's own thread is busy."""
+"""The control mailbox, which responds even while the actor's own thread is busy."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ import zmq
 
 from trouped.transport.local.control import ControlClient, ControlServer, ControlTimeoutError
 
-PATIENCE_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 
 
 @pytest.fixture
 def path() -> Iterator[Path]:
-    """A place for a socket, short enough."""
-    with tempfile.TemporaryDirectory(prefix="tr-", dir="/tmp") as folder:
-        yield Path(folder, "applier.ctl")
+    """A path that is short enough for a Unix socket."""
+    with tempfile.TemporaryDirectory(prefix="tr-", dir="/tmp") as directory:
+        yield Path(directory, "applier.ctl")
 
 
 @pytest.fixture
 def client(path: Path) -> Iterator[ControlClient]:
-    """Who asks."""
+    """A client of the control socket."""
     made = ControlClient(path)
     yield made
     made.close()
@@ -35,7 +35,7 @@ def refuse(_: dict[str, Any]) -> dict[str, Any]:
     raise RuntimeError("dictionary changed size during iteration")
 
 
-class HalfMade:
+class UninitialisedActor:
     """An actor that has not started yet."""
 
     index: int
@@ -47,7 +47,7 @@ def serve(path: Path) -> None:
         {
             "echo": lambda request: {"said": request["text"]},
             "refuse": refuse,
-            "early": lambda _: {"index": HalfMade().index},
+            "early": lambda _: {"index": UninitialisedActor().index},
         },
     ).start()
 
@@ -55,84 +55,84 @@ def serve(path: Path) -> None:
 def test_a_request_is_answered_by_its_handler(path: Path, client: ControlClient) -> None:
     serve(path)
 
-    assert client.ask("echo", PATIENCE_SECONDS, text="hello") == {"said": "hello"}
+    assert client.ask("echo", TIMEOUT_SECONDS, text="hello") == {"said": "hello"}
 
 
 def test_ping_is_built_in(path: Path, client: ControlClient) -> None:
     serve(path)
 
-    assert client.ask("ping", PATIENCE_SECONDS) == {}
+    assert client.ask("ping", TIMEOUT_SECONDS) == {}
 
 
 def test_an_unknown_command_is_refused(path: Path, client: ControlClient) -> None:
     serve(path)
 
-    assert client.ask("fly", PATIENCE_SECONDS) == {"error": "unknown command 'fly'"}
+    assert client.ask("fly", TIMEOUT_SECONDS) == {"error": "unknown command 'fly'"}
 
 
-def test_a_handler_that_is_disturbed_says_so_and_the_next_request_is_answered(
+def test_handler_error_is_returned_and_the_server_continues(
     path: Path, client: ControlClient
 ) -> None:
     serve(path)
 
-    disturbed = client.ask("refuse", PATIENCE_SECONDS)
+    disturbed = client.ask("refuse", TIMEOUT_SECONDS)
 
     assert disturbed["error"].startswith("try again")
-    assert client.ask("ping", PATIENCE_SECONDS) == {}
+    assert client.ask("ping", TIMEOUT_SECONDS) == {}
 
 
 @pytest.mark.parametrize("cmd", ["early", "echo"])
-def test_a_question_that_comes_too_early_or_lacks_something_stops_nobody(
+def test_early_or_incomplete_request_does_not_stop_the_server(
     path: Path, client: ControlClient, cmd: str
 ) -> None:
     serve(path)
 
-    disturbed = client.ask(cmd, PATIENCE_SECONDS)
+    disturbed = client.ask(cmd, TIMEOUT_SECONDS)
 
     assert disturbed["error"].startswith("try again")
-    assert client.ask("ping", PATIENCE_SECONDS) == {}
+    assert client.ask("ping", TIMEOUT_SECONDS) == {}
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\xff\xff", msgpack.packb([1]), msgpack.packb({})])
-def test_rubbish_is_refused_and_stops_nobody(
+def test_malformed_request_is_rejected_and_the_server_continues(
     path: Path, client: ControlClient, body: bytes
 ) -> None:
     serve(path)
-    rude: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
-    rude.connect(f"ipc://{path}")
+    raw: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
+    raw.connect(f"ipc://{path}")
 
-    rude.send(body)
-    assert rude.poll(int(PATIENCE_SECONDS * 1000))
-    answer = msgpack.unpackb(rude.recv_multipart()[-1])
-    rude.close(linger=0)
+    raw.send(body)
+    assert raw.poll(int(TIMEOUT_SECONDS * 1000))
+    answer = msgpack.unpackb(raw.recv_multipart()[-1])
+    raw.close(linger=0)
 
     assert answer == {"error": "not a request"}
-    assert client.ask("ping", PATIENCE_SECONDS) == {}
+    assert client.ask("ping", TIMEOUT_SECONDS) == {}
 
 
-def test_nobody_there_is_a_timeout(client: ControlClient) -> None:
+def test_request_without_a_server_times_out(client: ControlClient) -> None:
     with pytest.raises(ControlTimeoutError):
         client.ask("ping", timeout=0.05)
 
 
-def test_a_request_sent_before_the_server_is_there_is_answered_when_it_is(
+def test_request_sent_before_the_server_starts_is_answered(
     path: Path, client: ControlClient
 ) -> None:
     client.tell("ping")
     serve(path)
 
-    assert client.ask("ping", PATIENCE_SECONDS) == {}
+    assert client.ask("ping", TIMEOUT_SECONDS) == {}
 
 
-def test_a_successor_takes_over_the_place_of_a_dead_one(path: Path, client: ControlClient) -> None:
-    path.touch()  # what a killed process leaves
+def test_server_replaces_a_stale_socket_file(path: Path, client: ControlClient) -> None:
+    path.touch()  # the socket file that a killed process leaves behind
 
     serve(path)
 
-    assert client.ask("ping", PATIENCE_SECONDS) == {}
+    assert client.ask("ping", TIMEOUT_SECONDS) == {}
 
 
-def test_nobody_waits_for_who_can_answer_no_more(client: ControlClient) -> None:
+def test_client_stops_waiting_when_the_actor_is_gone(client: ControlClient) -> None:
     lives = iter([True, True, False])
 
     with pytest.raises(ControlTimeoutError):

@@ -1,4 +1,4 @@
-"""Faults of edges: what they do to frames, and that streams heal all of it."""
+"""Faults injected between actors: their effect on frames, and how streams recover."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from trouped.transport.local.edge_faults import EdgeFaults, Rule, Verb
 TAG = next(tag for tag, cls in WIRE.items() if cls is CommittedTo)
 
 
-class Line:
-    """A wire that keeps what was sent; its time is a number."""
+class FakeEdge:
+    """A fake socket behind EdgeFaults that records the frames sent, with a manual clock."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -33,11 +33,11 @@ class Line:
 
 
 @pytest.fixture
-def line() -> Line:
-    return Line()
+def line() -> FakeEdge:
+    return FakeEdge()
 
 
-def test_a_dropped_frame_never_arrives(line: Line) -> None:
+def test_a_dropped_frame_never_arrives(line: FakeEdge) -> None:
     line.rule("drop")
     line.send(b"a")
     line.now = 10.0
@@ -47,14 +47,14 @@ def test_a_dropped_frame_never_arrives(line: Line) -> None:
     assert line.faults.idle
 
 
-def test_a_duplicate_arrives_twice(line: Line) -> None:
+def test_a_duplicate_arrives_twice(line: FakeEdge) -> None:
     line.rule("duplicate")
     line.send(b"a")
 
     assert line.sent == [b"a", b"a"]
 
 
-def test_a_delay_keeps_the_order_of_all_that_follows(line: Line) -> None:
+def test_a_delay_keeps_the_order_of_all_that_follows(line: FakeEdge) -> None:
     line.rule("delay", seconds=0.2, until=0.1)
     line.send(b"a")
     line.now = 0.15
@@ -68,7 +68,7 @@ def test_a_delay_keeps_the_order_of_all_that_follows(line: Line) -> None:
     assert line.faults.idle
 
 
-def test_without_rules_what_was_held_goes_at_once(line: Line) -> None:
+def test_held_frames_are_released_when_the_rules_are_cleared(line: FakeEdge) -> None:
     line.rule("delay", seconds=60.0)
     line.send(b"a", b"b")
     line.faults.release(line.now, {"applier": 1})
@@ -81,7 +81,7 @@ def test_without_rules_what_was_held_goes_at_once(line: Line) -> None:
     assert line.faults.idle
 
 
-def test_a_frame_of_a_stream_that_is_over_is_forgotten(line: Line) -> None:
+def test_held_frame_of_an_ended_stream_is_discarded(line: FakeEdge) -> None:
     line.rule("delay", seconds=0.2, until=0.1)
     line.send(b"a")
     line.now = 0.3
@@ -90,14 +90,14 @@ def test_a_frame_of_a_stream_that_is_over_is_forgotten(line: Line) -> None:
     assert line.sent == [b"b"]
 
 
-def test_reordering_swaps_neighbours(line: Line) -> None:
+def test_reordering_swaps_neighbours(line: FakeEdge) -> None:
     line.rule("reorder")
     line.send(b"a", b"b", b"c", b"d")
 
     assert line.sent == [b"b", b"a", b"d", b"c"]
 
 
-def test_rules_hit_only_what_they_name(line: Line) -> None:
+def test_rules_affect_only_matching_frames(line: FakeEdge) -> None:
     line.rule("drop", "applier", tag=TAG + 1)
     line.send(b"another type")
     line.rule("drop", "lessor")
@@ -122,9 +122,7 @@ def pair(tmp_path: Path) -> Iterator[tuple[Player, Player]]:
 
 
 @pytest.mark.parametrize("verb", ["drop", "duplicate", "reorder"])
-def test_a_stream_is_opened_anew_after_it_was_broken(
-    pair: tuple[Player, Player], verb: Verb
-) -> None:
+def test_broken_stream_is_reopened(pair: tuple[Player, Player], verb: Verb) -> None:
     raft_node, applier = pair
     faults = EdgeFaults(lambda: 0.0, lambda: 0.0)
     faults.rules = (Rule(verb, "applier", TAG, 1.0),)
@@ -142,7 +140,7 @@ def test_a_stream_is_opened_anew_after_it_was_broken(
     assert applier.shm.slots[applier.shm.edge("raft-node", "applier") + 8] > stream
 
 
-def test_what_was_delayed_is_handled_in_order(pair: tuple[Player, Player]) -> None:
+def test_delayed_messages_are_handled_in_order(pair: tuple[Player, Player]) -> None:
     raft_node, applier = pair
     faults = EdgeFaults(lambda: 0.0, lambda: 0.0)
     faults.rules = (Rule("delay", "", 0, 1.0, seconds=5.0),)

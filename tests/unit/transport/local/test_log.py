@@ -1,4 +1,4 @@
-"""An actor's side of the log: one write a line, never waiting."""
+"""The actors' logger: one non-blocking write per line."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trouped.transport.local.log import LINE_BYTES_MAX, Logger, timestamp
 
 @pytest.fixture
 def pipe() -> Iterator[tuple[int, int]]:
-    """A pipe as root makes it: the writing end does not wait."""
+    """A pipe with a non-blocking write end, as the supervisor creates it."""
     ends = os.pipe()
     os.set_blocking(ends[1], False)
     yield ends
@@ -61,7 +61,7 @@ def test_a_message_that_is_too_long_by_itself_is_cut_too(pipe: tuple[int, int]) 
     assert line["msg"].startswith("mmm")
 
 
-def test_a_line_of_signs_that_json_spells_out_is_cut_to_one_write_too(
+def test_truncation_accounts_for_json_escapes(
     pipe: tuple[int, int],
 ) -> None:
     Logger(pipe[1], "applier").error("\n" * 3000, error="\0" * 3000, stack="ß" * 3000)
@@ -84,7 +84,7 @@ def test_a_full_pipe_drops_and_the_next_line_says_how_many(pipe: tuple[int, int]
     log.info("and another")
 
     assert all(line["msg"] == "fill" for line in whole)
-    told, after = read(pipe[0])
-    assert (told["msg"], told["lines_dropped"]) == ("goes through", dropped)
+    reported, after = read(pipe[0])
+    assert (reported["msg"], reported["lines_dropped"]) == ("goes through", dropped)
     assert dropped == 2
     assert "lines_dropped" not in after

@@ -1,4 +1,4 @@
-"""The inbox of an actor: order, batches, Flush on a dry inbox, time, and being woken."""
+"""An actor's mailbox: ordering, batches, Flush, Tick and wake-ups."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ DATAGRAM = b"hello"
 
 
 class Links:
-    """A socket whose frames are texts; `hello` is a datagram and for nobody."""
+    """Fake streams whose frames are plain text; `hello` is a datagram that yields no message."""
 
     def __init__(self, address: str) -> None:
         self.socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.PULL)
@@ -36,7 +36,7 @@ class Links:
         self.peer.connect(address)
         self.handled_count = 0
         self.ticks = 0
-        self.tells = True
+        self.reports_pending = True
 
     def accept(self, frame: bytes) -> tuple[str, Any, int] | None:
         return None if frame == DATAGRAM else (SENDER, frame.decode(), 2)
@@ -46,7 +46,7 @@ class Links:
         self.handled_count += 1
 
     def owed(self) -> bool:
-        return self.tells and has_more(self.socket)
+        return self.reports_pending and has_more(self.socket)
 
     def tick(self, now: float) -> None:
         self.ticks += 1
@@ -55,13 +55,13 @@ class Links:
         return None
 
 
-class Desk:
+class Harness:
     def __init__(self, folder: Path, tick_seconds: float) -> None:
         self.shm = SharedTable(folder / "board", create=["root", "applier"])
         self.links = Links(f"inproc://{folder}")
         links: Any = self.links
         self.mailbox = Mailbox(links, self.shm, "applier", tick_seconds=tick_seconds)
-        assert type(self.take()) is Tick  # the first thing ever handed out
+        assert type(self.take()) is Tick  # the first message is always a Tick
         assert type(self.take()) is Flush
 
     def post(self, *texts: str) -> None:
@@ -83,209 +83,211 @@ class Desk:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[Desk]:
+def harness(tmp_path: Path) -> Iterator[Harness]:
     """A mailbox whose ticks are an hour apart."""
-    made = Desk(tmp_path, 3600.0)
+    made = Harness(tmp_path, 3600.0)
     yield made
     made.close()
 
 
-def test_a_flush_follows_the_last_message_of_a_dry_inbox(desk: Desk) -> None:
-    desk.post("a", "b", "c")
+def test_flush_follows_the_last_queued_message(harness: Harness) -> None:
+    harness.post("a", "b", "c")
 
-    assert desk.take_until(Flush) == ["a", "b", "c", Flush()]
-
-
-def test_there_is_no_second_flush_before_the_next_message(desk: Desk) -> None:
-    desk.post("a")
-    desk.take_until(Flush)
-    threading.Timer(0.05, desk.post, ["b"]).start()
-
-    assert desk.take() == "b"
+    assert harness.take_until(Flush) == ["a", "b", "c", Flush()]
 
 
-def test_a_full_inbox_is_flushed_after_every_batch(desk: Desk) -> None:
+def test_there_is_no_second_flush_before_the_next_message(harness: Harness) -> None:
+    harness.post("a")
+    harness.take_until(Flush)
+    threading.Timer(0.05, harness.post, ["b"]).start()
+
+    assert harness.take() == "b"
+
+
+def test_a_full_inbox_is_flushed_after_every_batch(harness: Harness) -> None:
     texts = [str(number) for number in range(BATCH_MAX + 10)]
-    desk.post(*texts)
+    harness.post(*texts)
 
-    first = desk.take_until(Flush)
-    second = desk.take_until(Flush)
+    first = harness.take_until(Flush)
+    second = harness.take_until(Flush)
 
     assert [*first[:-1], *second[:-1]] == texts
     assert len(first) == BATCH_MAX + 1
 
 
-def test_no_more_is_drained_than_the_queue_holds(desk: Desk) -> None:
-    desk.post(*["x"] * (QUEUE_MAX + 100))
+def test_no_more_is_drained_than_the_queue_holds(harness: Harness) -> None:
+    harness.post(*["x"] * (QUEUE_MAX + 100))
 
-    desk.take()
+    harness.take()
 
-    assert len(desk.mailbox.peek()) == QUEUE_MAX - 1
+    assert len(harness.mailbox.peek()) == QUEUE_MAX - 1
 
 
-def test_what_the_board_does_not_tell_of_comes_after_the_flush(desk: Desk) -> None:
-    desk.links.tells = False
-    desk.post("a")
-    assert desk.take() == "a"
-    desk.post("b", "c")
+def test_frames_not_counted_in_shared_memory_arrive_after_the_flush(harness: Harness) -> None:
+    harness.links.reports_pending = False
+    harness.post("a")
+    assert harness.take() == "a"
+    harness.post("b", "c")
 
-    assert desk.take_until(Flush) == [Flush()]
-    assert desk.take_until(Flush) == ["b", Flush()]
-    assert desk.take_until(Flush) == ["c", Flush()]
+    assert harness.take_until(Flush) == [Flush()]
+    assert harness.take_until(Flush) == ["b", Flush()]
+    assert harness.take_until(Flush) == ["c", Flush()]
 
 
 @retry_if_starved
-def test_one_that_lingers_sees_what_comes_and_sleeps_when_nothing_does(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_busy_wait_is_used_only_while_messages_arrive_quickly(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     yields: list[float] = []
     monkeypatch.setattr("trouped.transport.local.mailbox.LINGER_SECONDS", 0.3)
     monkeypatch.setattr("os.sched_yield", lambda: yields.append(time.monotonic()))
-    desk.mailbox.lingers, desk.mailbox._came_soon = True, False
-    desk.post("a")
-    desk.take_until(Flush)
-    threading.Timer(0.01, desk.post, ["b"]).start()
-    assert desk.take_until(Flush) == ["b", Flush()]
+    harness.mailbox.lingers, harness.mailbox._came_soon = True, False
+    harness.post("a")
+    harness.take_until(Flush)
+    threading.Timer(0.01, harness.post, ["b"]).start()
+    assert harness.take_until(Flush) == ["b", Flush()]
     before_b = list(yields)
 
-    threading.Timer(0.01, desk.post, ["c"]).start()
-    assert desk.take_until(Flush) == ["c", Flush()]
+    threading.Timer(0.01, harness.post, ["c"]).start()
+    assert harness.take_until(Flush) == ["c", Flush()]
     before_c = list(yields)
 
-    threading.Timer(1.0, desk.post, ["d"]).start()
+    threading.Timer(1.0, harness.post, ["d"]).start()
     began = time.monotonic()
-    assert desk.take_until(Flush) == ["d", Flush()]
+    assert harness.take_until(Flush) == ["d", Flush()]
     lingered = max(yields, default=began) - began
 
     yields.clear()
-    threading.Timer(0.01, desk.post, ["e"]).start()
-    assert desk.take_until(Flush) == ["e", Flush()]
+    threading.Timer(0.01, harness.post, ["e"]).start()
+    assert harness.take_until(Flush) == ["e", Flush()]
     with timing_checks():
-        assert not before_b  # nothing had come soon before
+        assert not before_b  # the previous message did not arrive quickly
         assert before_c
         assert lingered < 0.9
         assert not yields
 
 
-def test_peek_tells_what_waits_without_taking_it(desk: Desk) -> None:
-    desk.post("a", "b")
-    desk.take()
+def test_peek_returns_queued_messages_without_removing_them(harness: Harness) -> None:
+    harness.post("a", "b")
+    harness.take()
 
-    assert [received[:2] for received in desk.mailbox.peek()] == [(SENDER, "b")]
-    assert desk.take() == "b"
-
-
-def test_what_is_handed_out_is_counted(desk: Desk) -> None:
-    desk.post("a", "b")
-    batches = desk.shm.get("applier", Cell.BATCHES)
-
-    desk.take_until(Flush)
-
-    assert desk.links.handled_count == 2
-    assert desk.shm.get("applier", Cell.ITEMS) == 4
-    assert desk.shm.get("applier", Cell.BATCHES) == batches + 1
+    assert [received[:2] for received in harness.mailbox.peek()] == [(SENDER, "b")]
+    assert harness.take() == "b"
 
 
-def test_a_stream_that_opens_is_followed_by_a_flush(desk: Desk) -> None:
-    desk.links.peer.send(DATAGRAM)
+def test_delivered_messages_are_counted(harness: Harness) -> None:
+    harness.post("a", "b")
+    batches = harness.shm.get("applier", Cell.BATCHES)
 
-    assert desk.take() == Flush()
+    harness.take_until(Flush)
+
+    assert harness.links.handled_count == 2
+    assert harness.shm.get("applier", Cell.ITEMS) == 4
+    assert harness.shm.get("applier", Cell.BATCHES) == batches + 1
+
+
+def test_a_stream_that_opens_is_followed_by_a_flush(harness: Harness) -> None:
+    harness.links.peer.send(DATAGRAM)
+
+    assert harness.take() == Flush()
 
 
 def test_ticks_come_under_load_too(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, 0.01)
+    harness = Harness(tmp_path, 0.01)
     taken: list[Any] = []
 
     while sum(type(message) is Tick for message in taken) < 3:
-        desk.post("x")
-        taken.append(desk.take())
+        harness.post("x")
+        taken.append(harness.take())
 
-    assert desk.links.ticks >= 3
+    assert harness.links.ticks >= 3
     assert Flush() in taken
-    desk.close()
+    harness.close()
 
 
-def test_an_idle_actor_ticks_and_turns_its_loop(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, 0.01)
-    loops = desk.shm.get("applier", Cell.LOOPS)
+def test_idle_actor_ticks_and_counts_loop_iterations(tmp_path: Path) -> None:
+    harness = Harness(tmp_path, 0.01)
+    loops = harness.shm.get("applier", Cell.LOOPS)
 
-    taken = [desk.take() for _ in range(4)]
+    taken = [harness.take() for _ in range(4)]
 
     assert [type(message) for message in taken] == [Tick, Flush, Tick, Flush]
-    assert desk.shm.get("applier", Cell.LOOPS) >= loops + 2
-    desk.close()
+    assert harness.shm.get("applier", Cell.LOOPS) >= loops + 2
+    harness.close()
 
 
-def test_a_tick_may_be_asked_for_sooner(desk: Desk) -> None:
-    desk.mailbox.wake_at(0.0)
+def test_wake_at_brings_the_next_tick_forward(harness: Harness) -> None:
+    harness.mailbox.wake_at(0.0)
 
-    assert type(desk.take()) is Tick
+    assert type(harness.take()) is Tick
 
 
-def test_another_thread_wakes_it_and_goes_before_what_waits(desk: Desk) -> None:
-    threading.Timer(0.05, desk.mailbox.put, [Envelope("stop")]).start()
-    woken = desk.take()
-    desk.post("a")
-    desk.mailbox.put(Envelope("stop"))
+def test_local_message_wakes_the_mailbox_and_takes_priority(harness: Harness) -> None:
+    threading.Timer(0.05, harness.mailbox.put, [Envelope("stop")]).start()
+    woken = harness.take()
+    harness.post("a")
+    harness.mailbox.put(Envelope("stop"))
 
     assert woken == "stop"
-    assert desk.take() == "stop"
-    assert desk.mailbox.empty()
-    assert desk.take() == "a"
+    assert harness.take() == "stop"
+    assert harness.mailbox.empty()
+    assert harness.take() == "a"
 
 
-def test_ticks_that_are_always_due_starve_nobody(desk: Desk) -> None:
-    desk.post("one")
-    select.select([int(desk.links.socket.getsockopt(zmq.FD))], [], [], 1.0)  # asks no socket
+def test_overdue_ticks_do_not_starve_messages(harness: Harness) -> None:
+    harness.post("one")
+    select.select(
+        [int(harness.links.socket.getsockopt(zmq.FD))], [], [], 1.0
+    )  # does not query ZeroMQ
     taken: list[Any] = []
     while len(taken) < 6:
-        desk.mailbox.wake_at(0.0)  # as an actor does whose Tick takes longer than its interval
-        taken.append(desk.take())
+        harness.mailbox.wake_at(0.0)  # like an actor whose Tick handler outlasts its interval
+        taken.append(harness.take())
 
     assert [type(message) for message in taken[:1]] == [Tick]
     assert any(type(message) is not Tick and type(message) is not Flush for message in taken)
     assert not any(type(a) is type(b) is Tick for a, b in itertools.pairwise(taken))
 
 
-def test_a_watched_socket_is_called_back_for_until_it_has_nothing_more(desk: Desk) -> None:
+def test_watched_socket_callback_runs_until_the_socket_is_empty(harness: Harness) -> None:
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
     inside, outside = context.socket(zmq.PULL), context.socket(zmq.PUSH)
     inside.bind("inproc://watched")
     outside.connect("inproc://watched")
     found: list[bytes] = []
-    desk.mailbox.watch(inside, lambda: found.append(inside.recv(zmq.NOBLOCK)))
+    harness.mailbox.watch(inside, lambda: found.append(inside.recv(zmq.NOBLOCK)))
     for text in (b"a", b"b", b"c"):
         outside.send(text)
 
-    desk.post("x", "y")
-    taken = desk.take_until(Flush)
+    harness.post("x", "y")
+    taken = harness.take_until(Flush)
     while len(found) < 3:
-        assert desk.take() == Flush()
+        assert harness.take() == Flush()
 
     assert taken == ["x", "y", Flush()]
     assert found == [b"a", b"b", b"c"]
-    desk.mailbox.unwatch(inside)
+    harness.mailbox.unwatch(inside)
     outside.send(b"d")
-    desk.post("z")
-    assert desk.take_until(Flush) == ["z", Flush()]
+    harness.post("z")
+    assert harness.take_until(Flush) == ["z", Flush()]
     assert len(found) == 3
     inside.close(linger=0)
     outside.close(linger=0)
 
 
-def test_a_callback_may_unwatch_another_source(desk: Desk) -> None:
+def test_a_callback_may_unwatch_another_source(harness: Harness) -> None:
     first, second = os.eventfd(1), os.eventfd(1)
     called: list[int] = []
 
     def only(own: int, other: int) -> None:
         called.append(own)
-        desk.mailbox.unwatch(other)
+        harness.mailbox.unwatch(other)
         os.eventfd_read(own)
 
-    desk.mailbox.watch(first, lambda: only(first, second))
-    desk.mailbox.watch(second, lambda: only(second, first))
+    harness.mailbox.watch(first, lambda: only(first, second))
+    harness.mailbox.watch(second, lambda: only(second, first))
 
-    assert desk.take() == Flush()
+    assert harness.take() == Flush()
     assert len(called) == 1
     for descriptor in (first, second):
         os.close(descriptor)

@@ -1,7 +1,7 @@
-"""Tests of tests: rules of the exactly-once path that are broken on purpose must be noticed.
+"""Mutation tests: the checks must notice when an exactly-once rule is broken on purpose.
 
-The rules of the session table have their mutants in tests/unit/kv/test_session.py; here are a gap of a
-stream that is passed over, and results that hold what differs from member to member.
+The two mutants here are a stream that skips a gap, and stored results that differ between members.
+The mutants of the session table are in tests/unit/kv/test_session.py.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ SENT = 60
 MEMBERS = (0x8E9E05C52164694D, 0x91BC3C398FB3C146)
 
 
-class Deaf(Links):
-    """Takes whatever comes next, as if nothing had been before it."""
+class GapSkippingLinks(Links):
+    """A mutant that accepts any sequence number, and so skips gaps."""
 
     def accept(self, frame: bytes) -> Any:
         for state in self._incoming.values():
@@ -37,8 +37,8 @@ class Deaf(Links):
         return super().accept(frame)
 
 
-class Bench:
-    """A raft node that sends entries over a lossy edge, and an applier that takes them."""
+class LossyEdge:
+    """A raft node that sends entries over a lossy edge, and an applier that receives them."""
 
     def __init__(self, folder: Path, links: type[Links]) -> None:
         self.shm: SharedTable = make_shm(folder)
@@ -77,14 +77,14 @@ class Bench:
                     self.taken.append(self.index)
 
     def run(self, chance: Any) -> list[int]:
-        """Send entries, some of them lost, until SENT has come; return what was handled."""
+        """Send entries, losing some, until index SENT arrives; return the indexes received."""
         while not self.sender.is_open("applier"):
             self.turn()
         faults = EdgeFaults(lambda: 0.0, chance)
         faults.rules = (Rule(verb="drop", receiver="applier", tag=6, until=1.0, ratio=0.3),)
         self.sender.faults = faults
         for _ in range(20 * SENT):
-            if self.sender.is_open("applier"):  # what is lost shows when something comes after it
+            if self.sender.is_open("applier"):  # a later message reveals a loss
                 self.sender.send("applier", Apply(0, self.next_index, [1], [0], [b""]))
                 self.next_index += 1
             self.turn()
@@ -109,22 +109,22 @@ def in_order(taken: list[int]) -> bool:
 
 
 @pytest.mark.thorough
-def test_no_entry_is_missing_from_what_an_applier_takes(tmp_path: Path, chance: Any) -> None:
-    bench = Bench(tmp_path, Links)
+def test_applier_receives_every_entry_over_a_lossy_edge(tmp_path: Path, chance: Any) -> None:
+    edge = LossyEdge(tmp_path, Links)
 
-    taken = bench.run(chance)
+    taken = edge.run(chance)
 
-    bench.close()
+    edge.close()
     assert in_order(taken)
     assert len(taken) >= SENT
 
 
-def test_a_stream_that_passes_over_a_gap_would_be_noticed(tmp_path: Path, chance: Any) -> None:
-    bench = Bench(tmp_path, Deaf)
+def test_stream_that_skips_a_gap_is_detected(tmp_path: Path, chance: Any) -> None:
+    edge = LossyEdge(tmp_path, GapSkippingLinks)
 
-    taken = bench.run(chance)
+    taken = edge.run(chance)
 
-    bench.close()
+    edge.close()
     assert not in_order(taken)
 
 
@@ -132,7 +132,7 @@ def test_a_stream_that_passes_over_a_gap_would_be_noticed(tmp_path: Path, chance
 
 
 def with_header(member_id: int) -> type[Sessions]:
-    """A table of sessions whose results hold the header of the member that made them."""
+    """Return a mutant session table that stores the member's own header in each result."""
 
     class WithHeader(Sessions):
         def keep(self, session: Session, first_id: int, results: list[Kept]) -> None:
@@ -144,7 +144,7 @@ def with_header(member_id: int) -> type[Sessions]:
 
 
 def kept_on(member_id: int, sessions: type[Sessions], patch: pytest.MonkeyPatch) -> Any:
-    """Return what a member keeps, and answers a retry, after the same two entries."""
+    """Return a member's stored results and its response to a retry of the same Put."""
     patch.setattr(trouped.kv.machine, "Sessions", sessions)
     driver = MemoryDriver()
     driver.open_session(9, member_id=1)

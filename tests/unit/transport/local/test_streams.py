@@ -17,8 +17,8 @@ from trouped.transport.shm.table import Cell, Edge, SharedTable
 pytestmark = pytest.mark.thorough
 
 
-class Troupe:
-    """Two neighbours, `applier` and `compactor`, whose time is a number."""
+class ActorPair:
+    """Two neighbouring actors, `applier` and `compactor`, with a manual clock."""
 
     def __init__(self, run_dir: Path) -> None:
         self.run_dir = run_dir
@@ -51,7 +51,7 @@ class Troupe:
         return links
 
 
-PATIENCE_MS = 10_000  # for what is sure to come, however busy the machine
+TIMEOUT_MS = 10_000  # for messages that must arrive, however busy the machine is
 
 
 def receive(links: Links, wait_ms: int = 500) -> list[Any]:
@@ -66,110 +66,110 @@ def receive(links: Links, wait_ms: int = 500) -> list[Any]:
     return got
 
 
-def meet(troupe: Troupe, one: Links, other: Links) -> None:
-    troupe.now += 1.0
-    one.tick(troupe.now)
-    other.tick(troupe.now)
+def open_streams(pair: ActorPair, one: Links, other: Links) -> None:
+    pair.now += 1.0
+    one.tick(pair.now)
+    other.tick(pair.now)
     for _ in range(3):
         receive(one, 100)
         receive(other, 100)
 
 
 @pytest.fixture
-def troupe(tmp_path: Path) -> Iterator[Troupe]:
-    troupe = Troupe(tmp_path)
-    yield troupe
-    for links in troupe.open_links:
+def pair(tmp_path: Path) -> Iterator[ActorPair]:
+    pair = ActorPair(tmp_path)
+    yield pair
+    for links in pair.open_links:
         links.close()
 
 
-def test_a_sender_says_nothing_before_the_receiver_has_said_hello(troupe: Troupe) -> None:
-    applier = troupe.start("applier", 1)
+def test_nothing_is_sent_before_the_receivers_hello(pair: ActorPair) -> None:
+    applier = pair.start("applier", 1)
 
     assert not applier.is_open("compactor")
     assert not applier.send("compactor", Prune(1, 0))
 
-    edge = troupe.shm.edge("applier", "compactor")
-    assert troupe.shm.slots[edge + Edge.DROPPED] == 1
+    edge = pair.shm.edge("applier", "compactor")
+    assert pair.shm.slots[edge + Edge.DROPPED] == 1
 
 
-def test_hello_opens_a_stream_whose_first_message_is_welcome(troupe: Troupe) -> None:
-    applier = troupe.start("applier", 1)
-    compactor = troupe.start("compactor", 1, have=42)
+def test_hello_opens_a_stream_whose_first_message_is_welcome(pair: ActorPair) -> None:
+    applier = pair.start("applier", 1)
+    compactor = pair.start("compactor", 1, have=42)
 
     receive(applier)
     welcome = receive(compactor)
 
     assert welcome == [Welcome("applier", 1, [42])]
-    assert ("applier", "compactor", 42) in troupe.opened
+    assert ("applier", "compactor", 42) in pair.opened
 
 
-def test_messages_arrive_in_order_and_depth_is_what_is_not_handled(troupe: Troupe) -> None:
-    applier = troupe.start("applier", 1)
-    compactor = troupe.start("compactor", 1)
-    meet(troupe, applier, compactor)
+def test_messages_arrive_in_order_and_depth_counts_the_unhandled(pair: ActorPair) -> None:
+    applier = pair.start("applier", 1)
+    compactor = pair.start("compactor", 1)
+    open_streams(pair, applier, compactor)
 
     for rows in range(5):
         applier.send("compactor", Prune(rows, 0))
-    depth = troupe.shm.depth("compactor")
+    depth = pair.shm.depth("compactor")
     got = receive(compactor)
 
     assert depth == 5
     assert got == [Prune(rows, 0) for rows in range(5)]
-    assert troupe.shm.depth("compactor") == 0
+    assert pair.shm.depth("compactor") == 0
 
 
-def test_a_message_for_a_dead_receiver_never_reaches_its_successor(troupe: Troupe) -> None:
-    applier = troupe.start("applier", 1)
-    dead = troupe.start("compactor", 1)
-    meet(troupe, applier, dead)
+def test_a_message_for_a_dead_receiver_never_reaches_its_successor(pair: ActorPair) -> None:
+    applier = pair.start("applier", 1)
+    dead = pair.start("compactor", 1)
+    open_streams(pair, applier, dead)
     dead.close()
     for rows in range(3):
         applier.send("compactor", Prune(rows, 0))
 
-    successor = troupe.start("compactor", 2)
-    meet(troupe, applier, successor)
+    successor = pair.start("compactor", 2)
+    open_streams(pair, applier, successor)
     applier.send("compactor", Prune(99, 0))
 
     assert receive(successor) == [Prune(99, 0)]
 
 
-def test_what_a_dead_receiver_had_before_it_is_lost_and_no_depth(troupe: Troupe) -> None:
-    applier = troupe.start("applier", 1)
-    dead = troupe.start("compactor", 1)
-    meet(troupe, applier, dead)
+def test_backlog_of_a_dead_receiver_counts_as_lost_not_as_depth(pair: ActorPair) -> None:
+    applier = pair.start("applier", 1)
+    dead = pair.start("compactor", 1)
+    open_streams(pair, applier, dead)
     for rows in range(7):
         applier.send("compactor", Prune(rows, 0))
     dead.handled("applier")
     dead.handled("applier")
     dead.close()
-    before = troupe.shm.depth("compactor")
+    before = pair.shm.depth("compactor")
 
-    successor = troupe.start("compactor", 2)
-    between = troupe.shm.depth("compactor"), troupe.shm.lost("applier", "compactor")
-    applier.send("compactor", Prune(7, 0))  # into the dead stream: its sender has not heard yet
-    meet(troupe, applier, successor)
+    successor = pair.start("compactor", 2)
+    between = pair.shm.depth("compactor"), pair.shm.lost("applier", "compactor")
+    applier.send("compactor", Prune(7, 0))  # the sender still uses the dead stream
+    open_streams(pair, applier, successor)
     applier.send("compactor", Prune(99, 0))
 
     assert before == 5
     assert between == (0, 5)
-    assert troupe.shm.lost("applier", "compactor") == 6
-    assert troupe.shm.depth("compactor") == 1
+    assert pair.shm.lost("applier", "compactor") == 6
+    assert pair.shm.depth("compactor") == 1
     assert receive(successor) == [Prune(99, 0)]
-    assert troupe.shm.depth("compactor") == 0
+    assert pair.shm.depth("compactor") == 0
 
 
-def test_what_was_accepted_before_a_stream_ended_is_no_part_of_the_next(troupe: Troupe) -> None:
-    applier = troupe.start("applier", 1)
-    compactor = troupe.start("compactor", 1)
-    meet(troupe, applier, compactor)
+def test_messages_of_an_ended_stream_do_not_count_towards_the_next(pair: ActorPair) -> None:
+    applier = pair.start("applier", 1)
+    compactor = pair.start("compactor", 1)
+    open_streams(pair, applier, compactor)
     for rows in range(3):
         applier.send("compactor", Prune(rows, 0))
     accepted = 0
     while accepted < 3 and compactor.socket.poll(500):
         accepted += compactor.accept(compactor.socket.recv()) is not None
     compactor.reopen("applier")
-    meet(troupe, applier, compactor)
+    open_streams(pair, applier, compactor)
 
     for rows in range(4):
         applier.send("compactor", Prune(rows, 0))
@@ -177,29 +177,29 @@ def test_what_was_accepted_before_a_stream_ended_is_no_part_of_the_next(troupe: 
         compactor.handled("applier")
 
     assert accepted == 3
-    assert troupe.shm.depth("compactor") == 4
-    assert troupe.shm.lost("applier", "compactor") == 0
+    assert pair.shm.depth("compactor") == 4
+    assert pair.shm.lost("applier", "compactor") == 0
 
 
-def test_what_a_dead_sender_sent_and_was_not_taken_is_lost(troupe: Troupe) -> None:
-    first = troupe.start("applier", 1)
-    compactor = troupe.start("compactor", 1)
-    meet(troupe, first, compactor)
+def test_undelivered_messages_of_a_dead_sender_count_as_lost(pair: ActorPair) -> None:
+    first = pair.start("applier", 1)
+    compactor = pair.start("compactor", 1)
+    open_streams(pair, first, compactor)
     first.close()
-    edge = troupe.shm.edge("applier", "compactor")
-    troupe.shm.slots[edge + Edge.SENT] += 4  # as if four had been in its pipe when it was killed
+    edge = pair.shm.edge("applier", "compactor")
+    pair.shm.slots[edge + Edge.SENT] += 4  # as if four had been in its pipe when it was killed
 
-    second = troupe.start("applier", 2)
-    meet(troupe, second, compactor)
+    second = pair.start("applier", 2)
+    open_streams(pair, second, compactor)
 
-    assert troupe.shm.depth("compactor") == 0
-    assert troupe.shm.lost("applier", "compactor") == 4
+    assert pair.shm.depth("compactor") == 0
+    assert pair.shm.lost("applier", "compactor") == 4
 
 
-def test_a_gap_is_never_passed_over(troupe: Troupe, monkeypatch: pytest.MonkeyPatch) -> None:
-    applier = troupe.start("applier", 1)
-    compactor = troupe.start("compactor", 1)
-    meet(troupe, applier, compactor)
+def test_gap_is_never_skipped(pair: ActorPair, monkeypatch: pytest.MonkeyPatch) -> None:
+    applier = pair.start("applier", 1)
+    compactor = pair.start("compactor", 1)
+    open_streams(pair, applier, compactor)
     applier._outgoing["compactor"].sequence += 1  # as if one message had been lost
 
     applier.send("compactor", Prune(1, 0))
@@ -212,60 +212,60 @@ def test_a_gap_is_never_passed_over(troupe: Troupe, monkeypatch: pytest.MonkeyPa
     assert before == []
     assert after == [Welcome("applier", 1, [0])]
     assert receive(compactor) == [Prune(3, 0)]
-    edge = troupe.shm.edge("applier", "compactor")
-    assert troupe.shm.slots[edge + Edge.GAPS] == 1
-    assert troupe.shm.lost("applier", "compactor") == 3
+    edge = pair.shm.edge("applier", "compactor")
+    assert pair.shm.slots[edge + Edge.GAPS] == 1
+    assert pair.shm.lost("applier", "compactor") == 3
 
 
-def test_a_restarted_sender_is_asked_for_a_new_stream(troupe: Troupe) -> None:
-    first = troupe.start("applier", 1)
-    compactor = troupe.start("compactor", 1)
-    meet(troupe, first, compactor)
+def test_a_restarted_sender_is_asked_for_a_new_stream(pair: ActorPair) -> None:
+    first = pair.start("applier", 1)
+    compactor = pair.start("compactor", 1)
+    open_streams(pair, first, compactor)
     first.close()
 
-    second = troupe.start("applier", 2)
-    meet(troupe, second, compactor)
+    second = pair.start("applier", 2)
+    open_streams(pair, second, compactor)
     second.send("compactor", Prune(7, 0))
 
     assert receive(compactor) == [Prune(7, 0)]
 
 
-def test_an_unanswered_hello_is_repeated_and_in_the_end_under_a_new_stream(troupe: Troupe) -> None:
-    compactor = troupe.start("compactor", 1)
+def test_unanswered_hello_is_repeated_and_finally_uses_a_new_stream(pair: ActorPair) -> None:
+    compactor = pair.start("compactor", 1)
     first = compactor._incoming["applier"].stream
 
     for _ in range(HELLO_NEW_STREAM_AFTER + 1):
-        troupe.now += 1.0
-        compactor.tick(troupe.now)
+        pair.now += 1.0
+        compactor.tick(pair.now)
 
     assert compactor._incoming["applier"].stream > first
     assert compactor.next_hello() is not None
 
 
 def test_a_repeated_hello_opens_no_second_stream_however_often_the_sender_died(
-    troupe: Troupe,
+    pair: ActorPair,
 ) -> None:
-    compactor = troupe.start("compactor", 1)
+    compactor = pair.start("compactor", 1)
     for incarnation in range(1, HELLO_NEW_STREAM_AFTER + 2):
-        applier = troupe.start("applier", incarnation)
+        applier = pair.start("applier", incarnation)
         receive(compactor, 100)
-        troupe.opened.clear()
+        pair.opened.clear()
         for _ in range(2):  # nothing was answered within HELLO_SECONDS_MIN, nor a while after
-            troupe.now += 0.01
-            compactor.tick(troupe.now)
+            pair.now += 0.01
+            compactor.tick(pair.now)
 
-        receive(applier, PATIENCE_MS)
+        receive(applier, TIMEOUT_MS)
         applier.send("compactor", Prune(1, 0))
 
-        assert troupe.opened == [("applier", "compactor", 0)]
-        got = receive(compactor, PATIENCE_MS)  # the welcome, and mostly the rest
-        assert Prune(1, 0) in got or receive(compactor, PATIENCE_MS) == [Prune(1, 0)]
+        assert pair.opened == [("applier", "compactor", 0)]
+        got = receive(compactor, TIMEOUT_MS)  # the Welcome, and usually the Prune too
+        assert Prune(1, 0) in got or receive(compactor, TIMEOUT_MS) == [Prune(1, 0)]
 
 
-def test_a_full_edge_drops_and_counts_and_never_waits(troupe: Troupe) -> None:
-    applier = troupe.start("applier", 1)
-    compactor = troupe.start("compactor", 1)
-    meet(troupe, applier, compactor)
+def test_a_full_edge_drops_and_counts_and_never_waits(pair: ActorPair) -> None:
+    applier = pair.start("applier", 1)
+    compactor = pair.start("compactor", 1)
+    open_streams(pair, applier, compactor)
     out = applier._outgoing["compactor"].socket
     assert out is not None
     compactor.socket.close(linger=0)
@@ -274,6 +274,6 @@ def test_a_full_edge_drops_and_counts_and_never_waits(troupe: Troupe) -> None:
     refused = next(n for n in range(200_000) if not applier.send("compactor", message))
 
     assert refused >= 1000
-    edge = troupe.shm.edge("applier", "compactor")
-    assert troupe.shm.slots[edge + Edge.DROPPED] >= 1
+    edge = pair.shm.edge("applier", "compactor")
+    assert pair.shm.slots[edge + Edge.DROPPED] >= 1
     assert out.getsockopt(zmq.LINGER) == 0

@@ -1,4 +1,4 @@
-"""Addresses of peers: look-ups in the background, and sockets somebody else has opened."""
+"""Peer addresses: URL parsing, background DNS lookups and inherited sockets."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from trouped.transport.peers.address import (
 pytestmark = pytest.mark.thorough
 
 
-def test_a_slow_look_up_holds_up_others_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_lookups_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
     gate = threading.Event()
     asked: list[str] = []
 
@@ -43,7 +43,7 @@ def test_a_slow_look_up_holds_up_others_once(monkeypatch: pytest.MonkeyPatch) ->
     assert asked == ["slow", "quick"]
 
 
-def test_a_host_is_looked_up_again_when_it_was_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refresh_finds_a_changed_address(monkeypatch: pytest.MonkeyPatch) -> None:
     addresses = iter(["10.0.0.1", "10.0.0.2"])
     monkeypatch.setattr(peer_address, "look_up", lambda host: (next(addresses),))
     resolver = Resolver()
@@ -58,7 +58,7 @@ def test_a_host_is_looked_up_again_when_it_was_found(monkeypatch: pytest.MonkeyP
     eventually(moved, "it is found where it is now")
 
 
-def test_who_names_many_hosts_takes_no_more_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resolver_cache_and_queue_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     gate = threading.Event()
     asked: list[str] = []
 
@@ -73,7 +73,7 @@ def test_who_names_many_hosts_takes_no_more_memory(monkeypatch: pytest.MonkeyPat
     for number in range(100):
         resolver.refresh(f"host{number}", 0.0)
     gate.set()
-    eventually(lambda: resolver.find("last", 0.0) != (), "there is room again")
+    eventually(lambda: resolver.find("last", 0.0) != (), "the queue has space again")
     assert len(asked) <= peer_address.THREADS_MAX + 8 + 1  # in flight, queued, and the last
 
     for number in range(8):
@@ -91,19 +91,19 @@ def test_who_names_many_hosts_takes_no_more_memory(monkeypatch: pytest.MonkeyPat
         (f"http://{'a' * 253}:2380", "a" * 253),
     ],
 )
-def test_a_host_is_read_with_its_network_interface(url: str, host: str) -> None:
+def test_host_is_parsed_with_its_ipv6_zone(url: str, host: str) -> None:
     assert split_url(url) == (host, 2380)
 
 
 @pytest.mark.parametrize(
     "host", ["[::1%é]", "[::1%25br+0]", "[::1%25]", f"[::1%25{'x' * 16}]", "[::1%25\0]", "a" * 254]
 )
-def test_a_host_that_nobody_can_dial_is_refused(host: str) -> None:
+def test_invalid_host_is_rejected(host: str) -> None:
     with pytest.raises(PeerUrlError):
         split_url(f"http://{host}:2380")
 
 
-def test_a_socket_by_path_is_listened_at(tmp_path: Path) -> None:
+def test_inherited_unix_socket_is_adopted(tmp_path: Path) -> None:
     path = tmp_path / "peer"
     with (
         zmq.Context() as context,

@@ -1,4 +1,4 @@
-"""Faults put between members on purpose: they do what their names say, and end."""
+"""Network faults injected between members: the effect of each, and their expiry."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_a_cut_to_one_peer_leaves_the_other_alone(tmp_path: Path) -> None:
         assert not world[2].received.payloads
 
 
-def test_paused_payloads_leave_in_their_order_when_sending_goes_on(tmp_path: Path) -> None:
+def test_paused_payloads_are_sent_in_order_on_resume(tmp_path: Path) -> None:
     with World(tmp_path) as world:
         world.connect()
         change(world, 1, 2, paused=True)
@@ -80,7 +80,7 @@ def test_paused_payloads_leave_in_their_order_when_sending_goes_on(tmp_path: Pat
         assert world.take(2, 3).payloads == [b"a", b"b", b"c"]
 
 
-def test_what_is_paused_for_too_long_is_dropped_and_reported(tmp_path: Path) -> None:
+def test_payloads_paused_too_long_are_dropped_and_reported(tmp_path: Path) -> None:
     with World(tmp_path, election_seconds=0.2) as world:
         world.connect()
         change(world, 1, 2, paused=True)
@@ -119,7 +119,7 @@ def test_half_of_the_payloads_are_dropped_or_sent_twice(tmp_path: Path) -> None:
         assert 1400 < payloads.count(b"y") < 1600
 
 
-def test_a_fault_ends_at_its_time_and_the_next_begins_afresh() -> None:
+def test_fault_expires_and_does_not_affect_the_next() -> None:
     faults = Faults()
     faults.change(2, now=10.0, cut_in=True, until=15.0)
 

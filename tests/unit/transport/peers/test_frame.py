@@ -1,4 +1,4 @@
-"""Frames between members: what is packed comes out again, and nothing else is taken for one."""
+"""The frame format between members: round trips, and rejection of malformed bytes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ROUTE = (0xC1, 1, 2, (1 << 64) - 1)
 
 
 @pytest.mark.parametrize("payloads", [[b"a"], [b""], [b"", b"xy", b"z" * 100_000], []])
-def test_a_frame_comes_apart_into_what_it_was_made_of(payloads: list[bytes]) -> None:
+def test_frame_round_trip(payloads: list[bytes]) -> None:
     frame = encode_frame(Lane.APPEND, ROUTE, 7, payloads)
 
     header = decode_header(frame)
@@ -72,8 +72,8 @@ def test_a_newer_peers_longer_probe_is_understood_and_a_short_one_is_not() -> No
 
     assert decode_probe(body + b"more") == probe
     assert decode_probe(body[:16]) == probe._replace(
-        standing=MembershipStatus.UNKNOWN
-    )  # of an older one
+        membership_status=MembershipStatus.UNKNOWN
+    )  # from an older release
     assert decode_probe(body[:15]) is None
 
 

@@ -39,7 +39,7 @@ def test_every_member_hears_every_other_and_knows_its_version(tmp_path: Path) ->
             assert all(link.round_trip_seconds < 1 for link in links)
 
 
-def test_payloads_arrive_once_in_the_order_of_their_lane_and_say_who_sent_them(
+def test_payloads_arrive_once_in_lane_order_with_their_sender(
     tmp_path: Path,
 ) -> None:
     with World(tmp_path, 3) as world:
@@ -92,7 +92,7 @@ def test_a_heartbeat_does_not_wait_behind_a_snapshot_of_64_mib(tmp_path: Path) -
         assert payloads.index(b"heartbeat") < 40 < chunks
 
 
-def test_what_waits_for_a_peer_that_is_not_there_is_bounded_and_reported(tmp_path: Path) -> None:
+def test_outbox_of_a_down_peer_is_bounded_and_drops_are_reported(tmp_path: Path) -> None:
     with World(tmp_path, start=[1]) as world:
         half = bytes(512 << 10)
         held = CHANNELS[Lane.APPEND].outbox_bytes // len(half)
@@ -112,14 +112,14 @@ def test_nothing_waits_longer_than_an_election_timeout(tmp_path: Path) -> None:
         assert world[1].take_unreachable() == [2]
 
         world.start(2)
-        while not world[2].received.payloads:  # it may take that long until they are connected
+        while not world[2].received.payloads:  # connecting may outlast the outbox's limit
             world[1].send([2], [Lane.CONTROL], [b"fresh"])
             world.run_for(0.1)
 
         assert set(world[2].received.payloads) == {b"fresh"}
 
 
-def test_a_dropped_snapshot_chunk_is_nothing_raft_is_told_of(tmp_path: Path) -> None:
+def test_dropped_snapshot_chunk_is_not_reported_to_raft(tmp_path: Path) -> None:
     with World(tmp_path, start=[1], election_seconds=0.1) as world:
         world[1].send([2], [Lane.SNAPSHOT], [b"chunk"])
         world.run(lambda: world[1].dropped)
@@ -127,16 +127,16 @@ def test_a_dropped_snapshot_chunk_is_nothing_raft_is_told_of(tmp_path: Path) -> 
         assert world[1].take_unreachable() == []
 
 
-def test_what_is_too_big_for_a_frame_is_dropped_at_the_sender_and_told(tmp_path: Path) -> None:
+def test_oversized_payload_is_dropped_and_logged_by_the_sender(tmp_path: Path) -> None:
     with World(tmp_path, frame_bytes_max=100_000) as world:
         world.connect()
         world[1].send([2] * 3, [Lane.APPEND] * 3, [bytes(100_000), bytes(100_001), b"small"])
 
         assert world.take(2, 1).payloads == [b"small"]
         assert world[1].dropped == 2
-        told = [line for line in world.log_lines() if "longer than a frame" in line]
-        assert len(told) == 1
-        assert '"bytes":100000' in told[0]
+        logged = [line for line in world.log_lines() if "longer than a frame" in line]
+        assert len(logged) == 1
+        assert '"bytes":100000' in logged[0]
         assert world[1].take_unreachable() == [2]
 
 
@@ -147,7 +147,9 @@ def test_a_restarted_peer_is_reached_again_within_200_ms(tmp_path: Path) -> None
         world.run_for(0.3)
         world.start(2)
 
-        seconds = world.run(lambda: world.is_whole(world[1]) and world.is_whole(world[2]))
+        seconds = world.run(
+            lambda: world.is_fully_connected(world[1]) and world.is_fully_connected(world[2])
+        )
         waited = world.waited
         world[1].send([2], [Lane.APPEND], [b"again"])
 
@@ -227,16 +229,16 @@ def test_the_next_url_is_tried_when_one_does_not_answer(tmp_path: Path) -> None:
         assert world[1].links[2].connections[0].up
 
 
-def test_a_peer_tells_whether_it_knows_a_member_as_one_that_has_been_up(tmp_path: Path) -> None:
+def test_peers_report_whether_a_member_is_bootstrapped(tmp_path: Path) -> None:
     with World(tmp_path, 3, start=[]) as world:
         world.members[1] = replace(world.members[1], bootstrapped=True)
         for member_id in (1, 2, 3):
             world.start(member_id)
 
         world.connect()
-        world.run(lambda: all(world[member_id].standing for member_id in (1, 2, 3)))
+        world.run(lambda: all(world[member_id].membership_status for member_id in (1, 2, 3)))
 
-        assert [world[member_id].standing for member_id in (1, 2, 3)] == [
+        assert [world[member_id].membership_status for member_id in (1, 2, 3)] == [
             MembershipStatus.NEW,
             MembershipStatus.BOOTSTRAPPED,
             MembershipStatus.NEW,
@@ -251,7 +253,7 @@ def test_a_peer_tells_whether_it_knows_a_member_as_one_that_has_been_up(tmp_path
         "http://[::1%25br+0]:2380",
     ],
 )
-def test_a_url_that_names_no_place_harms_nobody_else(tmp_path: Path, nowhere: str) -> None:
+def test_invalid_peer_url_does_not_affect_other_peers(tmp_path: Path, nowhere: str) -> None:
     with World(tmp_path, 3, start=[]) as world:
         world.members[2] = replace(world.members[2], urls=(nowhere,))
         for member_id in (1, 2):
@@ -263,7 +265,7 @@ def test_a_url_that_names_no_place_harms_nobody_else(tmp_path: Path, nowhere: st
         assert world.take(2, 1).payloads == [b"here"]
 
 
-def test_who_has_no_descriptor_left_dials_when_he_has(tmp_path: Path) -> None:
+def test_dial_is_retried_after_running_out_of_descriptors(tmp_path: Path) -> None:
     with World(tmp_path, 2, start=[]) as world:
         members, world.members = world.members, world.members[:1]
         world.start(1)
@@ -272,23 +274,23 @@ def test_who_has_no_descriptor_left_dials_when_he_has(tmp_path: Path) -> None:
 
         with few_descriptors():
             world[1].set_members(members)
-            assert "Too many open files" in world[1].links[2].trouble
+            assert "Too many open files" in world[1].links[2].last_error
 
         world.connect()
 
 
-def test_who_has_no_tls_is_told_so_where_a_peer_has_it(tmp_path: Path) -> None:
+def test_https_peer_without_a_local_certificate_gives_a_clear_error(tmp_path: Path) -> None:
     with World(tmp_path, start=[]) as world:
         (there,) = world.members[1].urls
         world.members[1] = replace(world.members[1], urls=(there.replace("http:", "https:"),))
 
         world.start(1)
 
-        assert "this member has no flags for that" in world[1].links[2].trouble
+        assert "this member has no certificate" in world[1].links[2].last_error
 
 
 def test_every_address_of_a_name_is_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As of `localhost` where a member listens on one of its two addresses only."""
+    """For example `localhost`, when a member listens on only one of its two addresses."""
     monkeypatch.setattr(peer_address, "look_up", lambda _: ("::1", "127.0.0.1"))
     with World(tmp_path, start=[2]) as world:
         (here,) = world.members[1].urls
@@ -302,7 +304,7 @@ def test_every_address_of_a_name_is_tried(tmp_path: Path, monkeypatch: pytest.Mo
         assert world.take(2, 1).payloads == [b"hello"]
 
 
-def test_a_changed_url_is_dialled_and_a_removed_member_is_left(tmp_path: Path) -> None:
+def test_changed_url_is_dialled_and_removed_member_is_disconnected(tmp_path: Path) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
         (port,) = free_ports(1)
@@ -311,7 +313,7 @@ def test_a_changed_url_is_dialled_and_a_removed_member_is_left(tmp_path: Path) -
         world.start(2)
         world[1].set_members(world.members[:2])
 
-        world.run(lambda: world.is_whole(world[1]))
+        world.run(lambda: world.is_fully_connected(world[1]))
 
         assert list(world[1].links) == [2]
         world[1].send([3], [Lane.APPEND], [b"to nobody"])
@@ -337,7 +339,7 @@ def test_host_names_and_ipv6_addresses_are_dialled(tmp_path: Path) -> None:
         assert world[2].links[1].connections[0].target is not None
 
 
-def test_an_address_in_use_and_a_url_without_port_are_told(tmp_path: Path) -> None:
+def test_address_in_use_and_url_without_port_raise(tmp_path: Path) -> None:
     with World(tmp_path, start=[1]) as world:
         taken = world.members[0].urls[0]
         with pytest.raises(PeerBindError, match=f"listen {taken}: Address already in use"):
@@ -346,7 +348,7 @@ def test_an_address_in_use_and_a_url_without_port_are_told(tmp_path: Path) -> No
             world.start(2, urls=("http://127.0.0.1",))
 
 
-def test_the_table_for_people_names_peers_and_what_is_wrong_with_them(tmp_path: Path) -> None:
+def test_stats_show_each_peer_and_its_health(tmp_path: Path) -> None:
     with World(tmp_path, 3, start=[1, 2]) as world:
         world.connect()
         world.run(lambda: world[1].links[3].failures > 0)
@@ -366,7 +368,7 @@ def test_the_table_for_people_names_peers_and_what_is_wrong_with_them(tmp_path: 
 def test_a_peer_that_does_not_answer_is_looked_up_again_though_its_link_is_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Somebody else may have its address now, as after two containers were restarted."""
+    """Another member may have its address now, for example after two containers restart."""
     asked: list[str] = []
 
     def look_up(host: str) -> tuple[str, ...]:

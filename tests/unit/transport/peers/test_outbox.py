@@ -1,4 +1,4 @@
-"""What waits for a connection: in order, bounded in bytes and in time, the oldest goes first."""
+"""A connection's send queue: FIFO order, limits in bytes and time, and dropping the oldest."""
 
 from __future__ import annotations
 
@@ -8,35 +8,35 @@ from trouped.transport.peers.outbox import ENTRY_BYTES, Outbox
 
 pytestmark = pytest.mark.thorough
 
-ROOM_FOR_THREE = 3 * (ENTRY_BYTES + 10)
+THREE_ENTRIES_BYTES = 3 * (ENTRY_BYTES + 10)
 
 
-def outbox(bytes_max: int = ROOM_FOR_THREE) -> Outbox:
+def outbox(bytes_max: int = THREE_ENTRIES_BYTES) -> Outbox:
     return Outbox(bytes_max, seconds_max=1.0)
 
 
-def test_the_oldest_is_dropped_when_there_is_no_room() -> None:
+def test_oldest_entry_is_dropped_when_full() -> None:
     box = outbox()
 
     dropped = [box.put(0.0, lane, bytes([lane]) * 10) for lane in range(5)]
 
     assert dropped == [[], [], [], [0], [1]]
-    assert box.waiting_bytes == ROOM_FOR_THREE
+    assert box.waiting_bytes == THREE_ENTRIES_BYTES
     assert box.head(1.0, 100)[0] == 2
 
 
-def test_a_payload_bigger_than_all_room_is_taken_alone() -> None:
-    """It is in the leader's log: nothing else gets past it."""
+def test_payload_larger_than_the_outbox_is_kept_alone() -> None:
+    """Such an entry is in the leader's Raft log, so replication cannot skip it."""
     box = outbox()
     box.put(0.0, 0, b"small")
 
-    assert box.put(0.0, 1, b"x" * ROOM_FOR_THREE) == [0]
+    assert box.put(0.0, 1, b"x" * THREE_ENTRIES_BYTES) == [0]
     assert len(box) == 1
     assert box.put(0.0, 2, b"next") == [1]
     assert box.waiting_bytes == ENTRY_BYTES + 4
 
 
-def test_nothing_waits_longer_than_its_time() -> None:
+def test_old_entries_expire() -> None:
     box = outbox()
     box.put(10.0, 0, b"old")
     box.put(10.5, 1, b"young")
@@ -47,7 +47,7 @@ def test_nothing_waits_longer_than_its_time() -> None:
     assert box.waiting_bytes == ENTRY_BYTES + 5
 
 
-def test_a_frame_holds_neighbours_of_one_lane_and_not_more_bytes_than_it_may() -> None:
+def test_frame_batches_consecutive_payloads_of_one_lane_up_to_its_size() -> None:
     box = outbox(1 << 20)
     for lane, payload in ((0, b"aaa"), (0, b"bbb"), (0, b"ccc"), (3, b"d"), (0, b"e")):
         box.put(0.0, lane, payload)

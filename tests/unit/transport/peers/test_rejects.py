@@ -1,4 +1,4 @@
-"""Bad peers: whatever comes in at the port is rejected, counted, and harms nobody."""
+"""Invalid input on the peer port is rejected and counted, and does not affect real peers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import zmq
 
-from tests.support.transport.peers_rejects import frame, stranger
+from tests.support.transport.peers_rejects import frame, raw_client
 from tests.support.transport.peers_world import CLUSTER, World
 from trouped.transport.peers.frame import HEADER, MAGIC, Reason, encode_frame
 from trouped.transport.peers.lanes import Lane
@@ -45,12 +45,12 @@ def with_version(version: int) -> bytes:
         (frame(from_=1), Reason.SENDER),
     ],
 )
-def test_a_frame_that_does_not_fit_is_counted_by_its_reason_and_goes_no_further(
+def test_invalid_frame_is_dropped_and_counted_by_reason(
     tmp_path: Path, bad: bytes, reason: Reason
 ) -> None:
     with World(tmp_path) as world:
         world.connect()
-        with stranger(world) as dialler:
+        with raw_client(world) as dialler:
             dialler.send(bad)
             world.run(lambda: sum(world[1].rejected))
 
@@ -60,7 +60,7 @@ def test_a_frame_that_does_not_fit_is_counted_by_its_reason_and_goes_no_further(
         assert world.take(1, 1).payloads == [b"good"]
 
 
-def test_a_removed_member_is_not_listened_to_any_more(tmp_path: Path) -> None:
+def test_frames_of_a_removed_member_are_rejected(tmp_path: Path) -> None:
     with World(tmp_path, 3) as world:
         world.connect()
         world[1].set_members(world.members[:2])
@@ -71,8 +71,8 @@ def test_a_removed_member_is_not_listened_to_any_more(tmp_path: Path) -> None:
         assert not world[1].received.payloads
 
 
-def test_frames_are_not_taken_twice_nor_out_of_order(tmp_path: Path) -> None:
-    with World(tmp_path, start=[1]) as world, stranger(world) as dialler:
+def test_duplicate_and_out_of_order_frames_are_rejected(tmp_path: Path) -> None:
+    with World(tmp_path, start=[1]) as world, raw_client(world) as dialler:
         for counter in (1, 3, 3, 2, 4):
             dialler.send(frame(counter=counter))
 
@@ -82,8 +82,8 @@ def test_frames_are_not_taken_twice_nor_out_of_order(tmp_path: Path) -> None:
         assert world[1].lost_frames == 1
 
 
-def test_frames_of_a_process_that_has_been_replaced_are_not_taken_twice(tmp_path: Path) -> None:
-    with World(tmp_path, start=[1]) as world, stranger(world) as dialler:
+def test_duplicate_frames_of_an_earlier_session_are_rejected(tmp_path: Path) -> None:
+    with World(tmp_path, start=[1]) as world, raw_client(world) as dialler:
         for session in (1, 2, 1):
             dialler.send(encode_frame(0, (CLUSTER, 2, 1, session), 10, [b"%d" % session]))
 
@@ -93,14 +93,12 @@ def test_frames_of_a_process_that_has_been_replaced_are_not_taken_twice(tmp_path
 
 
 @pytest.mark.parametrize("lane", [Lane.CONTROL, Lane.APPEND, Lane.SNAPSHOT])
-def test_a_frame_of_an_older_process_played_back_does_not_cut_off_its_sender(
-    tmp_path: Path, lane: Lane
-) -> None:
+def test_replayed_old_session_does_not_block_the_current_one(tmp_path: Path, lane: Lane) -> None:
     with World(tmp_path) as world:
         world.connect()
         world[2].send([1], [lane], [b"before"])
         world.take(1, 1)
-        with stranger(world) as dialler:
+        with raw_client(world) as dialler:
             dialler.send(frame(lane=lane))
             assert world.take(1, 1).payloads == [b"evil"]
 
@@ -113,17 +111,17 @@ def test_a_frame_of_an_older_process_played_back_does_not_cut_off_its_sender(
         assert len(world[1].active()) == 1
 
 
-def test_what_is_remembered_of_sessions_is_bounded() -> None:
+def test_session_table_is_bounded() -> None:
     incoming = Incoming()
     for session in range(10 * SESSIONS_MAX):
         assert incoming.accept(session, 5)
-        assert incoming.accept(-1, session + 1)  # the one that is heard is not forgotten
+        assert incoming.accept(-1, session + 1)  # an active session is never evicted
 
     assert len(incoming._counters) == SESSIONS_MAX
     assert not incoming.accept(-1, 10 * SESSIONS_MAX)
 
 
-def test_a_gap_that_cannot_be_overflows_no_counter() -> None:
+def test_huge_counter_gap_is_capped() -> None:
     incoming = Incoming()
     assert incoming.accept(1, 1)
 
@@ -132,7 +130,7 @@ def test_a_gap_that_cannot_be_overflows_no_counter() -> None:
     assert incoming.lost == GAP_MAX
 
 
-def test_raw_garbage_on_the_port_disturbs_nobody(tmp_path: Path) -> None:
+def test_garbage_on_the_port_does_not_affect_peers(tmp_path: Path) -> None:
     with World(tmp_path) as world:
         world.connect()
         chance = random.Random(5)
@@ -149,7 +147,7 @@ def test_raw_garbage_on_the_port_disturbs_nobody(tmp_path: Path) -> None:
         assert len(world[1].active()) == 1
 
 
-def test_a_peer_that_announces_too_much_is_hung_up_on_before_it_is_believed(
+def test_oversized_frame_length_closes_the_connection(
     tmp_path: Path,
 ) -> None:
     with World(tmp_path, frame_bytes_max=100_000) as world:
@@ -169,7 +167,7 @@ def test_a_peer_that_announces_too_much_is_hung_up_on_before_it_is_believed(
 def test_a_flood_of_bad_frames_is_one_line_a_second(tmp_path: Path) -> None:
     with World(tmp_path) as world:
         world.connect()
-        with stranger(world) as dialler:
+        with raw_client(world) as dialler:
             dialler.setsockopt(zmq.SNDHWM, 0)
             for _ in range(5000):
                 dialler.send(frame(cluster=7))
@@ -179,14 +177,14 @@ def test_a_flood_of_bad_frames_is_one_line_a_second(tmp_path: Path) -> None:
         assert 1 <= len(lines) <= 2 + seconds
 
 
-def test_peers_that_dialled_while_nobody_took_them_are_not_warned_of(tmp_path: Path) -> None:
-    """Root keeps the port of a member that is only just starting."""
+def test_connections_abandoned_in_the_backlog_are_not_logged(tmp_path: Path) -> None:
+    """The supervisor holds the port open while the member is still starting."""
     with socket.create_server(("127.0.0.1", 0)) as kept, World(tmp_path, 2, start=[2]) as world:
-        place = kept.getsockname()
+        address = kept.getsockname()
         for _ in range(20):
-            with socket.create_connection(place) as given_up:
+            with socket.create_connection(address) as given_up:
                 given_up.sendall(b"\xff" + bytes(8) + b"\x7f")
-        world.members[0] = replace(world.members[0], urls=(f"http://127.0.0.1:{place[1]}",))
+        world.members[0] = replace(world.members[0], urls=(f"http://127.0.0.1:{address[1]}",))
         world[2].set_members(world.members)
 
         world.start(1, descriptors=(os.dup(kept.fileno()),))

@@ -1,4 +1,4 @@
-"""Links by TLS: certificates, what is refused and how it is told, and links without."""
+"""Peer links through the TLS tunnel: certificate checks, logging and the plaintext fallback."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.thorough
 
 
 class SecureWorld(World):
-    """Members at https:// URLs; `flags` of each decide what it shows and wants."""
+    """Members at https:// URLs, each configured by its own TLS flags in `flags`."""
 
     def __init__(self, folder: Path, flags: dict[int, list[str]], **more: Any) -> None:
         self.folder = folder
@@ -42,11 +42,11 @@ class SecureWorld(World):
         if number not in self.listeners:
             port = int(self.members[number - 1].urls[0].rpartition(":")[2])
             self.listeners[number] = socket.create_server(("127.0.0.1", port))
-        place = self.folder / str(number)
-        place.mkdir(exist_ok=True)
+        location = self.folder / str(number)
+        location.mkdir(exist_ok=True)
         config = parse(["--data-dir=d", *self.flags[number]], {}).for_actors()
         tls = TunnelSettings(
-            socket_dir=place,
+            socket_dir=location,
             security=PeerTls(config, Logger(self._log_fd, "transport")),
             descriptors=(self.listeners[number].fileno(),),
             plaintext=changes.pop("plaintext", False),
@@ -60,12 +60,12 @@ class SecureWorld(World):
             listener.close()
 
     def die(self, number: int) -> None:
-        """End a member as when all its processes die: nobody listens any more."""
+        """Stop a member and close its port, as if all of its processes had died."""
         self.stop(number)
         self.listeners.pop(number).close()
 
     def wait_for_line(self, *texts: str) -> str:
-        """Turn until a line of the log has all these texts; return it."""
+        """Run the event loop until a log line contains all these texts; return that line."""
 
         def found() -> list[str]:
             return [line for line in self.log_lines() if all(text in line for text in texts)]
@@ -104,7 +104,7 @@ def test_messages_of_all_sizes_pass_through_tls(pair: SecureWorld) -> None:
 
 
 def test_a_peer_whose_port_refuses_is_lost_at_once(pair: SecureWorld) -> None:
-    pair[2].send([1], [Lane.CONTROL], [b"a heartbeat"])  # who was silent is not lost, but away
+    pair[2].send([1], [Lane.CONTROL], [b"a heartbeat"])  # only a recently heard peer counts as lost
     pair.take(1, 1)
     pair.die(2)
 
@@ -112,7 +112,7 @@ def test_a_peer_whose_port_refuses_is_lost_at_once(pair: SecureWorld) -> None:
     assert pair[1].take_lost() == [2]
 
 
-def test_a_peer_that_is_down_is_not_dialled_without_a_rest(pair: SecureWorld) -> None:
+def test_dialling_a_down_peer_backs_off(pair: SecureWorld) -> None:
     pair.die(2)
     pair.run_for(0.5)
     link = pair[1].links[2]
@@ -143,7 +143,7 @@ def test_a_peer_whose_port_is_kept_open_is_not_lost(pair: SecureWorld) -> None:
         ("none", "didn't provide a certificate"),
     ],
 )
-def test_who_shows_a_wrong_certificate_is_refused_and_the_log_says_why(
+def test_bad_certificate_is_rejected_and_the_cause_is_logged(
     case: str, cause: str, authority: Authority, tmp_path: Path
 ) -> None:
     own = authority.issue("own", common_name="member")
@@ -164,11 +164,11 @@ def test_who_shows_a_wrong_certificate_is_refused_and_the_log_says_why(
     elif case == "none":
         flags = ["--peer-client-cert-auth"]
     good = flags_of(own, authority, *flags)
-    ways = {1: good, 2: good, 3: flags_of(bad, authority)}
+    flags_by_member = {1: good, 2: good, 3: flags_of(bad, authority)}
 
-    with SecureWorld(tmp_path, ways, start=(1, 2)) as world:
+    with SecureWorld(tmp_path, flags_by_member, start=(1, 2)) as world:
         world.connect()
-        if case == "none":  # etcd's members always have one: so somebody who is none
+        if case == "none":  # members always have one, so use a plain TLS client
             context = ssl.create_default_context(cafile=str(authority.path))
             port = world.listeners[1].getsockname()[1]
             with socket.create_connection(("127.0.0.1", port)) as plain:
@@ -181,7 +181,7 @@ def test_who_shows_a_wrong_certificate_is_refused_and_the_log_says_why(
         assert '"level":"warn"' in line
         assert len([one for one in world.log_lines() if cause in one and "prober" not in one]) <= 4
         world.run(lambda: world[1].links[2].active_since is not None)
-        world.run(lambda: world.is_whole(world[1]) or case != "none")
+        world.run(lambda: world.is_fully_connected(world[1]) or case != "none")
         if case != "none":
             assert world[1].links[3].active_since is None
             assert world[3].links[1].active_since is None
@@ -234,15 +234,15 @@ def test_a_certificate_is_for_a_host_however_its_url_spells_it(
             world.listeners[2] = socket.create_server((address, 0), family=family)
         except OSError:
             pytest.skip("no IPv6 on this machine")
-        place = f"https://{host}:{world.listeners[2].getsockname()[1]}"
-        world.members[1] = replace(world.members[1], urls=(place,))
+        location = f"https://{host}:{world.listeners[2].getsockname()[1]}"
+        world.members[1] = replace(world.members[1], urls=(location,))
         world.start(1)
         world.start(2)
 
         world.connect()
 
 
-def test_guests_are_looked_at_again_when_there_are_descriptors(pair: SecureWorld) -> None:
+def test_accepting_resumes_when_descriptors_are_available(pair: SecureWorld) -> None:
     with socket.socket() as early, socket.socket() as late:
         with few_descriptors():
             early.connect(pair.listeners[2].getsockname())
@@ -250,13 +250,13 @@ def test_guests_are_looked_at_again_when_there_are_descriptors(pair: SecureWorld
             for _ in range(100):
                 pair.turn()
 
-        # There may be one for a moment, and none for the next step: then the first is lost.
+        # A descriptor may be free for one step but not the next, which loses the first connection.
         late.connect(pair.listeners[2].getsockname())
         late.sendall(b"no TLS")
         pair.wait_for_line("rejected connection on peer endpoint", "does not look like a TLS")
 
 
-def test_who_does_not_end_his_handshake_holds_up_nobody(pair: SecureWorld) -> None:
+def test_stalled_handshakes_do_not_block_peers(pair: SecureWorld) -> None:
     port = pair.listeners[2].getsockname()[1]
     idle = [socket.create_connection(("127.0.0.1", port)) for _ in range(80)]
     for one in idle[:40]:
@@ -272,7 +272,7 @@ def test_who_does_not_end_his_handshake_holds_up_nobody(pair: SecureWorld) -> No
         one.close()
 
 
-def test_plaintext_is_spoken_only_by_who_may(good: list[str], tmp_path: Path) -> None:
+def test_plaintext_is_rejected_without_the_fallback(good: list[str], tmp_path: Path) -> None:
     with SecureWorld(tmp_path, {1: good, 2: good}, start=(1,)) as world:
         old = World.start(world, 2)
         world.wait_for_line("rejected connection on peer endpoint", "does not look like a TLS")

@@ -1,4 +1,4 @@
-"""What each flag of TLS between members does to a handshake, of a transport or of a raft node."""
+"""The effect of each peer TLS flag on a handshake, for transports and raft nodes alike."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from trouped.transport.local.log import Logger
 pytestmark = pytest.mark.thorough
 
 HOST = "127.0.0.1"
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
 @dataclass
-class Seen:
-    """What one side has learnt of the other."""
+class HandshakeResult:
+    """The result of a handshake, as one side sees it."""
 
     refusal: str
     serial: int = 0
@@ -35,25 +35,27 @@ class Seen:
     cipher: str = ""
 
 
-def shake_hands(flags: Sequence[str], connection: socket.socket, host: str) -> Seen:
+def shake_hands(flags: Sequence[str], connection: socket.socket, host: str) -> HandshakeResult:
     config = parse(["--data-dir=d", *flags], {})
     if config.discovery_srv and "--data-dir=initialized" not in flags:
         config = found_in_dns(
             config, lambda *_, **__: None, lambda host: host, lambda *_: [SrvRecord(HOST, 2380)]
         )
     security = PeerTls(config.for_actors(), Logger(sys.stderr.fileno(), "transport"))
-    connection.settimeout(PATIENCE_SECONDS)
+    connection.settimeout(TIMEOUT_SECONDS)
     with security.wrap(connection, host) as tls:
         try:
             tls.do_handshake()
         except OSError as error:
-            return Seen(security.reason(error) or "hung up")
+            return HandshakeResult(security.reason(error) or "hung up")
         serial = int(tls.getpeercert()["serialNumber"], 16)
-        return Seen(security.refusal(tls, host), serial, tls.version(), tls.cipher()[0])
+        return HandshakeResult(security.refusal(tls, host), serial, tls.version(), tls.cipher()[0])
 
 
-def meet(dialling: Sequence[str], dialled: Sequence[str]) -> tuple[Seen, Seen]:
-    """Return what two members with these flags see."""
+def handshake_between(
+    dialling: Sequence[str], dialled: Sequence[str]
+) -> tuple[HandshakeResult, HandshakeResult]:
+    """Run a handshake between two members with these flags; return both sides' results."""
     with socket.create_server((HOST, 0)) as listener, ThreadPoolExecutor(1) as thread:
         near = socket.create_connection(listener.getsockname())
         far = thread.submit(shake_hands, dialled, listener.accept()[0], "")
@@ -77,34 +79,34 @@ def test_the_client_certificate_is_shown_only_when_dialling(
     files = f"--peer-client-cert-file={client.cert}", f"--peer-client-key-file={client.key}"
     both = flags_of(server, authority, *files)
 
-    _, as_guest = meet(both, good)
-    as_host, _ = meet(good, both)
+    _, as_client = handshake_between(both, good)
+    as_server, _ = handshake_between(good, both)
 
-    assert (as_guest.refusal, as_guest.serial) == ("", client.serial)
-    assert (as_host.refusal, as_host.serial) == ("", server.serial)
+    assert (as_client.refusal, as_client.serial) == ("", client.serial)
+    assert (as_server.refusal, as_server.serial) == ("", server.serial)
 
 
-def test_only_the_allowed_hostname_is_taken_in_either_direction(
+def test_allowed_hostname_is_enforced_in_both_directions(
     authority: Authority, good: list[str]
 ) -> None:
     strict = [*good, "--peer-cert-allowed-hostname=peer.example"]
     named = flags_of(authority.issue("named", hosts=[HOST, "peer.example"]), authority)
 
-    assert not meet(named, strict)[1].refusal
-    assert not meet(strict, named)[0].refusal
-    assert "certificate authentication failed" in meet(good, strict)[1].refusal
-    assert "certificate authentication failed" in meet(strict, good)[0].refusal
+    assert not handshake_between(named, strict)[1].refusal
+    assert not handshake_between(strict, named)[0].refusal
+    assert "certificate authentication failed" in handshake_between(good, strict)[1].refusal
+    assert "certificate authentication failed" in handshake_between(strict, good)[0].refusal
 
 
-def test_the_address_of_a_guest_can_be_left_unchecked_but_not_that_of_a_host(
+def test_san_verification_can_be_skipped_for_clients_but_not_servers(
     authority: Authority, good: list[str]
 ) -> None:
     lenient = [*good, "--peer-skip-client-san-verification"]
     elsewhere = flags_of(authority.issue("elsewhere", hosts=["10.1.2.3"]), authority)
 
-    assert "valid for 10.1.2.3, not 127.0.0.1" in meet(elsewhere, good)[1].refusal
-    assert not meet(elsewhere, lenient)[1].refusal
-    assert "IP address mismatch" in meet(lenient, elsewhere)[0].refusal
+    assert "valid for 10.1.2.3, not 127.0.0.1" in handshake_between(elsewhere, good)[1].refusal
+    assert not handshake_between(elsewhere, lenient)[1].refusal
+    assert "IP address mismatch" in handshake_between(lenient, elsewhere)[0].refusal
 
 
 def test_a_cluster_found_in_dns_without_a_ca_file_needs_the_domain_in_certificates(
@@ -117,27 +119,31 @@ def test_a_cluster_found_in_dns_without_a_ca_file_needs_the_domain_in_certificat
     no_ca = [*srv, "--peer-trusted-ca-file="]
     with_domain = flags_of(authority.issue("domain", hosts=["a.test"]), authority)
 
-    assert "a.test" in meet(no_ca, good)[0].refusal
-    assert not meet(no_ca, with_domain)[0].refusal
-    assert not meet(srv, good)[0].refusal
-    assert not meet([*no_ca, "--data-dir=initialized"], good)[0].refusal
+    assert "a.test" in handshake_between(no_ca, good)[0].refusal
+    assert not handshake_between(no_ca, with_domain)[0].refusal
+    assert not handshake_between(srv, good)[0].refusal
+    assert not handshake_between([*no_ca, "--data-dir=initialized"], good)[0].refusal
 
 
-def test_versions_bind_in_either_direction(good: list[str]) -> None:
+def test_tls_versions_are_enforced_in_both_directions(good: list[str]) -> None:
     old, new = [*good, "--tls-max-version=TLS1.2"], [*good, "--tls-min-version=TLS1.3"]
 
-    assert meet(good, good)[0].version == "TLSv1.3"
-    assert meet(old, good)[0].version == meet(good, old)[0].version == "TLSv1.2"
+    assert handshake_between(good, good)[0].version == "TLSv1.3"
+    assert (
+        handshake_between(old, good)[0].version
+        == handshake_between(good, old)[0].version
+        == "TLSv1.2"
+    )
     for dialling, dialled in (old, new), (new, old):
-        assert all("version" in seen.refusal for seen in meet(dialling, dialled))
+        assert all("version" in seen.refusal for seen in handshake_between(dialling, dialled))
 
 
-def test_cipher_suites_bind_in_either_direction(good: list[str]) -> None:
+def test_cipher_suites_are_enforced_in_both_directions(good: list[str]) -> None:
     old = [*good, "--tls-max-version=TLS1.2"]
     chacha = [*old, "--cipher-suites=TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"]
     aes = [*old, "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"]
 
-    chosen = {meet(chacha, old)[0].cipher, meet(old, chacha)[0].cipher}
+    chosen = {handshake_between(chacha, old)[0].cipher, handshake_between(old, chacha)[0].cipher}
 
-    assert chosen == {"ECDHE-ECDSA-CHACHA20-POLY1305"} != {meet(old, old)[0].cipher}
-    assert "cipher" in meet(aes, chacha)[1].refusal
+    assert chosen == {"ECDHE-ECDSA-CHACHA20-POLY1305"} != {handshake_between(old, old)[0].cipher}
+    assert "cipher" in handshake_between(aes, chacha)[1].refusal

@@ -1,4 +1,4 @@
-"""The board that all actors write to."""
+"""A member's shared-memory table."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from trouped.transport.shm.table import SharedTable, slots_of, text_of
 
 
-def test_a_board_has_no_holes(tmp_path: Path) -> None:
-    """A store into a hole of a full disk would be a SIGBUS."""
+def test_file_is_not_sparse(tmp_path: Path) -> None:
+    """On a full disk, writing into a hole would raise SIGBUS."""
     SharedTable(tmp_path / "board", create=["root", "applier"])
 
     found = (tmp_path / "board").stat()
@@ -27,5 +27,5 @@ def test_a_board_has_no_holes(tmp_path: Path) -> None:
         ("x" * 99, "x" * 16),
     ],
 )
-def test_a_text_stands_on_the_board_as_far_as_there_is_room(name: str, shown: str) -> None:
+def test_text_is_truncated_to_fit_its_slots(name: str, shown: str) -> None:
     assert text_of(slots_of(name, 2)) == shown

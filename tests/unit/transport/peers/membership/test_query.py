@@ -1,4 +1,4 @@
-"""Who is no member yet asks who the members are."""
+"""Member list queries from a process that is not a member yet."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.transport.peers_world import CLUSTER, World, free_ports, url
 from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.manager import PeerSettings
-from trouped.transport.peers.membership import query as inquiry_module
+from trouped.transport.peers.membership import query as query_module
 from trouped.transport.peers.membership.announce import MemberAnnouncement
 from trouped.transport.peers.membership.query import Heard, MemberQuery, Patience, ask
 from trouped.transport.peers.peer import PeerMember
@@ -25,7 +25,7 @@ from trouped.transport.peers.zeromq.curve import Keys
 
 pytestmark = pytest.mark.thorough
 
-PATIENCE = Patience(connection=8.0, answer=8.0, dial=2.0)
+TIMEOUTS = Patience(connection=8.0, answer=8.0, dial=2.0)
 LOG = Logger(2, "root")
 
 
@@ -35,51 +35,51 @@ def newcomer(
     others: Mapping[str, Sequence[str]] | None = None,
     *,
     keys: Keys | None = None,
-    patience: Patience = PATIENCE,
+    timeouts: Patience = TIMEOUTS,
     own_url: str = "",
 ) -> Iterator[MemberQuery]:
-    """Ask all members of a world, from a place that none of them has."""
+    """Start a query of the world's members, from an address that belongs to none of them."""
     if others is None:
         others = {member.name: member.urls for member in world.members}
-    place = url(free_ports(1)[0])
-    settings = PeerSettings(0, 0, urls=(place,), keys=keys)
-    asking = MemberQuery(settings, others, [own_url or place], patience, world.loop, LOG)
+    listen_url = url(free_ports(1)[0])
+    settings = PeerSettings(0, 0, urls=(listen_url,), keys=keys)
+    member_query = MemberQuery(settings, others, [own_url or listen_url], timeouts, world.loop, LOG)
     try:
-        yield asking
+        yield member_query
     finally:
-        asking.close()
+        member_query.close()
 
 
-def finish(world: World, asking: MemberQuery) -> float:
-    return world.run(lambda: asking.look(time.monotonic()))
+def finish(world: World, member_query: MemberQuery) -> float:
+    return world.run(lambda: member_query.advance(time.monotonic()))
 
 
-def test_who_asks_is_told_who_the_members_are(tmp_path: Path) -> None:
-    with World(tmp_path, 3) as world, newcomer(world) as asking:
+def test_query_returns_the_member_list(tmp_path: Path) -> None:
+    with World(tmp_path, 3) as world, newcomer(world) as member_query:
         first = replace(world.members[0], client_urls=("http://a:1",), is_learner=True)
         world[1].cluster_version = 0x30700
         world[1].set_members([first, *world.members[1:]], index=7)
 
-        finish(world, asking)
+        finish(world, member_query)
 
         expected = MemberAnnouncement(7, (first, *world.members[1:]), 0x30700)
-        assert asking.outcome().heard == Heard(expected, CLUSTER)
+        assert member_query.outcome().heard == Heard(expected, CLUSTER)
         assert not any(map(any, (peers.rejected for peers in world.peers.values())))
 
 
-def test_who_has_applied_most_is_believed(tmp_path: Path) -> None:
-    with World(tmp_path, 3) as world, newcomer(world) as asking:
+def test_reply_with_the_highest_applied_index_wins(tmp_path: Path) -> None:
+    with World(tmp_path, 3) as world, newcomer(world) as member_query:
         for number in (1, 2, 3):
             world[number].set_members(world.members, index=number * 3 % 7)
 
-        finish(world, asking)
+        finish(world, member_query)
 
-        heard = asking.outcome().heard
+        heard = member_query.outcome().heard
         assert heard is not None
         assert heard.introduction.index == 6
 
 
-def test_a_silent_member_is_not_waited_for_longer_than_an_election_takes(tmp_path: Path) -> None:
+def test_silent_member_delays_the_query_by_one_election_timeout(tmp_path: Path) -> None:
     with (
         World(tmp_path, 2, start=[1]) as world,
         socket.create_server(("127.0.0.1", 0)) as silent,
@@ -91,38 +91,40 @@ def test_a_silent_member_is_not_waited_for_longer_than_an_election_takes(tmp_pat
         assert 0.9 < seconds < 3.0 + world.waited
 
 
-def test_where_nobody_listens_it_is_over_at_once(tmp_path: Path) -> None:
+def test_query_fails_at_once_if_the_connection_is_refused(tmp_path: Path) -> None:
     port = free_ports(1)[0]
-    with World(tmp_path, 1) as world, newcomer(world, {"m1": [url(port)]}) as asking:
-        seconds = finish(world, asking)
+    with World(tmp_path, 1) as world, newcomer(world, {"m1": [url(port)]}) as member_query:
+        seconds = finish(world, member_query)
 
         assert seconds < 1.0 + world.waited
-        assert asking.outcome().heard is None
-        assert asking.outcome().troubles == {url(port): "connection refused"}
+        assert member_query.outcome().heard is None
+        assert member_query.outcome().troubles == {url(port): "connection refused"}
 
 
-def test_where_nobody_answers_it_ends_in_time(tmp_path: Path) -> None:
+def test_query_times_out_if_the_port_does_not_respond(tmp_path: Path) -> None:
     with (
         World(tmp_path, 1) as world,
         socket.create_server(("127.0.0.1", 0)) as silent,
     ):
-        place = url(silent.getsockname()[1])
-        with newcomer(world, {"m1": [place]}, patience=Patience(0.3, 5.0, 0.3)) as asking:
-            assert 0.2 < finish(world, asking) < 2.0 + world.waited
-            assert asking.outcome().troubles == {place: "connection not taken"}
+        target_url = url(silent.getsockname()[1])
+        with newcomer(
+            world, {"m1": [target_url]}, timeouts=Patience(0.3, 5.0, 0.3)
+        ) as member_query:
+            assert 0.2 < finish(world, member_query) < 2.0 + world.waited
+            assert member_query.outcome().troubles == {target_url: "connection timed out"}
 
 
-def test_an_unknown_host_is_nobody(tmp_path: Path) -> None:
+def test_unknown_host_fails_the_query_and_leaves_no_thread(tmp_path: Path) -> None:
     before = threading.active_count()
     with World(tmp_path, 1) as world:
-        with newcomer(world, {"m1": ["http://no.invalid:1"]}) as asking:
-            finish(world, asking)
+        with newcomer(world, {"m1": ["http://no.invalid:1"]}) as member_query:
+            finish(world, member_query)
 
-        assert asking.outcome().troubles == {"http://no.invalid:1": "no such host"}
-        assert threading.active_count() <= before  # root is about to fork
+        assert member_query.outcome().troubles == {"http://no.invalid:1": "no such host"}
+        assert threading.active_count() <= before  # the supervisor forks next
 
 
-def test_a_name_server_that_does_not_answer_holds_nobody_up(
+def test_hanging_dns_lookup_does_not_block_the_query(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     answered = threading.Event()
@@ -131,51 +133,51 @@ def test_a_name_server_that_does_not_answer_holds_nobody_up(
         answered.wait(9)
         return ()
 
-    monkeypatch.setattr(inquiry_module, "look_up", look_up)
+    monkeypatch.setattr(query_module, "look_up", look_up)
     others = {"m2": ["http://slow.example:1"]}
     with World(tmp_path, 1) as world:
-        with newcomer(world, others, patience=Patience(0.2, 5.0, 0.2)) as asking:
-            assert finish(world, asking) < 1.0 + world.waited
+        with newcomer(world, others, timeouts=Patience(0.2, 5.0, 0.2)) as member_query:
+            assert finish(world, member_query) < 1.0 + world.waited
 
-        assert asking.outcome().troubles == {"http://slow.example:1": "look-up takes too long"}
+        assert member_query.outcome().troubles == {"http://slow.example:1": "DNS lookup timed out"}
     answered.set()
 
 
-def test_members_of_a_new_cluster_tell_each_other_that_they_know_nobody(tmp_path: Path) -> None:
+def test_members_of_a_new_cluster_reply_with_an_empty_list(tmp_path: Path) -> None:
     with World(tmp_path, 2, start=[]) as world, ExitStack() as stack:
-        asking = [
-            stack.enter_context(_at(world, own, {other.name: other.urls}))
+        member_query = [
+            stack.enter_context(query_from(world, own, {other.name: other.urls}))
             for own, other in (world.members, world.members[::-1])
         ]
 
         seconds = world.run(
-            lambda: None not in [one.look(time.monotonic()) or None for one in asking]
+            lambda: None not in [one.advance(time.monotonic()) or None for one in member_query]
         )
 
         assert seconds < 1.0 + world.waited
-        assert [one.outcome().heard for one in asking] == [None, None]
+        assert [one.outcome().heard for one in member_query] == [None, None]
 
 
 @contextmanager
-def _at(
+def query_from(
     world: World,
     own: PeerMember,
     others: Mapping[str, Sequence[str]],
     keys: Keys | None = None,
 ) -> Iterator[MemberQuery]:
     settings = PeerSettings(0, 0, urls=own.urls, keys=keys)
-    opened = MemberQuery(settings, others, own.urls, PATIENCE, world.loop, LOG)
+    opened = MemberQuery(settings, others, own.urls, TIMEOUTS, world.loop, LOG)
     try:
         yield opened
     finally:
         opened.close()
 
 
-def test_members_that_only_introduce_themselves_count_after_a_while(tmp_path: Path) -> None:
-    """Those of older releases: they dial who was added, and don't understand a question."""
+def test_announcement_is_used_if_no_member_replies(tmp_path: Path) -> None:
+    """Members of older releases dial an added member, but do not understand a request."""
     with World(tmp_path, 2, start=[1]) as world:
-        world[1]._answer = lambda *_: False  # type: ignore[method-assign]
-        with _at(world, world.members[1], {"m1": world.members[0].urls}) as new:
+        world[1]._answer_query = lambda *_: False  # type: ignore[method-assign]
+        with query_from(world, world.members[1], {"m1": world.members[0].urls}) as new:
             seconds = finish(world, new)
 
             heard = new.outcome().heard
@@ -185,33 +187,35 @@ def test_members_that_only_introduce_themselves_count_after_a_while(tmp_path: Pa
             assert 1.5 < seconds < 5.0 + world.waited
 
 
-def test_with_keys_only_members_are_asked_and_answered(tmp_path: Path) -> None:
+def test_query_over_curve_requires_an_allowed_key(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", "m2", "new", outsiders=("out",))
     with World(tmp_path, 2, keys={1: keys[1], 2: keys[2]}) as world:
-        with newcomer(world, keys=keys[3]) as asking:
-            finish(world, asking)
-            assert asking.outcome().heard is not None
-        with newcomer(world, keys=keys[4], patience=Patience(1.0, 1.0, 1.0)) as asking:
-            finish(world, asking)
-            assert asking.outcome().heard is None
+        with newcomer(world, keys=keys[3]) as member_query:
+            finish(world, member_query)
+            assert member_query.outcome().heard is not None
+        with newcomer(world, keys=keys[4], timeouts=Patience(1.0, 1.0, 1.0)) as member_query:
+            finish(world, member_query)
+            assert member_query.outcome().heard is None
 
 
-def test_who_has_asked_is_dialled_by_the_key_it_has_shown(tmp_path: Path) -> None:
-    """Its name is not known yet; before that any key that is nobody else's was tried."""
+def test_requester_is_later_dialled_with_the_key_it_presented(tmp_path: Path) -> None:
+    """Its name is still unknown, so otherwise every unassigned key would be tried."""
     keys = make_keys(tmp_path, "m1", "a", "b", "new", "z")
     with World(tmp_path, 2, start=[], keys={1: keys[1], 2: keys[4]}) as world:
         world.members[1] = replace(world.members[1], name="")
-        with _at(world, world.members[1], {"m1": world.members[0].urls}, keys[4]) as asking:
+        with query_from(
+            world, world.members[1], {"m1": world.members[0].urls}, keys[4]
+        ) as member_query:
             world.start(1)
-            finish(world, asking)
-        world.run_for(0.6)  # nobody takes connections
+            finish(world, member_query)
+        world.run_for(0.6)  # nothing is listening at member 2's address
         world.start(2)
         world.connect()
 
         assert not any(world[2].rejected)
 
 
-def test_names_that_strangers_give_hold_up_no_peer(
+def test_slow_host_names_from_non_members_do_not_delay_peers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gate = threading.Event()
@@ -226,8 +230,10 @@ def test_names_that_strangers_give_hold_up_no_peer(
     monkeypatch.setattr(peer_address, "look_up", look_up)
     with World(tmp_path) as world:
         world.connect()
-        with newcomer(world, {"m1": world.members[0].urls}, own_url="http://slow.test:1") as asking:
-            asking.look(time.monotonic())
+        with newcomer(
+            world, {"m1": world.members[0].urls}, own_url="http://slow.test:1"
+        ) as member_query:
+            member_query.advance(time.monotonic())
             world.run(lambda: "slow.test" in asked)
             world[1].set_members([*world.members, PeerMember(9, "m9", ("http://m9.test:1",))])
             world.run(lambda: world[1].links[9].connections[0].target)
@@ -235,18 +241,18 @@ def test_names_that_strangers_give_hold_up_no_peer(
 
 
 @pytest.mark.parametrize("wrong", ["", "http://[::1%é]:2380"])
-def test_an_own_url_that_is_wrong_does_not_keep_the_answer_away(tmp_path: Path, wrong: str) -> None:
+def test_reply_arrives_despite_a_wrong_advertised_url(tmp_path: Path, wrong: str) -> None:
     with World(tmp_path, 1) as world, socket.create_server(("127.0.0.1", 0)) as kept:
         settings = PeerSettings(0, 0, descriptors=(kept.fileno(),))
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(
-                "trouped.transport.peers.membership.query.PollLoop", lambda: _Turns(world)
+                "trouped.transport.peers.membership.query.PollLoop", lambda: _WorldLoop(world)
             )
             outcome = ask(
                 settings,
                 {"m1": world.members[0].urls},
                 [wrong or url(free_ports(1)[0])],
-                PATIENCE,
+                TIMEOUTS,
                 LOG,
             )
 
@@ -255,8 +261,8 @@ def test_an_own_url_that_is_wrong_does_not_keep_the_answer_away(tmp_path: Path, 
             assert kept.accept()
 
 
-class _Turns:
-    """The loop of a world, which its members turn with."""
+class _WorldLoop:
+    """A PollLoop substitute that also runs the world's members."""
 
     def __init__(self, world: World) -> None:
         self._world = world

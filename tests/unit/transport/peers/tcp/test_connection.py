@@ -1,4 +1,4 @@
-"""Connections between raft nodes: what they carry, and what ends them."""
+"""Direct connections between raft nodes: delivery, and the conditions that close them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def ends() -> Iterator[tuple[socket.socket, socket.socket]]:
 
 
 def joined(near: socket.socket, far: socket.socket) -> tuple[Outbound, Inbound]:
-    """Return both ends of a connection that was taken."""
+    """Return both ends of an established connection."""
     outbound = Outbound(near, Lane.APPEND, ROUTE, patience=60.0)
     thread = threading.Thread(target=outbound.begin)
     thread.start()
@@ -60,10 +60,10 @@ def test_payloads_of_all_sizes_arrive_in_order(ends: tuple[socket.socket, socket
 
     for payload in sent:
         outbound.send(time.monotonic(), [payload])
-    assert outbound.is_full  # a socket holds less
+    assert outbound.is_full  # the payloads exceed the socket buffer
     while len(got) < len(sent):
-        payloads, _, goes_on = inbound.read(admits)
-        assert goes_on
+        payloads, _, is_open = inbound.read(admits)
+        assert is_open
         got += payloads
         outbound.go_on(time.monotonic())
 
@@ -72,7 +72,7 @@ def test_payloads_of_all_sizes_arrive_in_order(ends: tuple[socket.socket, socket
     assert not outbound.is_full
 
 
-def test_what_tls_has_not_given_yet_keeps_the_socket_readable(
+def test_unread_tls_data_keeps_the_socket_readable(
     ends: tuple[socket.socket, socket.socket], tmp_path: Path
 ) -> None:
     pair = Authority(tmp_path).issue("member")
@@ -97,7 +97,7 @@ def test_what_tls_has_not_given_yet_keeps_the_socket_readable(
     assert got == sent
 
 
-def test_what_waits_too_long_is_dropped(ends: tuple[socket.socket, socket.socket]) -> None:
+def test_queued_payloads_expire(ends: tuple[socket.socket, socket.socket]) -> None:
     outbound, _ = joined(*ends)
     now = time.monotonic()
     outbound.send(now, [LONG])
@@ -107,7 +107,7 @@ def test_what_waits_too_long_is_dropped(ends: tuple[socket.socket, socket.socket
     assert outbound.expire(now + 90.0) == 2
 
 
-def test_an_end_is_seen_by_the_other_side(ends: tuple[socket.socket, socket.socket]) -> None:
+def test_sender_detects_a_closed_connection(ends: tuple[socket.socket, socket.socket]) -> None:
     outbound, inbound = joined(*ends)
     assert not outbound.is_over()
 
@@ -119,7 +119,7 @@ def test_an_end_is_seen_by_the_other_side(ends: tuple[socket.socket, socket.sock
     assert inbound.sender == 1
 
 
-def test_who_is_not_taken_is_told_at_once(ends: tuple[socket.socket, socket.socket]) -> None:
+def test_begin_fails_at_once_if_the_peer_closes(ends: tuple[socket.socket, socket.socket]) -> None:
     near, far = ends
     far.close()
 
@@ -135,14 +135,14 @@ def test_who_is_not_taken_is_told_at_once(ends: tuple[socket.socket, socket.sock
         (framed(encode_frame(0, (0xC1, 1, 3, 77), 1, [])), "for another member"),
         (framed(encode_frame(2, ROUTE, 1, [])), "not raft's lane"),
         (framed(encode_frame(0, ROUTE, 2, [])), "not the first"),
-        (framed(encode_frame(0, ROUTE, 1, [b"at once"])), "more than a word of who speaks"),
+        (framed(encode_frame(0, ROUTE, 1, [b"at once"])), "payload in the first frame"),
         (framed(b"tp\x02" + encode_frame(0, ROUTE, 1, [])[3:]), "another protocol"),
         ((1 << 30).to_bytes(4, "little"), "too long"),
         (framed(b"GET / HTTP/1.1\r\n\r\n" + bytes(30)), "no frame"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_stranger_is_turned_away(
+def test_invalid_first_frame_is_rejected(
     first: bytes, why: str, ends: tuple[socket.socket, socket.socket]
 ) -> None:
     near, far = ends
@@ -150,9 +150,9 @@ def test_a_stranger_is_turned_away(
     inbound = Inbound(far)
     near.sendall(first)
 
-    payloads, _, goes_on = inbound.read(admits)
+    payloads, _, is_open = inbound.read(admits)
 
-    assert (payloads, goes_on) == ([], False), why
+    assert (payloads, is_open) == ([], False), why
     well_formed = ("another cluster", "no member", "for another member")
     assert inbound.is_malformed == (why not in well_formed)
 
@@ -167,7 +167,7 @@ def test_a_stranger_is_turned_away(
         (ROUTE, 0, 3),
     ],
 )
-def test_a_frame_that_does_not_belong_ends_the_connection(
+def test_frame_with_wrong_route_lane_or_counter_closes_the_connection(
     route: tuple[int, int, int, int],
     lane: int,
     counter: int,
@@ -182,6 +182,6 @@ def test_a_frame_that_does_not_belong_ends_the_connection(
 
     near.sendall(framed(encode_frame(lane, route, counter, [b"forged"])))
 
-    payloads, _, goes_on = inbound.read(admits)
-    assert (payloads, goes_on) == ([], False)
+    payloads, _, is_open = inbound.read(admits)
+    assert (payloads, is_open) == ([], False)
     assert inbound.is_malformed

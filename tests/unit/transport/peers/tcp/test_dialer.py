@@ -1,4 +1,4 @@
-"""Connections that threads make for a raft node."""
+"""Dialling direct connections on background threads."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from trouped.transport.peers.tcp.connection import Place
 from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
 from trouped.transport.peers.timing import Timing
 
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 
 
 def no_tls() -> Any:
-    raise AssertionError("nobody speaks TLS here")
+    raise AssertionError("this test must not use TLS")
 
 
-def test_without_a_free_descriptor_a_try_has_failed_and_nothing_else(tmp_path: Path) -> None:
+def test_dial_fails_cleanly_without_a_free_descriptor(tmp_path: Path) -> None:
     handshakes = Handshakes((0xC1, 1), tmp_path, Timing(), no_tls)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
@@ -40,17 +40,17 @@ def test_without_a_free_descriptor_a_try_has_failed_and_nothing_else(tmp_path: P
 
         with few_descriptors():
             handshakes.dial(place, 0)
-            told, _, _ = select.select([handshakes.descriptor], [], [], PATIENCE_SECONDS)
+            readable, _, _ = select.select([handshakes.descriptor], [], [], TIMEOUT_SECONDS)
 
-        assert told
+        assert readable
         assert handshakes.made() == [Dialled(place, 0, None)]
-        with pytest.raises(BlockingIOError):  # it was not even called
+        with pytest.raises(BlockingIOError):  # no connection was attempted
             listener.accept()
     os.close(handshakes.descriptor)
 
 
 @pytest.mark.parametrize(
-    ("matter", "cause"),
+    ("case", "cause"),
     [
         ("unknown", "unable to get local issuer certificate"),
         ("expired", "certificate has expired"),
@@ -59,17 +59,17 @@ def test_without_a_free_descriptor_a_try_has_failed_and_nothing_else(tmp_path: P
         ("revoked", "revoked"),
     ],
 )
-def test_who_is_dialled_and_shows_a_wrong_certificate_is_told_of_once(
-    tmp_path: Path, matter: str, cause: str
+def test_bad_certificate_of_a_dialled_peer_is_logged_once(
+    tmp_path: Path, case: str, cause: str
 ) -> None:
     ours, theirs = Authority(tmp_path), Authority(tmp_path, "other")
-    shown = (theirs if matter == "unknown" else ours).issue(
+    shown = (theirs if case == "unknown" else ours).issue(
         "shown",
-        common_name="somebody" if matter == "name" else "member",
-        hosts=["10.1.2.3" if matter == "host" else "127.0.0.1"],
-        days=-1 if matter == "expired" else 30,
+        common_name="somebody" if case == "name" else "member",
+        hosts=["10.1.2.3" if case == "host" else "127.0.0.1"],
+        days=-1 if case == "expired" else 30,
     )
-    revoked = ours.revoke(tmp_path / "crl", *[shown] * (matter == "revoked"))
+    revoked = ours.revoke(tmp_path / "crl", *[shown] * (case == "revoked"))
     checks = f"--peer-crl-file={revoked}", "--peer-cert-allowed-cn=member"
     config = parse(
         ["--data-dir=d", *flags_of(ours.issue("member"), ours, *checks)], {}
@@ -77,19 +77,19 @@ def test_who_is_dialled_and_shows_a_wrong_certificate_is_told_of_once(
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(shown.cert, shown.key)
     with (tmp_path / "log").open("w") as file, socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(PATIENCE_SECONDS)
+        listener.settimeout(TIMEOUT_SECONDS)
         log = Logger(file.fileno(), "raft-node")
-        patient = Timing(PATIENCE_SECONDS / 10, PATIENCE_SECONDS)
-        handshakes = Handshakes((0xC1, 1), tmp_path, patient, lambda: PeerTls(config, log))
+        generous = Timing(TIMEOUT_SECONDS / 10, TIMEOUT_SECONDS)
+        handshakes = Handshakes((0xC1, 1), tmp_path, generous, lambda: PeerTls(config, log))
         place = Place(2, "127.0.0.1", "127.0.0.1", listener.getsockname()[1], True)
 
         for lane in range(2):
             handshakes.dial(place, lane)
-            with listener.accept()[0] as guest, suppress(ssl.SSLError, ConnectionError):
-                assert guest.recv(len(GREETING), socket.MSG_WAITALL) == GREETING
-                with server.wrap_socket(guest, server_side=True) as tls:
-                    assert not tls.recv(1)  # he is told nothing
-            select.select([handshakes.descriptor], [], [], PATIENCE_SECONDS)
+            with listener.accept()[0] as accepted, suppress(ssl.SSLError, ConnectionError):
+                assert accepted.recv(len(GREETING), socket.MSG_WAITALL) == GREETING
+                with server.wrap_socket(accepted, server_side=True) as tls:
+                    assert not tls.recv(1)  # nothing is sent to an untrusted peer
+            select.select([handshakes.descriptor], [], [], TIMEOUT_SECONDS)
             assert handshakes.made() == [Dialled(place, lane, None)]
         handshakes.refusals.write(log)
     os.close(handshakes.descriptor)

@@ -1,4 +1,4 @@
-"""One peer port for raft nodes, for ZeroMQ, and for who is neither."""
+"""Routing on the plaintext peer port: raft nodes, ZeroMQ and HTTP."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ pytestmark = pytest.mark.thorough
 
 @pytest.fixture
 def kept() -> Iterator[socket.socket]:
-    """A listening socket such as root keeps."""
+    """A listening socket like the one that the supervisor holds."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield listener
 
 
 @pytest.fixture
 def world(tmp_path: Path, kept: socket.socket) -> Iterator[World]:
-    """Two members, of which the second has an usher at its port."""
+    """Two members, the second of which has a PortMux on its port."""
     with World(tmp_path, start=[]) as world:
         url = f"http://127.0.0.1:{kept.getsockname()[1]}"
         world.members[1] = type(world.members[1])(2, "m2", (url,))
@@ -39,12 +39,12 @@ def world(tmp_path: Path, kept: socket.socket) -> Iterator[World]:
             2,
             descriptors=(os.dup(kept.fileno()),),
             run_dir=tmp_path,
-            page=lambda head: b"HTTP/1.1 200 OK\r\n\r\n" + head.split()[1],
+            http_handler=lambda head: b"HTTP/1.1 200 OK\r\n\r\n" + head.split()[1],
         )
         yield world
 
 
-def test_members_that_speak_zeromq_are_heard(world: World) -> None:
+def test_zeromq_connections_are_relayed(world: World) -> None:
     world.connect()
     long = os.urandom(3 << 20)
 
@@ -75,7 +75,7 @@ def test_a_raft_node_gets_the_connection_unread(
                 assert handed.recv(100) == GREETING + b"and more"
                 handed.sendall(b"heard")
             assert dialled.recv(100) == b"heard"
-            assert dialled.recv(100) == b""  # nobody else has kept it
+            assert dialled.recv(100) == b""  # no other descriptor keeps it open
 
 
 def test_without_a_raft_node_the_connection_ends(world: World, kept: socket.socket) -> None:
@@ -93,7 +93,7 @@ def test_without_a_raft_node_the_connection_ends(world: World, kept: socket.sock
         world.run(has_ended)
 
 
-def test_who_says_nothing_is_greeted_by_zeromq(world: World, kept: socket.socket) -> None:
+def test_silent_connection_is_relayed_to_zeromq(world: World, kept: socket.socket) -> None:
     with socket.create_connection(kept.getsockname(), timeout=0.01) as dialled:
         began = time.monotonic()
 
@@ -110,45 +110,43 @@ def test_who_says_nothing_is_greeted_by_zeromq(world: World, kept: socket.socket
 @pytest.mark.parametrize(
     "pieces", [[b"GET /version HTTP/1.1\r\n\r\n"], [b"G", b"ET /version\r\n\r\n"]]
 )
-def test_who_asks_for_a_page_is_answered(
-    world: World, kept: socket.socket, pieces: list[bytes]
-) -> None:
-    with socket.create_connection(kept.getsockname(), timeout=0.01) as asking:
+def test_http_request_is_answered(world: World, kept: socket.socket, pieces: list[bytes]) -> None:
+    with socket.create_connection(kept.getsockname(), timeout=0.01) as client:
         for piece in pieces:
-            asking.sendall(piece)
+            client.sendall(piece)
             world.run_for(0.1)
-        answer = asking.recv(1000)
+        answer = client.recv(1000)
 
         assert answer.endswith(b"\r\n\r\n/version")
-        assert asking.recv(1) == b""
+        assert client.recv(1) == b""
     assert world[2].rejected[Reason.HANDSHAKE] == 0
 
 
-def test_who_asks_for_too_much_is_hung_up_on(world: World, kept: socket.socket) -> None:
-    with socket.create_connection(kept.getsockname(), timeout=5) as asking:
-        asking.sendall(b"GET /" + b"x" * HEAD_BYTES_MAX)
+def test_oversized_http_request_is_closed(world: World, kept: socket.socket) -> None:
+    with socket.create_connection(kept.getsockname(), timeout=5) as client:
+        client.sendall(b"GET /" + b"x" * HEAD_BYTES_MAX)
         world.run_for(0.2)
 
         with suppress(ConnectionResetError):
-            assert asking.recv(1) == b""
+            assert client.recv(1) == b""
     world.connect()
 
 
-def test_who_hangs_up_before_he_is_through_is_counted(world: World, kept: socket.socket) -> None:
+def test_disconnect_during_handshake_is_counted(world: World, kept: socket.socket) -> None:
     with socket.create_connection(kept.getsockname(), timeout=5) as dialled:
         dialled.sendall(b"\xff" + bytes(8) + b"\x7f")
     world.run(lambda: world[2].rejected[Reason.HANDSHAKE] == 1)
 
 
 @pytest.mark.parametrize("left", [0, 1])
-@pytest.mark.parametrize("said", [GREETING, b"\xff"])
-def test_who_comes_while_there_is_no_descriptor_for_him_ends_nobody(
-    world: World, kept: socket.socket, said: bytes, left: int
+@pytest.mark.parametrize("first_bytes", [GREETING, b"\xff"])
+def test_running_out_of_descriptors_does_not_break_the_port(
+    world: World, kept: socket.socket, first_bytes: bytes, left: int
 ) -> None:
     world.connect()
-    with socket.socket() as guest, few_descriptors(left):
-        guest.connect(kept.getsockname())
-        guest.sendall(said)
+    with socket.socket() as client, few_descriptors(left):
+        client.connect(kept.getsockname())
+        client.sendall(first_bytes)
         for _ in range(20):
             world.turn()
 

@@ -1,4 +1,4 @@
-"""Keys between members: who has none, a wrong one or another's is not listened to."""
+"""CURVE between members: a peer with no key, an unknown key or another's key is rejected."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.transport.peers_auth import make_keys
-from tests.support.transport.peers_rejects import frame, stranger
+from tests.support.transport.peers_rejects import frame, raw_client
 from tests.support.transport.peers_world import World
 from trouped.transport.peers.frame import Reason
 from trouped.transport.peers.lanes import Lane
@@ -19,7 +19,7 @@ from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError
 pytestmark = pytest.mark.thorough
 
 
-def test_members_with_each_others_keys_speak_to_each_other(tmp_path: Path) -> None:
+def test_members_with_each_others_keys_connect(tmp_path: Path) -> None:
     with World(tmp_path, keys=make_keys(tmp_path, "m1", "m2")) as world:
         world.connect()
 
@@ -29,7 +29,7 @@ def test_members_with_each_others_keys_speak_to_each_other(tmp_path: Path) -> No
         assert world[1].stats()["encrypted"]
 
 
-def test_a_key_that_is_not_in_the_folder_opens_nothing(tmp_path: Path) -> None:
+def test_key_outside_the_allow_directory_is_rejected(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", outsiders=("m2",))
     (tmp_path / "m2.key").rename(tmp_path / "m2.pub")
     knows_m1 = Keys(tmp_path / "m2.key_secret", tmp_path / "allowed")
@@ -41,7 +41,7 @@ def test_a_key_that_is_not_in_the_folder_opens_nothing(tmp_path: Path) -> None:
         assert any("rejected" in line for line in world.log_lines())
 
 
-def test_a_member_without_keys_is_not_understood(tmp_path: Path) -> None:
+def test_member_without_keys_is_rejected(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", "m2")
     with World(tmp_path, keys={1: keys[1]}) as world:
         world[2].send([1], [Lane.CONTROL], [b"plain"])
@@ -51,11 +51,11 @@ def test_a_member_without_keys_is_not_understood(tmp_path: Path) -> None:
         assert not world[1].received.payloads
 
 
-def test_a_plain_stranger_gets_no_frame_through(tmp_path: Path) -> None:
+def test_plaintext_non_member_is_rejected(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", "m2")
     with World(tmp_path, keys=keys) as world:
         world.connect()
-        with stranger(world) as dialler:
+        with raw_client(world) as dialler:
             dialler.send(frame())
             world.run(lambda: world[1].rejected[Reason.HANDSHAKE])
 
@@ -63,7 +63,7 @@ def test_a_plain_stranger_gets_no_frame_through(tmp_path: Path) -> None:
         assert world.take(1, 1).payloads == [b"good"]
 
 
-def test_a_member_cannot_speak_in_the_name_of_another(tmp_path: Path) -> None:
+def test_member_cannot_impersonate_another(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", "m2", "m3")
     with World(tmp_path, 3, start=[1], keys=keys) as world:
         world.start(2, keys=keys[3])
@@ -74,10 +74,10 @@ def test_a_member_cannot_speak_in_the_name_of_another(tmp_path: Path) -> None:
         assert not world[1].received.payloads
 
 
-def test_a_dialler_speaks_only_to_the_member_it_means(tmp_path: Path) -> None:
+def test_dialler_verifies_the_peers_key(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", "m2", "m3")
     with World(tmp_path, 2, start=[1], keys=keys) as world:
-        world.start(2, keys=keys[3])  # somebody else behind the address of m2
+        world.start(2, keys=keys[3])  # an impostor at the address of m2
         world[1].send([2], [Lane.APPEND], [b"for m2 alone"])
 
         world.run(lambda: world[2].rejected[Reason.HANDSHAKE] + sum(world[2].rejected))
@@ -85,7 +85,7 @@ def test_a_dialler_speaks_only_to_the_member_it_means(tmp_path: Path) -> None:
         assert not world[2].received.payloads
 
 
-def test_a_member_that_has_not_told_its_name_may_hold_any_free_key(tmp_path: Path) -> None:
+def test_unnamed_member_may_use_any_unassigned_key(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", "m2", "m3")
     with World(tmp_path, 3, start=[], keys=keys) as world:
         world.members[2] = replace(world.members[2], name="")
@@ -97,7 +97,7 @@ def test_a_member_that_has_not_told_its_name_may_hold_any_free_key(tmp_path: Pat
         assert keys[1].of("", ["m1", "m2"]) == [keys[3].public]
 
 
-def test_a_key_put_into_the_folder_later_is_let_in(tmp_path: Path) -> None:
+def test_reload_allows_an_added_key(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", "m2")
     late = tmp_path / "allowed" / "m2.pub"
     aside = late.rename(tmp_path / "m2.aside")
@@ -111,7 +111,7 @@ def test_a_key_put_into_the_folder_later_is_let_in(tmp_path: Path) -> None:
     assert not keys[1].reload()
 
 
-def test_a_key_that_is_written_over_counts(tmp_path: Path) -> None:
+def test_reload_detects_an_overwritten_key(tmp_path: Path) -> None:
     keys = make_keys(tmp_path, "m1", "m2", outsiders=("m3",))
     file = tmp_path / "allowed" / "m2.pub"
     before = file.stat().st_ino
@@ -125,7 +125,7 @@ def test_a_key_that_is_written_over_counts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EMFILE])
-def test_a_folder_that_cannot_be_read_takes_no_key_away(
+def test_unreadable_allow_directory_keeps_the_previous_keys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     keys = make_keys(tmp_path, "m1", "m2")
@@ -141,7 +141,7 @@ def test_a_folder_that_cannot_be_read_takes_no_key_away(
     assert keys[1].allows(keys[2].public)
 
 
-def test_who_has_lost_its_key_is_sent_nothing_more(tmp_path: Path) -> None:
+def test_peer_whose_key_is_removed_is_disconnected(tmp_path: Path) -> None:
     with World(tmp_path, keys=make_keys(tmp_path, "m1", "m2")) as world:
         world.connect()
         link = world[1].links[2]
@@ -156,7 +156,7 @@ def test_who_has_lost_its_key_is_sent_nothing_more(tmp_path: Path) -> None:
         assert not any(connection.up for connection in link.connections)
 
 
-def test_unreadable_keys_are_told_with_their_path(tmp_path: Path) -> None:
+def test_key_errors_name_the_file(tmp_path: Path) -> None:
     make_keys(tmp_path, "m1")
     allowed = tmp_path / "allowed"
     with pytest.raises(PeerKeyError, match=r"nowhere\.key_secret"):
