@@ -1,4 +1,4 @@
-"""Words a failed connection attempt as Go does."""
+"""Formats the error of a failed connection attempt as Go does."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import socket
 
 
 def dial_error(host: str, port: int, error: OSError) -> str:
-    """Say in Go's words why there is no connection."""
+    """Return the message that Go's dialer gives for this error."""
     if isinstance(error, socket.gaierror):
         return f"dial tcp: lookup {host}: no such host"
     if isinstance(error, TimeoutError) and error.errno is None:

@@ -1,7 +1,7 @@
-"""Values as Go's standard library reads and prints them: what etcd's flags accept, no more.
+"""Parses and formats values as Go's standard library does, to accept exactly etcd's flag values.
 
-Every `parse_` function takes the text of one value and raises ValueError with the text that Go's
-`flag` package puts behind "invalid value ...: ".
+Every `parse_` function takes the text of one value. On bad input it raises ValueError with the text
+that Go's `flag` package prints after "invalid value ...: ".
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ def parse_duration(text: str) -> int:
 
 
 def _fraction(digits: str, unit: int) -> int:
-    """Return what stands behind the point in nanoseconds, with Go's rounding."""
+    """Convert the digits after a decimal point to nanoseconds, with Go's rounding."""
     value, scale = 0, 1.0
     for digit in digits[:19]:
         if value > ((1 << 63) - 1) // 10:
@@ -118,7 +118,7 @@ def _fraction(digits: str, unit: int) -> int:
 
 
 def duration_complaint(text: str) -> str:
-    """Return what time.ParseDuration says about a text that `parse_duration` refuses."""
+    """Return Go's time.ParseDuration error message for a text that `parse_duration` rejects."""
     shown = quote(text)
     rest = text[1:] if text[:1] in ("+", "-") else text
     while term := _TERM.match(rest):
@@ -163,7 +163,7 @@ def _decimal(value: int, unit: int) -> str:
 
 
 def quote(text: str) -> str:
-    """Put a text between double quotes as Go's %q does."""
+    """Return `text` in double quotes, escaped as by Go's %q."""
     return f'"{"".join(map(_escaped, text))}"'
 
 
@@ -173,7 +173,7 @@ def _escaped(character: str) -> str:
     if character.isprintable():
         return character
     code = ord(character)
-    if 0xDC80 <= code <= 0xDCFF:  # a byte that is no UTF-8, as Python keeps it
+    if 0xDC80 <= code <= 0xDCFF:  # a surrogate escape: a byte that is not valid UTF-8
         code -= 0xDC00
     if code <= 0xFF and not 0x80 <= ord(character) <= 0xFF:
         return f"\\x{code:02x}"

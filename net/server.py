@@ -1,19 +1,19 @@
-"""The edge: sockets and the event loop under the sans-I/O connections.
+"""The client-facing socket server: connects asyncio to the sans-I/O gRPC and HTTP connections.
 
-Owns the listening sockets, every client connection and one timer for all of them. Works with any
-asyncio loop.
+It owns the listening sockets, every client connection, and one timer for all of them. It works with
+any asyncio loop.
 
 Rules:
-1. A connection with something to send is in `_dirty` once; a flush, at most one a turn of the
-   loop (or forced), writes each of them once. Nothing else writes.
-2. While a transport's buffer is full nothing is taken from its connection and nothing is read
-   from its peer: what a peer does not read waits in the engine, within its bounds.
-3. One buffer receives for all connections: what arrives is consumed before the callback returns.
-4. Timers are one heap of (when, connection); an entry may be early, never late.
-5. An unexpected exception in one connection closes that connection alone (containment.py).
-6. Closing a socket while its peer still sends resets it, and the peer loses what it has not read.
-   Where that is likely the socket *lingers*: it is half-closed, and input is discarded until the
-   peer closes too or CLOSE_TIMEOUT passes.
+1. A connection with pending output is in `_dirty` once. A flush writes each of them once. It runs
+   at most once per event-loop iteration, unless forced. Nothing else writes to a socket.
+2. Backpressure: while a transport's write buffer is full, no output is taken from its connection
+   and no input is read. Unread output waits in the connection, within its limits.
+3. All connections share one receive buffer, so input is consumed before the callback returns.
+4. Timers are one heap of (time, connection). An entry may be early, but never late.
+5. An unexpected exception in one connection closes only that connection (containment.py).
+6. Closing a socket while the client is still sending resets it, and the client loses unread data.
+   Where that is likely, the socket *lingers*: it is half-closed, and input is discarded until the
+   client closes too or CLOSE_TIMEOUT passes.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ __all__ = ["ClientProtocol", "ClientServer"]
 RECEIVE_BYTES: Final = 256 * 1024
 SEND_BYTES: Final = 256 * 1024  # taken from a connection at a time
 WRITE_HIGH_WATER: Final = 1024 * 1024
-ACCEPTS_PER_TURN: Final = 16
-ACCEPT_PAUSE: Final = 0.1  # after an accept that failed for want of descriptors
-LEAVE_PAUSE: Final = 0.005  # after a client was left to others who may accept
-CLOSE_TIMEOUT: Final = 10.0  # without any of a connection's last bytes leaving
+ACCEPTS_PER_ITERATION: Final = 16
+ACCEPT_PAUSE: Final = 0.1  # after accept() failed for lack of file descriptors
+LEAVE_PAUSE: Final = 0.005  # after `may_accept` left a client to another process
+CLOSE_TIMEOUT: Final = 10.0  # for a closing connection whose output makes no progress
 HELD_BYTES_MAX: Final = 1 << 20
 WAIT_STEP: Final = 0.01
 TLS_HANDSHAKE: Final = b"\x16"
-TIMER_HORIZON: Final = 30.0  # so that a timer keeps what has ended no longer
+TIMER_HORIZON: Final = 30.0  # bounds how long a timer entry keeps a closed connection alive
 
 
 class Connection(Protocol):
@@ -65,39 +65,42 @@ class Connection(Protocol):
 
     @property
     def owes(self) -> bool:
-        """Whether one of them ends by itself."""
+        """Whether a call or request is open that a graceful shutdown should wait for."""
 
     @property
     def wake_at(self) -> float:
-        """When `wake` wants to be called."""
+        """The clock time at which `wake` must next be called."""
 
     def receive(self, data: memoryview) -> None:
-        """Take bytes from the peer."""
+        """Process bytes from the client."""
 
     def data_to_send(self, amount: int | None = None) -> bytes:
-        """Take bytes to send to the peer."""
+        """Remove and return output for the client."""
 
     def wake(self, now: float) -> None:
-        """Do what is due."""
+        """Run the timers that are due at `now`."""
 
     def drain(self) -> None:
-        """Take nothing new; `closed` once what is open is over."""
+        """Start a graceful shutdown: `closed` becomes True when the open requests have ended."""
 
     def lost(self) -> None:
-        """End everything: the peer has gone."""
+        """Cancel all requests, because the client has disconnected."""
 
 
 class ClientProtocol(asyncio.BufferedProtocol):
-    """One client: sniffs HTTP/2 from HTTP/1.1, then hands bytes on. What TLS adds is in protocol.py."""
+    """The asyncio protocol of one client: detects HTTP/2 or HTTP/1.1, and relays the bytes.
+
+    TLS connections use the subclass in net/tls/protocol.py.
+    """
 
     __slots__ = (
         "_first",
-        "_left",
         "_lingers",
         "_paused_reading",
         "_paused_writing",
         "_preview",
         "_server",
+        "_unsent",
         "connection",
         "dirty",
         "timer_at",
@@ -106,24 +109,24 @@ class ClientProtocol(asyncio.BufferedProtocol):
     )
 
     is_secure = False
-    certificate_name = ""  # of who was let in by TLS
+    certificate_name = ""  # the Common Name in the client's TLS certificate
 
     def __init__(self, server: ClientServer) -> None:
         self._server = server
         self.transport: asyncio.Transport | None = None
         self.connection: Connection | None = None
-        self._first = b""  # bytes of what may become the preface
-        self._left = 0  # bytes of a closing connection that had not left when last looked at
-        self._preview: Http2Connection | None = None  # reads what a held client sends
+        self._first = b""  # input buffered until the protocol is known and may be served
+        self._unsent = 0  # unsent bytes of a closing connection at the last check
+        self._preview: Http2Connection | None = None  # parses a held client's requests
         self._lingers = False
         self._paused_writing = False
         self._paused_reading = False
         self.dirty = False
-        self.wake_at = NEVER  # when to give up while there is no connection, or it is closing
-        self.timer_at = NEVER  # the earliest entry of ours in the server's heap
+        self.wake_at = NEVER  # the deadline of protocol detection, or of closing
+        self.timer_at = NEVER  # this protocol's earliest entry in the server's timer heap
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take a new client, unless there are too many."""
+        """Register a new client, or disconnect it if the connection limit is reached."""
         self.transport = cast(asyncio.Transport, transport)
         server = self._server
         if not server.admit(self):
@@ -134,10 +137,10 @@ class ClientProtocol(asyncio.BufferedProtocol):
         server.schedule(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Cancel what is open."""
+        """Cancel the client's open requests and unregister it."""
         del exc
         self.transport = None
-        connection, self.connection = self.connection, None  # the collector may be off: no cycles
+        connection, self.connection = self.connection, None  # breaks a cycle; the GC may be off
         self._server.forget(self)
         try:
             if connection is not None:
@@ -146,22 +149,22 @@ class ClientProtocol(asyncio.BufferedProtocol):
             contain(error)
 
     def fail(self, error: Exception) -> None:
-        """Close the connection after an unexpected exception (rule 5)."""
+        """Report an unexpected exception, and close only this connection."""
         contain(error)
         self.abort()
 
     def eof_received(self) -> bool:
-        """Answer a client that has half-closed."""
+        """Keep the socket open if a half-closed HTTP/1.1 client still awaits responses."""
         connection = self.connection
         return isinstance(connection, Http1Connection) and not self._lingers and connection.ended()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Lend the server's buffer (rule 3)."""
+        """Return the receive buffer that all connections of the server share."""
         del sizehint
         return self._server.buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Consume what has arrived."""
+        """Process the bytes that were read into the shared buffer."""
         try:
             if not self._lingers:
                 self.received(nbytes)
@@ -188,19 +191,19 @@ class ClientProtocol(asyncio.BufferedProtocol):
         if isinstance(connection, Http1Connection) and (
             self._paused_reading or not connection.reading
         ):
-            self._regulate()
+            self._update_read_pause()
 
     def _sniff(self, data: bytes) -> bytes:
-        """Decide by the first bytes; return all of them once decided."""
+        """Detect the protocol from the first bytes; once it is known, return all input so far."""
         first = self._first + data
         if first.startswith(PREFACE):
-            if self._server.holds and not self._asks_for_page(first, data):
+            if self._server.holds and not self._has_sent_plain_http(first, data):
                 self._hold(first)
                 return b""
             self._start(is_http2=True)
         elif first.startswith(TLS_HANDSHAKE):
             assert self.transport is not None
-            self.transport.close()  # as etcd does; an answer in plaintext means nothing to him
+            self.transport.close()  # as etcd does; a TLS client cannot read a plaintext error
             return b""
         elif not PREFACE.startswith(first):
             self._start(is_http2=False)
@@ -210,8 +213,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self._first, self._preview = b"", None
         return first
 
-    def _asks_for_page(self, first: bytes, newest: bytes) -> bool:
-        """Whether an HTTP/2 client has sent a request that is not gRPC: those are never held."""
+    def _has_sent_plain_http(self, first: bytes, newest: bytes) -> bool:
+        """Whether an HTTP/2 client has sent a non-gRPC request; such clients are never held."""
         now = self._server.clock()
         if self._preview is None:
             self._preview, newest = Http2Connection(self._server.limits, now), first
@@ -224,17 +227,17 @@ class ClientProtocol(asyncio.BufferedProtocol):
         )
 
     def _hold(self, first: bytes) -> None:
-        """Keep what a gRPC client says before it is served. It may say little, but has time."""
+        """Buffer a gRPC client's input until `release`, with a size limit but no timeout."""
         self._first = first
         self.wake_at = NEVER
         if len(first) > HELD_BYTES_MAX:
             self.abort()
 
-    def go_on(self) -> None:
-        """Serve a client that was held."""
+    def serve_held(self) -> None:
+        """Start serving a gRPC client that was held until the server was ready."""
         if self.connection is None and self._first.startswith(PREFACE):
             try:
-                ClientProtocol.received(self, 0)  # what is held was decrypted already
+                ClientProtocol.received(self, 0)  # the buffered input is already decrypted
             except Exception as error:  # noqa: BLE001
                 self.fail(error)
 
@@ -253,7 +256,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 on_dirty=self.mark,
                 intercept=server.intercept,
                 identify=server.identify,
-                caution=server.caution,
+                sanitizer_state=server.sanitizer_state,
                 certificate_name=self.certificate_name,
                 http_routes=routes,
                 date=server.date,
@@ -274,13 +277,13 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self.mark()
 
     def mark(self) -> None:
-        """Have the next flush write what this connection has to send."""
+        """Schedule this connection for the server's next flush."""
         if not self.dirty:
             self.dirty = True
             self._server.mark(self)
 
     def flush(self) -> None:
-        """Write what there is to send, once; close when the connection has ended."""
+        """Write the pending output, and close the socket if the connection has ended."""
         self.dirty = False
         connection = self.connection
         transport = self.transport
@@ -297,7 +300,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
                 break
         if connection.closed:
             if self.wake_at == NEVER:
-                self._left = transport.get_write_buffer_size()
+                self._unsent = transport.get_write_buffer_size()
                 self.wake_at = self._server.clock() + CLOSE_TIMEOUT
                 self._server.schedule(self)
             if not self._paused_writing and not transport.is_closing():
@@ -306,19 +309,19 @@ class ClientProtocol(asyncio.BufferedProtocol):
             self._server.schedule(self)
         if isinstance(connection, Http1Connection):
             if self._paused_reading:
-                self._regulate()
+                self._update_read_pause()
         else:
             self._server.bytes_sent += sent
 
     def _close(self, transport: asyncio.Transport, connection: Connection) -> None:
-        """Close once everything is sent; linger (rule 6) if the peer may still be sending."""
+        """Close after all output is sent; half-close instead if the client may still be sending."""
         if isinstance(connection, Http1Connection):
             self._lingers = connection.refused
         else:  # a client that is reading sends WINDOW_UPDATEs
             self._lingers = self._server.draining and self._has_answer_in_transit()
         if self._lingers:
             transport.write_eof()
-            self._regulate()
+            self._update_read_pause()
         else:
             transport.close()
 
@@ -332,17 +335,17 @@ class ClientProtocol(asyncio.BufferedProtocol):
         return connection.answered
 
     def pause_writing(self) -> None:
-        """Stop taking from the connection, and reading from a peer that does not read."""
+        """Stop producing output and reading input while the client does not read."""
         self._paused_writing = True
-        self._regulate()
+        self._update_read_pause()
 
     def resume_writing(self) -> None:
-        """Go on where pause_writing stopped."""
+        """Resume output and input after `pause_writing`."""
         self._paused_writing = False
-        self._regulate()
+        self._update_read_pause()
         self.mark()
 
-    def _regulate(self) -> None:
+    def _update_read_pause(self) -> None:
         connection = self.connection
         full = isinstance(connection, Http1Connection) and not connection.reading
         pause = (self._paused_writing or full) and not self._lingers
@@ -356,20 +359,20 @@ class ClientProtocol(asyncio.BufferedProtocol):
         self._paused_reading = pause
 
     def due_at(self) -> float:
-        """When `wake` has something to do."""
+        """Return the clock time at which `wake` must next be called."""
         connection = self.connection
         if connection is None:
             return self.wake_at
         return min(self.wake_at, connection.wake_at)
 
     def wake(self, now: float) -> None:
-        """Give up on what takes too long, or let the connection do it."""
+        """Abort a stalled handshake or close, or else run the connection's timers."""
         if self.transport is None:
             return
         if now >= self.wake_at:
             left = self.transport.get_write_buffer_size()
-            if 0 < left < self._left:
-                self._left = left
+            if 0 < left < self._unsent:
+                self._unsent = left
                 self.wake_at = now + CLOSE_TIMEOUT
             else:
                 self.wake_at = NEVER
@@ -379,7 +382,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
             self.mark()
 
     def drain(self) -> None:
-        """Take nothing new; a peer that has said nothing yet is let go."""
+        """Start a graceful shutdown. A client that is not being served yet is disconnected."""
         if self.connection is not None:
             self.connection.drain()
             self.mark()
@@ -388,7 +391,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
 
     @property
     def owes(self) -> bool:
-        """Whether an answer is under way: it is being made, or has not left yet."""
+        """Whether a response is in flight: still being produced, or not yet delivered."""
         transport, connection = self.transport, self.connection
         if transport is None or connection is None:
             return False
@@ -405,16 +408,20 @@ class ClientProtocol(asyncio.BufferedProtocol):
 
 
 class ClientServer:
-    """All client connections of one gateway.
+    """Accepts client connections, flushes their output and runs their timers.
 
-    Counters are plain and readable at any time: `connections` open now, `accepted`, `rejected` and
-    `accept_failures` in all, `bytes_received`, `bytes_sent` by gRPC, and those of each Method.
-    `clock` must be the monotonic clock that deadlines are read against. `on_rejected(peer, why)`
-    hears of clients that TLS does not let in. `may_accept(connections)` is asked before each
-    accept; on False the client is left to others, and it is asked again LEAVE_PAUSE later.
-    `intercept` decides over every call of connections made after it was set. While it `holds`, gRPC
-    clients are connected and get no answer; HTTP routes are served. While it `is_congested`, large
-    requests over HTTP/2 are not received.
+    The counters may be read at any time: `connections` (open now), the totals `accepted`,
+    `rejected` and `accept_failures`, `bytes_received`, `bytes_sent` (gRPC only), and those of each
+    Method. `clock` must be the monotonic clock that deadlines refer to.
+
+    The owner may set these attributes:
+
+    - `on_rejected(peer, reason)` is called for each client that TLS rejects.
+    - `may_accept(connections)` is called before each accept. If it returns False, the client is
+      left to other processes on the same socket, and it is called again after LEAVE_PAUSE.
+    - `intercept` may reject any call on the connections made after it was set.
+    - While `holds` is True, gRPC clients can connect but get no response; HTTP routes are served.
+    - While `is_congested()` is true, large HTTP/2 requests are not received.
     """
 
     def __init__(
@@ -433,7 +440,7 @@ class ClientServer:
         self.buffer = memoryview(
             mmap.mmap(-1, RECEIVE_BYTES, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         )
-        """Mapped: no more of it is memory than clients have sent at once."""
+        """The shared receive buffer. It is mmapped, so only the pages in use occupy memory."""
         self.accepted = 0
         self.rejected = 0
         self.accept_failures = 0
@@ -442,7 +449,7 @@ class ClientServer:
         self.intercept: Intercept | None = None
         self.identify: Identify | None = None
         self.is_congested: Callable[[], bool] = bool
-        self.caution = SanitizerState()
+        self.sanitizer_state = SanitizerState()
         self.bytes_received = 0
         self.bytes_sent = 0
         self.draining = False
@@ -474,9 +481,10 @@ class ClientServer:
     def listen(
         self, sock: socket.socket, speak: Callable[[ClientServer], ClientProtocol] = ClientProtocol
     ) -> None:
-        """Accept clients from a listening socket, which this server closes in the end.
+        """Accept clients from a listening socket, which this server closes on shutdown.
 
-        `speak` makes the protocol of each: plaintext, unless it is one of protocol.py.
+        `speak` creates the protocol for each client. The default is plaintext; see
+        net/tls/protocol.py for TLS.
         """
         sock.setblocking(False)
         self._sockets[sock] = speak
@@ -484,37 +492,38 @@ class ClientServer:
             self._loop.add_reader(sock.fileno(), self._accept, sock)
 
     def release(self) -> None:
-        """Serve gRPC from now on."""
+        """Start serving gRPC, including the clients that were held so far."""
         self.holds = False
         for protocol in list(self._protocols):
-            protocol.go_on()
+            protocol.serve_held()
 
     def pause_accept(self) -> None:
-        """Leave new clients to others that accept from the same sockets."""
+        """Stop accepting, which leaves new clients to other processes on the same sockets."""
         if not self._paused:
             self._paused = True
             for sock in self._sockets:
                 self._loop.remove_reader(sock.fileno())
 
     def resume_accept(self) -> None:
-        """Accept again."""
+        """Resume accepting clients, unless the server is shutting down."""
         if self._paused and not self.draining:
             self._paused = False
             for sock in self._sockets:
                 self._loop.add_reader(sock.fileno(), self._accept, sock)
 
     def _accept(self, sock: socket.socket) -> None:
-        for _ in range(ACCEPTS_PER_TURN):
+        for _ in range(ACCEPTS_PER_ITERATION):
             if self.may_accept is not None and not self.may_accept(self.connections):
                 self.pause_accept()
-                self._loop.call_later(LEAVE_PAUSE, self.resume_accept)  # it may be ours after all
+                self._loop.call_later(LEAVE_PAUSE, self.resume_accept)  # in case no other does
                 return
             try:
                 client, _ = sock.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError:
-                # No descriptors or memory: the queue stays full, so a turn at once would spin.
+                # Out of descriptors or memory. The socket stays readable, so retrying now would
+                # spin.
                 self.accept_failures += 1
                 if not self._paused:
                     self.pause_accept()
@@ -541,7 +550,7 @@ class ClientServer:
             self.rejected += 1
 
     def admit(self, protocol: ClientProtocol) -> bool:
-        """Take a connection into the server; False when there are too many."""
+        """Register a connection; return False if the connection limit is reached."""
         if len(self._protocols) >= self.limits.connections_max:
             self.rejected += 1
             return False
@@ -549,7 +558,7 @@ class ClientServer:
         return True
 
     def forget(self, protocol: ClientProtocol) -> None:
-        """Let go of a connection that has ended."""
+        """Unregister a connection that has ended."""
         self._protocols.discard(protocol)
 
     def end_leaderless(self) -> None:
@@ -561,18 +570,18 @@ class ClientServer:
     # Sending.
 
     def mark(self, protocol: ClientProtocol) -> None:
-        """Have a protocol flushed in this turn of the loop."""
+        """Schedule a protocol for the next flush."""
         self._dirty.append(protocol)
         if not self._flush_scheduled:
             self._flush_scheduled = True
-            self._loop.call_soon(self._flush_turn)
+            self._loop.call_soon(self._run_scheduled_flush)
 
-    def _flush_turn(self) -> None:
+    def _run_scheduled_flush(self) -> None:
         self._flush_scheduled = False
         self.flush()
 
     def flush(self) -> None:
-        """Write what every connection has to send, now."""
+        """Write the pending output of every connection now."""
         dirty, self._dirty = self._dirty, []
         for protocol in dirty:
             try:
@@ -583,7 +592,7 @@ class ClientServer:
     # Timers.
 
     def schedule(self, protocol: ClientProtocol) -> None:
-        """Have a protocol woken when it is due, or before."""
+        """Arrange for a protocol's `wake` to be called no later than it is due."""
         due = min(protocol.due_at(), self.clock() + TIMER_HORIZON)
         if due >= protocol.timer_at:
             return
@@ -598,9 +607,9 @@ class ClientServer:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_due = due
-            self._timer = self._loop.call_later(max(0.0, due - self.clock()), self._ring)
+            self._timer = self._loop.call_later(max(0.0, due - self.clock()), self._run_timers)
 
-    def _ring(self) -> None:
+    def _run_timers(self) -> None:
         self._timer = None
         self._timer_due = NEVER
         now = self.clock()
@@ -608,7 +617,7 @@ class ClientServer:
         while timers and timers[0][0] <= now:
             due, _, protocol = heapq.heappop(timers)
             if due != protocol.timer_at:
-                continue  # an earlier entry was made since
+                continue  # superseded by an earlier entry
             protocol.timer_at = NEVER
             try:
                 if protocol.due_at() <= now:
@@ -620,17 +629,17 @@ class ClientServer:
                 self.schedule(protocol)
         self._set_timer()
 
-    # The end.
+    # Shutdown.
 
     @property
     def owes(self) -> bool:
-        """Whether a client waits for an answer that is under way."""
+        """Whether any client is waiting for an in-flight response."""
         return any(protocol.owes for protocol in self._protocols)
 
     async def shutdown(self, grace: float, answers: float = 0.0) -> None:
-        """Stop accepting, let open calls end for `grace` seconds at most, then close everything.
+        """Stop accepting, give open calls up to `grace` seconds to end, and close all connections.
 
-        Connections with calls that end by themselves have `answers` seconds, if that is more.
+        Connections with calls that finish by themselves get `answers` seconds, if that is longer.
         """
         self.draining = True
         self.pause_accept()
@@ -654,7 +663,7 @@ class ClientServer:
             self._timer.cancel()
 
     def date(self) -> str:
-        """Return the time as HTTP writes it, made once a second."""
+        """Return the current time for the HTTP Date header, cached for one second."""
         now = int(time.time())
         if now != self._date[0]:
             self._date = (now, time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime(now)))
@@ -671,7 +680,7 @@ def _unsent_bytes(transport: asyncio.Transport) -> int:
 
 
 def peer_name(peer: object) -> str:
-    """Write an address as Go does: host:port, [v6]:port, or a path; `@` for a nameless socket."""
+    """Format a socket address as Go does: host:port, [v6]:port, a path, or `@` if unnamed."""
     if isinstance(peer, tuple):
         host, port = peer[0], peer[1]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

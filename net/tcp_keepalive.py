@@ -1,6 +1,6 @@
-"""Keep-alives of TCP for connections that are made here, as Go's: 15 s, 15 s, 9 times.
+"""TCP keepalive for outgoing connections, with Go's defaults: 15 s idle, 15 s apart, 9 probes.
 
-Without them nobody notices that the machine at the other end has gone, while nothing is sent there.
+Without it, an idle connection never detects that the remote machine has gone.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ PROBES: Final = 9
 
 
 def keep_alive(transport: asyncio.BaseTransport) -> None:
-    """Have a connection end whose peer's machine has gone. One by a unix socket needs nothing."""
+    """Enable TCP keepalive on a transport's socket. Unix sockets do not need it."""
     connection = transport.get_extra_info("socket")
     if connection is not None and connection.family != socket.AF_UNIX:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -1,6 +1,6 @@
-"""URLs and host:port pairs, checked as etcd checks them at start-up.
+"""Parses and validates URLs and host:port pairs as etcd does at startup.
 
-Errors are ValueErrors with etcd's (or Go's) text; who asked for the URL adds the flag's name.
+Errors are ValueErrors with etcd's or Go's text. The caller adds the name of the flag.
 """
 
 from __future__ import annotations
@@ -14,11 +14,14 @@ from typing import Final, NamedTuple
 from trouped.net.go_syntax import quote
 
 URLS_MAX: Final = 1000
-"""Of one member. A request has room for many more, which take seconds to be read."""
+"""The most URLs that one member may have.
+
+A request could hold so many that parsing takes seconds.
+"""
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 _SCHEME: Final = re.compile(r"([a-zA-Z][a-zA-Z0-9+.-]*):(.*)")
 _PORT: Final = re.compile(r"(:[0-9]*)?")
-# By what it can't hold: a set of all that is no ASCII takes 8 ms to compile.
+# A negated class, because a class of all non-ASCII characters takes 8 ms to compile.
 _HOST: Final = re.compile(r"([^\x00-\x20#%/?@\\^`{|}\x7f]|%25|%[89a-fA-F][0-9a-fA-F])*")
 _WRONG_ESCAPE: Final = re.compile(r"%(?![0-9a-fA-F]{2}).{0,2}")
 
@@ -30,19 +33,19 @@ class Url(NamedTuple):
     host: str
     path: str
     text: str
-    """The URL as printed, with the scheme in lower case: what members compare and hash."""
+    """The normalized URL, with the scheme in lower case. Members compare and hash this form."""
 
     def __str__(self) -> str:
         return self.text
 
     @property
     def is_unix(self) -> bool:
-        """Whether it names a unix socket."""
+        """Whether the URL names a Unix socket."""
         return self.scheme in ("unix", "unixs")
 
     @property
     def is_secure(self) -> bool:
-        """Whether TLS is spoken there."""
+        """Whether the URL's scheme uses TLS."""
         return self.scheme in ("https", "unixs")
 
     @property
@@ -93,7 +96,7 @@ def _split_scheme(text: str) -> tuple[str, str]:
 
 
 def _authority(scheme: str, rest: str) -> tuple[str, str]:
-    """Split what follows the scheme into host and path, with what was escaped in them."""
+    """Split what follows the scheme into host and path, both percent-decoded."""
     if scheme and not rest.startswith("/"):
         return "", ""
     host, path = "", rest
@@ -138,12 +141,12 @@ def _port(scheme: str, host: str) -> str:
 
 
 def _escape(text: str) -> str:
-    """Escape what a URL can't hold, and leave what is escaped."""
+    """Percent-encode the characters that a URL cannot contain, keeping existing escapes."""
     return urllib.parse.quote(text, safe="%/:@!$&'()*+,;=[]<>\"")
 
 
 def parse_urls(texts: Iterable[str]) -> tuple[Url, ...]:
-    """Read several URLs; the result is sorted by text and without doubles."""
+    """Parse several URLs, and return them sorted and without duplicates."""
     found = {url.text: url for url in map(parse_url, texts)}
     return tuple(found[text] for text in sorted(found))
 
@@ -163,7 +166,7 @@ def split_host_port(address: str) -> tuple[str, str]:
 
 
 def check_bind_urls(urls: Iterable[Url]) -> None:
-    """Refuse URLs to listen on that name a host: an IP or `localhost` is wanted."""
+    """Raise ValueError if a listen URL's host is neither an IP address nor `localhost`."""
     for url in urls:
         if url.is_unix:
             continue
@@ -173,7 +176,7 @@ def check_bind_urls(urls: Iterable[Url]) -> None:
 
 
 def check_host_urls(urls: Iterable[Url]) -> None:
-    """Refuse URLs to advertise that name no host."""
+    """Raise ValueError if an advertised URL has an empty host."""
     for url in urls:
         if not url.is_unix and not split_host_port(url.host)[0]:
             raise ValueError(f"unexpected empty host ({url})")
@@ -189,17 +192,17 @@ def is_ip(text: str) -> bool:
 
 
 def parse_initial_cluster(text: str, own_name: str = "") -> dict[str, tuple[str, ...]]:
-    """Read `name=url,name=url`; a name may come several times (types.NewURLsMap).
+    """Parse `name=url,name=url`, in which a name may repeat (etcd's types.NewURLsMap).
 
-    The URLs of a name come back sorted; names keep the order of the text. Spaces around a name
-    don't count, unless it is `own_name` with them.
+    Each member's URLs are sorted; the names keep their order. Spaces around a name are stripped,
+    unless the name with its spaces equals `own_name`.
     """
     members: dict[str, list[str]] = {}
     for pair in text.split(","):
         if pair:
             name, _, url = pair.partition("=")
             if name != own_name:
-                name = name.strip()  # "a=…, b=…" is how people write
+                name = name.strip()  # people often write "a=…, b=…"
             members.setdefault(name, []).append(url)
     return {name: tuple(sorted(map(str, map(parse_url, urls)))) for name, urls in members.items()}
 

@@ -1,7 +1,7 @@
-"""The sub-commands `trouped gateway` and `trouped grpc-proxy`, with etcd's usage and exit codes.
+"""The subcommands `trouped gateway` and `trouped grpc-proxy`, with etcd's usage and exit codes.
 
-They are processes of their own, without actors: what they hold is connections, and whoever started
-them starts them again. A member's start does not load them.
+Each runs as a single process without actors. It holds only connections, so restarting it is left to
+the service manager. A member does not import these modules when it starts.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from trouped.supervisor.config.errors import HelpRequested, StartError
 
 
 class Command(NamedTuple):
-    """A sub-command: its module has OPTIONS and `start`, which returns the exit code."""
+    """A proxy subcommand. Its module defines OPTIONS, and `start`, which returns the exit code."""
 
     module: str
     about: str
@@ -38,7 +38,7 @@ def run(argv: Sequence[str]) -> int:
     """Run the sub-command that `argv` begins with until it is stopped; return the exit code."""
     name, *rest = argv
     command = COMMANDS[name]
-    at = next((n for n, word in enumerate(rest) if not word.startswith("-")), None)
+    at = next((n for n, argument in enumerate(rest) if not argument.startswith("-")), None)
     if at is None or rest[at] != "start":
         return _without_start(name, command, rest)
     module = import_module(command.module)
@@ -48,7 +48,7 @@ def run(argv: Sequence[str]) -> int:
     try:
         values = read_options(options, [*rest[:at], *rest[at + 1 :]])
     except HelpRequested:
-        print(f"{command.about}\n\n{usage}", end="")  # noqa: T201 - what was asked for
+        print(f"{command.about}\n\n{usage}", end="")  # noqa: T201  # help goes to stdout
         return 0
     except OptionError as error:
         return _refuse(error, usage)
@@ -61,7 +61,7 @@ def run(argv: Sequence[str]) -> int:
 
 
 def _without_start(name: str, command: Command, rest: Sequence[str]) -> int:
-    """Tell of the only thing a sub-command can do."""
+    """Print the usage of a subcommand that was run without `start`; return the exit code."""
     usage = (
         f"Usage:\n  trouped {name} [command]\n\n"
         f"Available Commands:\n  start       {command.about}\n\n"
@@ -74,7 +74,7 @@ def _without_start(name: str, command: Command, rest: Sequence[str]) -> int:
         return _refuse(error, usage)
     except HelpRequested:
         pass
-    print(f"{name} related command\n\n{usage}", end="")  # noqa: T201 - there is nothing else to do
+    print(f"{name} related command\n\n{usage}", end="")  # noqa: T201  # help goes to stdout
     return 0
 
 

@@ -1,4 +1,4 @@
-"""Whom a proxy stands before: the members in DNS, if it is to look there."""
+"""Finds a proxy's backend members through DNS SRV records, and resolves host names."""
 
 from __future__ import annotations
 
@@ -24,32 +24,32 @@ def discover(
     insecure: bool,
     lookup: Lookup = lookup_srv,
 ) -> list[tuple[str, SrvRecord]]:
-    """Return URL and record of the members that a domain names; none without a domain.
+    """Return the URL and SRV record of each member in a domain; nothing if `domain` is empty.
 
-    Unless `insecure` only those count that speak TLS and can be reached. Raises StartError.
+    Unless `insecure` is set, only reachable https endpoints are returned. Raises StartError.
     """
     if not domain:
         return []
     found = client_records(domain, suffix, lookup)
-    told = {"srv-server": domain, "endpoints": [url for url, _ in found]}
-    sink.log("info", "discovered cluster from SRV", **told)
+    fields = {"srv-server": domain, "endpoints": [url for url, _ in found]}
+    sink.log("info", "discovered cluster from SRV", **fields)
     if insecure:
         return found
-    sink.log("info", "validating discovered SRV endpoints", **told)
+    sink.log("info", "validating discovered SRV endpoints", **fields)
     if authority:
-        _check_authority(authority)
+        _check_ca_file(authority)
     faults = {url: _fault_of(url) for url, _ in found}
     valid = [(url, record) for url, record in found if not faults[url]]
-    told["endpoints"] = [url for url, _ in valid]
+    fields["endpoints"] = [url for url, _ in valid]
     if any(faults.values()):
         error = ",".join(filter(None, faults.values()))
-        sink.log("warn", "failed to validate discovered endpoints", **told, error=error)
+        sink.log("warn", "failed to validate discovered endpoints", **fields, error=error)
     else:
-        sink.log("info", "using validated discovered SRV endpoints", **told)
+        sink.log("info", "using validated discovered SRV endpoints", **fields)
     return valid
 
 
-def _check_authority(path: str) -> None:
+def _check_ca_file(path: str) -> None:
     from trouped.net.tls.certificates import CertificateError, make_client_context
 
     try:
@@ -59,7 +59,7 @@ def _check_authority(path: str) -> None:
 
 
 def _fault_of(url: str) -> str:
-    """Say, as etcd does, why an endpoint is not used; "" if it is."""
+    """Return etcd's message for why a discovered endpoint is unusable, or "" if it is usable."""
     if not url.startswith("https://"):
         return f'"{url}" is insecure'
     host, port = split_host_port(url.removeprefix("https://"))
@@ -71,7 +71,7 @@ def _fault_of(url: str) -> str:
 
 
 def addresses_of(host: str) -> list[str]:
-    """Return all addresses of a host, IPv4 first; none of one that nobody knows."""
+    """Return all IP addresses of a host, IPv4 first; an empty list if it does not resolve."""
     if not host:
         return []
     try:

@@ -1,4 +1,4 @@
-"""How a proxy treats unexpected exceptions: it logs them and goes on (net/containment.py)."""
+"""Makes a proxy log unexpected exceptions and keep running (see net/containment.py)."""
 
 from __future__ import annotations
 

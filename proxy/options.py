@@ -1,8 +1,8 @@
-"""Options of the sub-commands, read and told as etcd's are: by the rules of Go's pflag.
+"""Parses the proxy subcommands' flags and prints their usage by the rules of Go's pflag, like etcd.
 
-1. `--name=value` or `--name value`; a boolean takes its value behind "=" only. `-h` is help.
-2. An option given twice counts the last time; lists grow.
-3. Words that are no options are passed over, and so are all ETCD_* variables.
+1. A flag is `--name=value` or `--name value`; a boolean takes a value only after "=". `-h` is help.
+2. If a flag is repeated, the last value wins, except that lists accumulate.
+3. Positional arguments and all ETCD_* environment variables are ignored.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ HELP: Final = "-h, --help"
 
 
 class OptionError(Exception):
-    """An option that does not exist, or whose value can't be read; the text is pflag's."""
+    """An unknown flag or an invalid value. The message is pflag's."""
 
 
 class Option(NamedTuple):
-    """One option. `kind` is pflag's name of its type; durations are nanoseconds."""
+    """One command-line flag. `kind` is pflag's name for its type; durations are in nanoseconds."""
 
     name: str
     kind: str
@@ -38,7 +38,7 @@ class Option(NamedTuple):
     usage: str
 
     def read(self, text: str, before: Any) -> Any:
-        """Return the value that a text stands for. Raises ValueError with Go's reason."""
+        """Parse a value; a list is appended to `before`. Raises ValueError with Go's message."""
         if self.kind == "duration":
             try:
                 return parse_duration(text)
@@ -58,7 +58,7 @@ class Option(NamedTuple):
 
     @property
     def shown_default(self) -> str:
-        """What the usage says of the default; nothing of an empty one."""
+        """The " (default ...)" suffix for the usage text; empty if the default is empty or zero."""
         if not self.default:
             return ""
         shown = str(self.default)
@@ -122,7 +122,7 @@ def _read_option(
 
 
 def describe(options: Sequence[Option], command: str) -> str:
-    """Return the lines of a usage that tell of the options, by name and aligned."""
+    """Return the flags section of a usage text, sorted by name and aligned."""
     shown = {
         option.name: (
             f"      --{option.name}{'' if option.kind == 'bool' else ' ' + option.kind}",

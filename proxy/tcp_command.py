@@ -1,4 +1,4 @@
-"""`trouped gateway start`: a TCP proxy before the members of a cluster, as etcd's."""
+"""`trouped gateway start`: a TCP proxy in front of a cluster's members, like `etcd gateway`."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ OPTIONS: Final = (
     Option("retry-delay", "duration", MINUTE, "duration of delay before retrying failed endpoints"),
 )
 RETRY_WITHOUT_DELAY: Final = 5 * MINUTE
-"""What a delay of 0 stands for."""
+"""The retry delay that is used if --retry-delay is 0."""
 
 
 class RefusedError(Exception):
-    """The gateway can't stand where it should; the text goes to stdout, as etcd's does."""
+    """The listen address or the endpoints are invalid. As in etcd, the message goes to stdout."""
 
 
 def start(values: dict[str, Any]) -> int:
@@ -83,7 +83,7 @@ async def _serve(proxy: TcpProxy, listener: socket.socket, log: Callable[..., No
 
 
 def _record(endpoint: str) -> SrvRecord:
-    """Read `host:port`, or a URL of it."""
+    """Parse an endpoint, given as `host:port` or as a URL."""
     address = re.sub(r"^[a-zA-Z][a-zA-Z0-9+.-]*://([^/?#]+).*", r"\1", endpoint.strip())
     try:
         host, port = split_host_port(address)
@@ -95,7 +95,7 @@ def _record(endpoint: str) -> SrvRecord:
 
 
 def _listen_address(text: str, records: Sequence[SrvRecord]) -> str:
-    """Return the address to listen on, which must not be one of those to connect to."""
+    """Resolve the listen address, and check that no endpoint points back to it."""
     try:
         host, port = split_host_port(text)
     except ValueError:

@@ -1,9 +1,9 @@
-"""A proxy of TCP connections: each client is joined with one member, and bytes go both ways.
+"""A TCP proxy: connects each client to one member, and relays bytes in both directions.
 
-1. Members are taken in turn; by SRV records the best priority first, and by weight.
-2. A member that can't be reached is left out until a look at it, every `retry` seconds, succeeds.
-3. Nobody's bytes are kept for him: who does not read is not read for.
-4. When one side ends, so does the other.
+1. Members are chosen round-robin. With SRV records, they are chosen by priority, then by weight.
+2. An unreachable member is skipped until a probe, sent every `retry` seconds, succeeds.
+3. Backpressure: while one side does not read, the proxy stops reading from the other side.
+4. When one side closes, the other is closed too.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from trouped.net.go_syntax import SECOND, format_duration
 from trouped.net.tcp_keepalive import keep_alive
 from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
-ACCEPT_PAUSE: Final = 0.1  # after an accept that failed for want of descriptors
-DIAL_TIMEOUT: Final = 10.0  # with the lookup of the name; the kernel would try for two minutes
-CLOSE_TIMEOUT: Final = 10.0  # for the last bytes of a connection whose other side has ended
-WITHOUT_WEIGHT: Final = 0.01  # how often who has none is taken where others have (RFC 2782)
+ACCEPT_PAUSE: Final = 0.1  # after accept() failed for lack of file descriptors
+DIAL_TIMEOUT: Final = 10.0  # includes the DNS lookup; the kernel would try for two minutes
+CLOSE_TIMEOUT: Final = 10.0  # for flushing a connection whose other side has closed
+WITHOUT_WEIGHT: Final = 0.01  # the chance of picking a zero-weight member over others (RFC 2782)
 
 
 class Remote:
-    """A member: its record, and whether it could be reached last time."""
+    """A backend member: its SRV record, and whether it was reachable at the last attempt."""
 
     def __init__(self, record: SrvRecord) -> None:
         self.record = record
@@ -34,20 +34,20 @@ class Remote:
 
     @property
     def address(self) -> str:
-        """host:port."""
+        """The member's address as `host:port`."""
         host, port = self.record.target, self.record.port
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 class Choice:
-    """Who is next (rule 1). `chance` returns a number from 0 to 1."""
+    """Picks the member for each new client. `chance` returns a random number from 0 to 1."""
 
     def __init__(
         self, remotes: Sequence[Remote], chance: Callable[[], float] = random.random
     ) -> None:
         self._remotes = remotes
         self._chance = chance
-        self._turn = 0
+        self._picks = 0
 
     def pick(self) -> Remote | None:
         """Return the next member, None if none can be reached."""
@@ -65,12 +65,12 @@ class Choice:
                 if left < 0:
                     return remote
             return weighted[-1]
-        self._turn += 1
-        return others[(self._turn - 1) % len(others)]
+        self._picks += 1
+        return others[(self._picks - 1) % len(others)]
 
 
 class Side(asyncio.Protocol):
-    """One end of a pair. It reads no more than it has to before it is joined with the other."""
+    """One of the two connections of a relayed pair. It reads as little as possible until joined."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None
@@ -78,11 +78,11 @@ class Side(asyncio.Protocol):
         self._early: list[bytes] = []
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Know the transport."""
+        """Store the transport."""
         self.transport = cast(asyncio.Transport, transport)
 
     def join(self, other: Side) -> None:
-        """Let two sides talk, or end both if one has gone meanwhile."""
+        """Start relaying between two sides, or close both if one has already disconnected."""
         self.other, other.other = other, self
         for side in (self, other):
             if side.transport is not None:
@@ -95,28 +95,28 @@ class Side(asyncio.Protocol):
                 side.connection_lost(None)
 
     def data_received(self, data: bytes) -> None:
-        """Hand bytes on."""
+        """Relay bytes to the other side, or buffer them until there is one."""
         if self.other is not None:
             there = self.other.transport
             if there is not None and not there.is_closing():
                 there.write(data)
-        elif self.transport is not None:  # uvloop stops for nobody before it has begun
+        elif self.transport is not None:  # uvloop ignores pause_reading() before reading starts
             self.transport.pause_reading()
             self._early.append(data)
 
     def pause_writing(self) -> None:
-        """Read no more for who does not read (rule 3)."""
+        """Stop reading from the other side while this side's write buffer is full."""
         if self.other is not None and self.other.transport is not None:
             self.other.transport.pause_reading()
 
     def resume_writing(self) -> None:
-        """Go on reading for him."""
+        """Resume reading from the other side."""
         other = None if self.other is None else self.other.transport
         if other is not None and not other.is_closing():
             other.resume_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End the other side, once it has what was on its way (rule 4)."""
+        """Close the other side, after its buffered bytes have been sent."""
         del exc
         self.transport = None
         other, self.other = self.other, None
@@ -128,7 +128,7 @@ class Side(asyncio.Protocol):
 
 
 class TcpProxy:
-    """Joins clients of a listening socket with members."""
+    """Accepts clients on a listening socket, and relays each connection to a member."""
 
     def __init__(
         self, records: Sequence[SrvRecord], retry: float, log: Callable[..., None]
@@ -142,11 +142,11 @@ class TcpProxy:
     async def serve(self, listener: socket.socket) -> None:
         """Accept clients until the process ends."""
         loop = asyncio.get_running_loop()
-        self._start(self._look_again())
+        self._start(self._probe_inactive())
         while True:
             try:
                 client, _ = await loop.sock_accept(listener)
-            except OSError:  # no descriptors or memory: others may give some back
+            except OSError:  # out of descriptors or memory; closing connections may free some
                 await asyncio.sleep(ACCEPT_PAUSE)
                 continue
             client.setblocking(False)
@@ -159,20 +159,20 @@ class TcpProxy:
         task.add_done_callback(self._tasks.discard)
 
     async def _join(self, client: socket.socket) -> None:
-        """Find a member for a client, and let them talk."""
+        """Connect to a member for a new client, and start relaying."""
         member = await self._dial()
         if member is None:
             client.close()
             return
         try:
             _, side = await asyncio.get_running_loop().connect_accepted_socket(Side, client)
-        except OSError:  # it has gone
+        except OSError:  # the client has disconnected
             client.close()
             side = Side()
         side.join(member)
 
     async def _dial(self) -> Side | None:
-        """Return the connection to a member, None if nobody can be reached."""
+        """Return a connection to the next reachable member, or None if there is none."""
         while (remote := self._choice.pick()) is not None:
             try:
                 return await self._connect(remote)
@@ -199,15 +199,15 @@ class TcpProxy:
     def _interval(self) -> str:
         return format_duration(round(self._retry * SECOND))
 
-    async def _look_again(self) -> None:
-        """Take members back that can be reached again (rule 2)."""
+    async def _probe_inactive(self) -> None:
+        """Probe the inactive members periodically, and reactivate those that are reachable."""
         while True:
             await asyncio.sleep(self._retry)
             for remote in self.remotes:
                 if not remote.active:
-                    self._start(self._try(remote))
+                    self._start(self._probe(remote))
 
-    async def _try(self, remote: Remote) -> None:
+    async def _probe(self, remote: Remote) -> None:
         try:
             side = await self._connect(remote)
         except OSError as error:

@@ -1,13 +1,14 @@
-"""One gRPC call as its handler sees it, and the methods that calls go to.
+"""A server-side gRPC call as its handler sees it (`Call`), and a registered RPC (`Method`).
 
-Rules a call keeps:
-1. A handler is called once; whatever ends the call first wins (reply, finish, fail, the deadline,
-   a reset, the end of the connection) and everything after that is ignored. An answer may race
-   with a cancellation, so it is no error.
-2. A call that ends without its handler's doing tells it once: `on_close()`, or the stream
-   handler's `on_cancel()`.
-3. A unary handler is called when the peer has half-closed, with one whole message.
-4. Nothing per call is allocated that a no-op call does not need: no future, no timer, no log line.
+Invariants of a call:
+
+1. The handler is called once. The first event that ends the call wins: reply, finish, fail, the
+   deadline, a stream reset or a disconnect. Later ones are ignored, because a response may
+   legitimately race with a cancellation.
+2. If anything other than the handler ends the call, the handler is notified once, through
+   `on_close()` or the stream handler's `on_cancel()`.
+3. A unary handler is called with one complete message, after the client has half-closed.
+4. A call allocates nothing that a no-op call does not need: no future, timer or log line.
 """
 
 from __future__ import annotations
@@ -26,19 +27,19 @@ from trouped.net.http.http2 import ErrorCode, Http2Connection, Http2Error
 Payload = bytes | Sequence[bytes]
 Header = tuple[bytes, bytes]
 
-PREFIX: Final = struct.Struct(">BI")  # of a message: compressed flag, length
+PREFIX: Final = struct.Struct(">BI")  # the message prefix: compressed flag, length
 CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 RESPONSE_HEADERS: Final = ((b":status", b"200"), CONTENT_TYPE)
 _TRAILERS_OK: Final = ((b"grpc-status", b"0"), (b"grpc-message", b""))
 _STATUSES: Final[dict[tuple[int, str], tuple[Header, ...]]] = {}
 _STATUS_CACHE_MAX: Final = 512
-_STATUS_CHARACTERS_MAX: Final = 1024  # of those kept: clients may choose parts of others
+_STATUS_CHARACTERS_MAX: Final = 1024  # longer texts may echo client input and are not cached
 # A message's prefix and payload are joined up to this size; above it they are queued one by one.
 _JOIN_BYTES_MAX: Final = 16 * 1024
 
 
 class Kind(Enum):
-    """How many messages go each way; values are grpc-go-prometheus' labels."""
+    """The streaming type of an RPC. The values are the labels of go-grpc-prometheus."""
 
     UNARY = "unary"
     CLIENT_STREAM = "client_stream"
@@ -47,28 +48,28 @@ class Kind(Enum):
 
 
 class StreamHandler(Protocol):
-    """What a method with a stream of requests gives back when a call opens."""
+    """Receives the events of one call whose requests are a stream."""
 
     def on_message(self, message: bytes) -> None:
-        """Take the next message."""
+        """Handle the next request message."""
 
     def on_half_close(self) -> None:
-        """Know that the peer sends no more messages; answers may go on."""
+        """Handle the end of the client's messages; responses may still be sent."""
 
     def on_cancel(self) -> None:
-        """Know that the call has ended: nothing more comes and nothing can be sent."""
+        """Handle the end of the call: nothing more is received, and nothing can be sent."""
 
     def on_drain(self) -> None:
-        """Know that the call is `writable` again after it was found not to be."""
+        """Resume sending: `writable` was False and is now True again."""
 
 
 class Method:
-    """What answers a path, and its counters, readable at any time.
+    """A registered RPC: its handler and its counters, which may be read at any time.
 
-    `started` calls, `handled` calls by gRPC code, `received` and `sent` messages, `expired` calls:
-    given up because their deadline, or the time the server gives a request, was over. `operation`
-    is what observers call it, see kv.operations. Calls of one that `ends` do so by themselves: a
-    server that stops waits for them.
+    The counters are calls `started`, calls `handled` by gRPC code, messages `received` and `sent`,
+    and calls `expired` by the client's deadline or the server's request timeout. `operation`
+    identifies the RPC to observability tools (kv.operations). `ends` is True if its calls finish by
+    themselves, in which case a graceful shutdown waits for them.
     """
 
     __slots__ = (
@@ -107,19 +108,19 @@ class Method:
 
     @classmethod
     def unary(cls, handler: Callable[[Call, bytes], None]) -> Method:
-        """One message in, one out: `handler(call, message)`, then `reply` or `fail`."""
+        """Create a unary RPC: `handler(call, message)` must lead to `reply` or `fail`."""
         return cls(Kind.UNARY, message=handler)
 
     @classmethod
     def server_stream(cls, handler: Callable[[Call, bytes], None], *, ends: bool = False) -> Method:
-        """One message in, any number out: `handler(call, message)`, `send`..., `finish`."""
+        """Create a server-streaming RPC: `handler(call, message)` uses `send`, then `finish`."""
         method = cls(Kind.SERVER_STREAM, message=handler)
         method.ends = ends
         return method
 
     @classmethod
     def stream(cls, opened: Callable[[Call], StreamHandler], kind: Kind = Kind.BIDI) -> Method:
-        """Any number both ways: `opened(call)` gives the handler of the call's events."""
+        """Create an RPC with streamed requests: `opened(call)` returns each call's handler."""
         return cls(kind, opened=opened)
 
 
@@ -143,15 +144,17 @@ class CallConnection(Protocol):
 
 
 class Call:
-    """One call. `deadline` is in seconds of the connection's clock; None is none.
+    """One gRPC call in progress on the server.
 
-    `identity` is who makes the call, if its headers say. `context` belongs to the handler.
-    `on_close()` is called once if the call ends without the handler's doing (`cancelled` is then
-    set), `on_drain()` whenever it is writable again after it was found not to be; both are for
-    methods without a StreamHandler.
+    `deadline` is in seconds on the connection's clock, or None. `identity` is the caller, derived
+    from the credentials in the headers. `context` is free for the handler's use.
 
-    No header is kept but `encoding`, the raw grpc-encoding, and, of streams, whether it
-    `needs_leader`: a client may send 64 KiB of headers by references of a few bytes.
+    Methods without a StreamHandler may set two callbacks. `on_close()` is called once if anything
+    other than the handler ends the call; `cancelled` is then True. `on_drain()` is called when a
+    call that was found not to be writable becomes writable again.
+
+    Headers are not retained, because HPACK lets a client send 64 KiB of them in a few bytes. The
+    exceptions are `encoding` (the raw grpc-encoding) and, for streams, `needs_leader`.
     """
 
     __slots__ = (
@@ -202,22 +205,22 @@ class Call:
 
     @property
     def peer(self) -> str:
-        """The other end of the connection, `host:port` or a socket's path."""
+        """The client's address: `host:port`, or the path of a Unix socket."""
         return self._connection.peer
 
     @property
     def certificate_name(self) -> str:
-        """The common name in the client's verified certificate, "" without one."""
+        """The Common Name in the client's verified certificate, or "" without one."""
         return self._connection.certificate_name
 
     @property
     def connection(self) -> CallConnection:
-        """The connection the call came by."""
+        """The connection on which the call arrived."""
         return self._connection
 
     @property
     def unread_bytes(self) -> int:
-        """What waits to be sent to the client, on all of its connection's streams."""
+        """The bytes waiting to be sent to the client, on all streams of its connection."""
         return self._connection.http2.queued_body_size()
 
     def reply(self, message: Payload) -> None:
@@ -247,7 +250,7 @@ class Call:
             connection.mark()
 
     def send(self, message: Payload) -> None:
-        """Send one message of a stream; look at `writable` before sending much."""
+        """Send one message of a stream. Check `writable` before sending a lot of data."""
         if self.closed:
             return
         connection = self._connection
@@ -294,20 +297,21 @@ class Call:
 
     @property
     def writable(self) -> bool:
-        """Whether less than `stream_queue_bytes` wait to be sent; False asks for on_drain."""
+        """Whether under `stream_queue_bytes` are queued. If not, `on_drain` is called later."""
         if self.closed:
             return False
         return self._connection.is_writable(self)
 
     def take_room(self, size: int) -> bool:
-        """Whether a unary call's answer of `size` bytes may be sent; False asks for on_drain.
+        """Return whether a unary response of `size` bytes may be queued now.
 
-        A peer that does not read has only so much of what it asked for kept ready for it.
+        If not, `on_drain` is called later. This backpressure bounds the memory held for a client
+        that does not read its responses.
         """
         return not self.closed and self._connection.take_room(self, size)
 
     def finish(self, code: int = 0, text: str = "") -> None:
-        """End the call with a code and a text; messages sent before still arrive."""
+        """End the call with a gRPC status. Messages sent earlier are still delivered."""
         if self.closed:
             return
         self.closed = True
@@ -337,23 +341,23 @@ class Call:
         self.finish(status.code, status.text)
 
     def abandon(self, code: Code) -> None:
-        """End the call without its handler's doing, and tell it (rule 2)."""
+        """End a call that was cancelled or has expired, and notify its handler."""
         if code is Code.DEADLINE_EXCEEDED:
             self.method.expired += 1
             self.finish(code, "context deadline exceeded")
         else:
             self.closed = True
             self.method.handled[code] += 1
-        self._tell()
+        self._notify_cancelled()
 
     def cut_off(self, status: Status) -> None:
-        """End the call with one of etcd's errors without its handler's doing, and tell it."""
+        """End the call with an etcd error from outside its handler, and notify the handler."""
         if not self.closed:
             self.fail(status)
-            self._tell()
+            self._notify_cancelled()
 
     def abort(self) -> None:
-        """End the call after an unexpected exception, even if its response was begun."""
+        """End the call after an unexpected exception, even if its response has started."""
         if not self.closed:
             self.cut_off(INTERNAL_ERROR)
             return
@@ -362,7 +366,7 @@ class Call:
         self._connection.mark()
 
     def resume(self) -> None:
-        """Tell the handler that the call is writable again."""
+        """Notify the handler that the call is writable again."""
         try:
             if self.handler is not None:
                 self.handler.on_drain()
@@ -371,7 +375,7 @@ class Call:
         except Exception as error:  # noqa: BLE001
             fail_request(self, error)
 
-    def _tell(self) -> None:
+    def _notify_cancelled(self) -> None:
         self.cancelled = True
         try:
             if self.handler is not None:
@@ -382,18 +386,18 @@ class Call:
             contain(error)
 
     def forget(self) -> None:
-        """Drop what may refer to the call in a circle: the garbage collector may be off."""
+        """Drop the callbacks to break reference cycles; the garbage collector may be disabled."""
         self.handler = None
         self.on_close = None
         self.on_drain = None
 
     def refuse(self, code: Code, text: str) -> None:
-        """End the call because its request cannot be read; a stream's handler is told."""
+        """End the call because its request is unreadable, and notify a stream's handler."""
         if self.closed:
             return
         self.finish(code, text)
         if self.handler is not None:
-            self._tell()
+            self._notify_cancelled()
 
 
 def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> None:
@@ -413,7 +417,7 @@ def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> Non
 
 
 def status_trailers(code: int, text: str) -> tuple[Header, ...]:
-    """Return the trailers of a status; short ones are few, so they are kept."""
+    """Return the trailers for a gRPC status. Short statuses are cached."""
     if code == 0 and not text:
         return _TRAILERS_OK
     found = _STATUSES.get((code, text))

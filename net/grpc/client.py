@@ -1,13 +1,13 @@
-"""gRPC for a client: one connection to a server, by asyncio over the engine of net/http/http2.py.
+"""A gRPC client connection to one server, built on asyncio and libnghttp2.
 
-Who makes a call gets its messages and its end by callbacks, in the loop's thread.
+The caller receives a call's messages and final status through callbacks, in the loop's thread.
 
-1. A call ends once, with a code and a text: the server's, or UNAVAILABLE when the connection is
-   lost, for whoever asks to try another server.
-2. What its reader has no room for is not read from the server either: `reading` is False until
-   then. Each stream has a window of its own; that of the connection never is the narrower.
-3. What is sent in one turn of the loop leaves as one piece.
-4. An unexpected exception in a receiver ends that call alone (containment.py).
+1. A call ends exactly once, with a code and a text. These are the server's, or UNAVAILABLE if the
+   connection is lost, so that the caller can try another server.
+2. Backpressure: while a call's `reading` is False, the server gets no more flow-control window for
+   it. Each stream has its own window; the connection's window is never the bottleneck.
+3. Everything sent in one event-loop iteration is written together.
+4. An unexpected exception in a receiver ends only that call (net/containment.py).
 """
 
 from __future__ import annotations
@@ -40,27 +40,27 @@ Header = tuple[bytes, bytes]
 
 STREAM_WINDOW: Final = 1024 * 1024
 CONNECTION_WINDOW: Final = 2**31 - 1
-SEND_BYTES: Final = 256 * 1024  # taken from the engine at a time
+SEND_BYTES: Final = 256 * 1024  # taken from libnghttp2 at a time
 STREAM_ID_MAX: Final = 2**31 * 3 // 4
-"""The last one is 2**31 - 1, a billion calls away: a connection takes no more before that."""
+"""A connection starts no calls beyond this stream id, well before HTTP/2's limit of 2**31 - 1."""
 QUEUED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Requests that the server does not read; the next one is refused."""
+"""The limit on request bytes that the server has not read; above it, new calls are refused."""
 MESSAGE_BYTES_MAX: Final = 2**31 - 1
 _LOST: Final = "error reading from server: EOF"  # grpc-go's text
 
 
 class Receiver(Protocol):
-    """Who waits for what a call brings."""
+    """Receives the response messages and the final status of a client call."""
 
     def on_message(self, message: bytes) -> None:
-        """Take the next message."""
+        """Handle the next response message."""
 
     def on_end(self, code: int, text: str) -> None:
-        """Know that the call is over; nothing more comes."""
+        """Handle the call's final status; no callback follows."""
 
 
 class ClientCall:
-    """One call. What is sent after its end is dropped."""
+    """One outgoing gRPC call. Messages sent after it has ended are dropped."""
 
     __slots__ = (
         "_connection",
@@ -83,21 +83,21 @@ class ClientCall:
         self.status: tuple[int, str] | None = None
         self.ended = False
         self._reading = True
-        self._unread = 0  # bytes that the server gets no window back for yet
+        self._unread = 0  # bytes received but not yet returned to the server's window
 
     def send(self, message: bytes, *, last: bool = False) -> None:
-        """Send a message; the `last` one half-closes."""
+        """Send a message. If it is the `last` one, also half-close the stream."""
         if not self.ended:
             data = PREFIX.pack(0, len(message)) + message
             self._connection.send(self.stream_id, data, last=last)
 
     def half_close(self) -> None:
-        """Say that no more messages come."""
+        """Signal to the server that no more messages follow."""
         if not self.ended:
             self._connection.send(self.stream_id, b"", last=True)
 
     def cancel(self) -> None:
-        """End the call; its receiver is told nothing."""
+        """Cancel the call, without notifying its receiver."""
         if not self.ended:
             self.ended = True
             self.receiver = None
@@ -105,7 +105,7 @@ class ClientCall:
 
     @property
     def reading(self) -> bool:
-        """Whether messages are taken from the server; see rule 2."""
+        """Whether the server may send more. Set it to False to apply backpressure."""
         return self._reading
 
     @reading.setter
@@ -116,7 +116,7 @@ class ClientCall:
             self._connection.acknowledge(self.stream_id, unread)
 
     def take(self, data: bytes) -> None:
-        """Take bytes from the server."""
+        """Process DATA bytes from the server, and deliver the messages they complete."""
         if self._reading:
             self._connection.acknowledge(self.stream_id, len(data))
         else:
@@ -133,7 +133,7 @@ class ClientCall:
                     self.end(INTERNAL_ERROR.code, INTERNAL_ERROR.text)
 
     def end(self, code: int, text: str) -> None:
-        """End the call and tell its receiver, once."""
+        """End the call and notify its receiver, at most once."""
         self.ended = True
         receiver, self.receiver = self.receiver, None
         if receiver is not None:
@@ -144,7 +144,7 @@ class ClientCall:
 
 
 class GrpcClientConnection(asyncio.Protocol):
-    """A connection to a server. It is `lost` when no new call can be made any more."""
+    """An HTTP/2 connection to a gRPC server. Once it is `lost`, no new call can be started."""
 
     def __init__(
         self,
@@ -171,7 +171,7 @@ class GrpcClientConnection(asyncio.Protocol):
         self._flushing = False
         self._greeting: asyncio.Future[None] | None = None
         self._is_greeted = False
-        self.heard = 0  # how often the server has said something
+        self.heard = 0  # counts reads from the server, for keepalive
         self.calls_begun = 0
         self.lost = False
 
@@ -181,21 +181,21 @@ class GrpcClientConnection(asyncio.Protocol):
         return bool(self._calls)
 
     async def greeted(self) -> None:
-        """Return when the server has answered in HTTP/2. Raises ConnectionError if it does not."""
+        """Wait for the server's HTTP/2 SETTINGS. Raises ConnectionError if it disconnects first."""
         if not self._is_greeted and not self.lost:
             self._greeting = asyncio.get_running_loop().create_future()
             await self._greeting
         if self.lost:
             raise ConnectionError("error reading server preface: EOF")
 
-    def _tell_greeted(self) -> None:
+    def _wake_greeting_waiter(self) -> None:
         if self._greeting is not None and not self._greeting.done():
             self._greeting.set_result(None)
 
     # --- calls --------------------------------------------------------------------------------
 
     def call(self, path: bytes, receiver: Receiver, headers: Sequence[Header] = ()) -> ClientCall:
-        """Begin a call; its messages are sent by `send`."""
+        """Start a call. Send its request messages with `ClientCall.send`."""
         if self.lost or self._engine.queued_body_size() > QUEUED_BYTES_MAX:
             refused = ClientCall(self, 0, receiver, self._limit)
             asyncio.get_running_loop().call_soon(refused.end, Code.UNAVAILABLE, _LOST)
@@ -211,19 +211,19 @@ class GrpcClientConnection(asyncio.Protocol):
         self.calls_begun += 1
         call = self._calls[stream_id] = ClientCall(self, stream_id, receiver, self._limit)
         if stream_id > STREAM_ID_MAX:
-            self.lost = True  # what is open goes on
+            self.lost = True  # open calls continue
         self._mark()
         return call
 
     def send(self, stream_id: int, data: bytes, *, last: bool) -> None:
-        """Send bytes of a call."""
+        """Queue bytes on a stream, and half-close it if they are the `last`."""
         try:
             if data:
                 self._engine.send_data(stream_id, data, end_stream=last)
             else:
                 self._engine.end_stream(stream_id)
         except Http2Error:
-            return  # it has ended, and that is under way
+            return  # the stream has ended, and its receiver is about to be notified
         self._mark()
 
     def cancel(self, stream_id: int) -> None:
@@ -236,7 +236,7 @@ class GrpcClientConnection(asyncio.Protocol):
         self._mark()
 
     def acknowledge(self, stream_id: int, size: int) -> None:
-        """Give the server its window back."""
+        """Return `size` bytes of flow-control window to the server."""
         try:
             self._engine.acknowledge_received_data(size, stream_id)
         except Http2Error:
@@ -244,7 +244,7 @@ class GrpcClientConnection(asyncio.Protocol):
         self._mark()
 
     def ping(self) -> None:
-        """Have the server say something."""
+        """Send an HTTP/2 PING."""
         try:
             self._engine.ping()
         except Http2Error:
@@ -254,46 +254,47 @@ class GrpcClientConnection(asyncio.Protocol):
     # --- asyncio ------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the preface."""
+        """Send the HTTP/2 connection preface."""
         self._transport = cast(asyncio.Transport, transport)
         keep_alive(transport)
         self._mark()
 
     def data_received(self, data: bytes) -> None:
-        """Take bytes from the server."""
+        """Process bytes from the server."""
         self.heard += 1
         try:
             self._engine.receive_data(data)
             for event in self._engine.events():
                 self._on_event(event)
             if not self._engine.can_send_request:
-                self.lost = True  # what it says is no HTTP/2, maybe: `_flush` ends that
+                # for example, the server does not speak HTTP/2; `_flush` closes it
+                self.lost = True
         except Http2Error:
             self.close()
             return
         self._mark()
 
     def pause_writing(self) -> None:
-        """Take nothing from the engine while the server does not read."""
+        """Stop flushing while the socket's write buffer is full."""
         self._paused = True
 
     def resume_writing(self) -> None:
-        """Go on."""
+        """Resume flushing."""
         self._paused = False
         self._mark()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End all calls."""
+        """End all open calls with UNAVAILABLE."""
         del exc
         self._transport = None
         self.lost = True
-        self._tell_greeted()
+        self._wake_greeting_waiter()
         calls, self._calls = self._calls, {}
         for call in calls.values():
             call.end(Code.UNAVAILABLE, _LOST)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection immediately."""
         self.lost = True
         if self._transport is not None:
             self._transport.abort()
@@ -322,10 +323,10 @@ class GrpcClientConnection(asyncio.Protocol):
     def _on_event(self, event: Event) -> None:
         if isinstance(event, SettingsReceived):
             self._is_greeted = True
-            self._tell_greeted()
+            self._wake_greeting_waiter()
             return
         if isinstance(event, GoAwayReceived):
-            self.lost = True  # what is open goes on
+            self.lost = True  # open calls continue
             return
         call = self._calls.get(getattr(event, "stream_id", 0))
         if call is None:
@@ -347,7 +348,7 @@ class GrpcClientConnection(asyncio.Protocol):
 
 
 def _status(fields: dict[bytes, bytes]) -> tuple[int, str] | None:
-    """Return code and text that headers or trailers tell; None while there is none."""
+    """Return the gRPC code and text in response headers or trailers, or None if there are none."""
     code = fields.get(b"grpc-status")
     if code is not None:
         text = unquote(fields.get(b"grpc-message", b"").decode("latin-1"))

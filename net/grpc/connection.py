@@ -1,13 +1,13 @@
-"""gRPC over HTTP/2 without sockets: bytes in, calls to methods, bytes out.
+"""The server side of a gRPC connection, without I/O: turns bytes into calls and back.
 
-What gRPC adds to HTTP/2 and no more: paths, 5-byte frames, timeouts, metadata, status trailers,
-cancellation and limits, with grpc-go's texts where a client can see them. Everything is a plain
-call in one thread: a method's handler gets a `Call` and answers it now or at any later time.
-Requests that are not gRPC are passed to the HTTP routes (http2_requests.py).
+This module implements only what gRPC adds to HTTP/2: method paths, length-prefixed messages,
+timeouts, metadata, status trailers, cancellation and limits. Errors that a client can see use
+grpc-go's texts. Everything runs in one thread: a method's handler gets a `Call`, and responds at
+once or at any later time. Requests that are not gRPC go to the HTTP routes (http2_requests.py).
 
-Deadlines: a connection knows only the earliest one (`wake_at`) and looks through its calls when
-that has passed. Since deadlines mostly grow, a connection full of calls with a five-second
-time-out is looked through every five seconds.
+Deadlines need no timer per call. A connection tracks only the earliest one (`wake_at`), and scans
+its calls when that has passed. Later calls mostly have later deadlines, so a connection full of
+calls with a five-second timeout is scanned every five seconds.
 """
 
 from __future__ import annotations
@@ -54,29 +54,31 @@ _TOKEN_BYTES_MAX: Final = 1024
 DEADLINE_SLACK: Final = 0.05
 """A call that is cancelled this many seconds before its deadline, or later, counts as expired."""
 PACED_QUEUES_MAX: Final = 4
-"""Streams that heed `writable` may have so many times connection_queue_bytes queued together."""
+"""Paced streams (those that check `writable`) may together queue this many connection limits."""
 Intercept = Callable[[bytes, Mapping[bytes, bytes]], Status | None]
-"""Path and headers of a new call -> why it is refused, None if it is not."""
+"""Given a new call's path and headers, returns the error that rejects it, or None to accept it."""
 Identify = Callable[[Mapping[bytes, bytes]], object]
-"""Headers of a new call -> who makes it, as whoever checks that will want it."""
+"""Given a new call's headers, returns the caller's identity, which is opaque to this module."""
 
 
 class GrpcConnection:
-    """One client's connection: `receive`, `data_to_send` and `wake` drive it, nothing blocks.
+    """One client's gRPC connection, driven by `receive`, `data_to_send` and `wake`. Nothing blocks.
 
-    `on_dirty` is called once whenever there is something to send after there was nothing.
-    `wake(now)` wants to be called when the clock passes `wake_at`, which may become earlier on
-    any call. Once `closed`, what data_to_send still gives is sent and the connection closed.
-    `certificate_name` is the common name in the client's verified certificate; "" without TLS,
-    without one, or while clients are not to be known by it (--client-cert-auth).
-    While the server `is_congested`, large requests wait. `answered` is set whenever the last byte
-    of a finite response is taken; the owner resets it.
+    `on_dirty` is called once each time the connection goes from having nothing to send to having
+    something. The owner calls `wake(now)` when the clock passes `wake_at`, which any method may
+    move earlier. Once `closed` is True, the owner sends the remaining output and closes the socket.
+
+    `certificate_name` is the Common Name in the client's verified certificate. It is "" without
+    TLS, without a certificate, or without --client-cert-auth.
+
+    While `is_congested()` is true, large requests are not received. `answered` is set whenever the
+    last byte of a finite response has been taken for sending; the owner resets it.
     """
 
     __slots__ = (
         "_assembled",
+        "_awaiting_capacity",
         "_blocked",
-        "_caution",
         "_clock",
         "_date",
         "_http",
@@ -84,16 +86,16 @@ class GrpcConnection:
         "_identify",
         "_identity",
         "_next_deadline",
-        "_overtaken",
+        "_overflow_bytes",
         "_paced",
         "_paced_bytes",
+        "_rejected_streams",
         "_router",
+        "_sanitizer_state",
         "_statuses",
         "_token",
         "_unacknowledged",
-        "_unheard",
         "_uploads",
-        "_without_room",
         "answered",
         "answered_early",
         "calls",
@@ -115,7 +117,7 @@ class GrpcConnection:
         peer: str = "",
         on_dirty: Callable[[], None] | None = None,
         intercept: Intercept | None = None,
-        caution: SanitizerState | None = None,
+        sanitizer_state: SanitizerState | None = None,
         certificate_name: str = "",
         identify: Identify | None = None,
         http_routes: HttpRoutes | None = None,
@@ -124,7 +126,7 @@ class GrpcConnection:
     ) -> None:
         self._router = router
         self._identify = identify
-        self._token: bytes | None = None  # of the last call that brought one, and whose it was
+        self._token: bytes | None = None  # the most recent token; `_identity` caches its result
         self._identity: object = None
         self.certificate_name = certificate_name
         self.intercept = intercept
@@ -132,31 +134,34 @@ class GrpcConnection:
         self.limits = limits
         self.peer = peer
         self.on_dirty = on_dirty
-        self._caution = caution or SanitizerState()
+        self._sanitizer_state = sanitizer_state or SanitizerState()
         now = clock()
-        self.http2 = Http2Connection(limits, now, screened=self._caution.requests(now))
+        self.http2 = Http2Connection(limits, now, screened=self._sanitizer_state.requests(now))
         self._uploads = Uploads(self.http2, limits, is_congested)
         self._http_routes = http_routes
         self._date = date
-        self._http: HttpStreams | None = None  # made for the first request that is not gRPC
+        self._http: HttpStreams | None = None  # created for the first non-gRPC request
         self.answered = False
-        self._unheard: list[int] = []  # streams that the engine has refused before they were calls
+        self._rejected_streams: list[
+            int
+        ] = []  # streams that libnghttp2 rejected before they became calls
         self.calls: dict[int, Call] = {}  # by stream, until the stream is closed
         self.dirty = False
-        self.answered_early: list[int] = []  # answered before the peer had half-closed
-        self._paced: dict[int, Call] = {}  # that ask whether they are writable
-        self._paced_bytes = 0  # what these had queued when data was last taken, if it matters
-        self._blocked: dict[int, Call] = {}  # of these, found not writable
-        self._without_room: dict[int, Call] = {}  # their answers wait until the peer has read
-        self._overtaken = 0  # bytes of answers queued while there was too much already
-        # Bytes received by stream while too much waits to be sent; None while all is well.
+        self.answered_early: list[int] = []  # streams answered before the client half-closed
+        self._paced: dict[int, Call] = {}  # calls that check `writable`
+        self._paced_bytes = 0  # queued by paced calls at the last flush; 0 if negligible
+        self._blocked: dict[int, Call] = {}  # paced calls that were found not writable
+        self._awaiting_capacity: dict[int, Call] = {}  # responses waiting for the client to read
+        self._overflow_bytes = 0  # response bytes queued while the connection was over its limit
+        # While too much output is queued: received bytes per stream whose window is withheld.
+        # Otherwise None.
         self._unacknowledged: dict[int, int] | None = None
         self._assembled = 0  # bytes of unfinished messages
         self._next_deadline = NEVER
 
     @property
     def wake_at(self) -> float:
-        """When `wake` wants to be called, in seconds of the clock."""
+        """The clock time, in seconds, at which `wake` must next be called."""
         return min(self.http2.wake_at, self._next_deadline, self._uploads.wake_at)
 
     @property
@@ -171,20 +176,20 @@ class GrpcConnection:
 
     @property
     def owes(self) -> bool:
-        """Whether a call or HTTP request is open that ends by itself."""
+        """Whether a call or HTTP request is open that a graceful shutdown should wait for."""
         if self._http is not None and self._http.streams:
             return True
         return any(call.method.ends for call in self.calls.values())
 
     def mark(self) -> None:
-        """Note that there is something to send."""
+        """Mark the connection as having data to send, so that the server flushes it."""
         if not self.dirty:
             self.dirty = True
             if self.on_dirty is not None:
                 self.on_dirty()
 
     def receive(self, data: bytes | bytearray | memoryview) -> None:
-        """Take bytes from the peer; handlers are called before this returns."""
+        """Process bytes from the client. Handlers are called before this returns."""
         if self.http2.closing:
             return
         now = self._clock()
@@ -214,7 +219,7 @@ class GrpcConnection:
         self.calls[stream_id] = call
         method.started += 1
         token = fields.get(b"token")
-        if token is not None and token == self._token:  # mostly all calls of a connection have one
+        if token is not None and token == self._token:  # a connection mostly uses one token
             call.identity = self._identity
         elif (token is not None or b"authorization" in fields) and self._identify is not None:
             call.identity = self._identity = self._identify(fields)
@@ -245,7 +250,7 @@ class GrpcConnection:
             self._half_close(call)
 
     def _divert(self, event: RequestReceived, fields: dict[bytes, bytes], now: float) -> bool:
-        """Serve an unusual request as plain HTTP, or refuse it; False if it is a call after all."""
+        """Serve an unusual request as plain HTTP or reject it; return False if it is valid gRPC."""
         path, content_type = fields.get(b":path", b""), fields.get(b"content-type", b"")
         routes = self._http_routes
         if routes is not None and not is_grpc(content_type) and path not in self._router:
@@ -269,7 +274,7 @@ class GrpcConnection:
         return refusal is not None
 
     def _open(self, call: Call, opened: Callable[[Call], StreamHandler]) -> bool:
-        """Give a stream its handler; False when it is refused."""
+        """Create the handler of a streaming call; return False if that fails the call."""
         try:
             call.handler = opened(call)
         except Exception as error:  # noqa: BLE001
@@ -280,7 +285,7 @@ class GrpcConnection:
     def _refuse_request(
         self, stream_id: int, refusal: tuple[bytes, Code, str], *, end_stream: bool
     ) -> None:
-        """Answer what is no call of ours with an HTTP status, a code and a text."""
+        """Reject a request that is not a valid call, with an HTTP status and a gRPC status."""
         http_status, code, text = refusal
         headers = ((b":status", http_status), CONTENT_TYPE, *status_trailers(code, text))
         try:
@@ -323,7 +328,7 @@ class GrpcConnection:
             self._half_close(call)
 
     def _assemble(self, call: Call, data: bytes, now: float) -> None:
-        """Take part of a message, or several; hand on those of a stream of requests."""
+        """Reassemble messages from DATA bytes, and deliver those of a client-streaming call."""
         reader = call.reader
         if reader is None:
             reader = call.reader = FrameReader(self.limits.message_bytes_max)
@@ -370,7 +375,7 @@ class GrpcConnection:
         if call.closed:
             return
         reader = call.reader
-        if reader is not None and reader.broken_off:
+        if reader is not None and reader.has_partial_message:
             call.refuse(Code.INTERNAL, "unexpected EOF")
             return
         try:
@@ -410,8 +415,8 @@ class GrpcConnection:
                 self.answered = True
                 return
             malformed = event.error_code == ErrorCode.PROTOCOL_ERROR
-            if malformed and not self.http2.has_looked_at(stream_id):
-                self._unheard.append(stream_id)
+            if malformed and not self.http2.was_inspected(stream_id):
+                self._rejected_streams.append(stream_id)
             return
         if call.method.ends:
             self.answered = True
@@ -424,17 +429,17 @@ class GrpcConnection:
         if self._paced:
             self._paced.pop(stream_id, None)
             self._blocked.pop(stream_id, None)
-        if self._without_room:
-            self._without_room.pop(stream_id, None)
+        if self._awaiting_capacity:
+            self._awaiting_capacity.pop(stream_id, None)
         if not call.closed:
-            deadline = call.deadline  # a client gives up at it too, and mostly a moment before us
+            deadline = call.deadline  # clients cancel at the deadline, usually just before we do
             if deadline is not None and deadline - self._clock() <= DEADLINE_SLACK:
                 call.method.expired += 1
             call.abandon(Code.CANCELED)
         call.forget()
 
     def _acknowledge(self, stream_id: int, size: int) -> None:
-        """Give the window back, unless the peer has too much of ours to read first."""
+        """Return flow-control window to the client, unless it has too many unread responses."""
         waiting = self._unacknowledged
         if waiting is not None:
             waiting[stream_id] = waiting.get(stream_id, 0) + size
@@ -445,22 +450,23 @@ class GrpcConnection:
             return  # the connection has ended within this batch
 
     def is_writable(self, call: Call) -> bool:
-        """Whether a call's queue is under its bound; False remembers it for on_drain.
+        """Return whether a call's send queue is below its limit; if not, call `on_drain` later.
 
-        While the whole connection has too much queued, the bound of each stream is 1 byte.
+        While the whole connection is over its limit, a stream is writable only if its queue is
+        empty.
         """
         self._paced[call.stream_id] = call
         try:
             queued = self.http2.queued_body_size(call.stream_id)
         except Http2Error:
             return False
-        if not queued or (queued < self._stream_bound() and not self._is_crowded()):
+        if not queued or (queued < self._stream_bound() and not self._is_over_limit()):
             return True
         self._blocked[call.stream_id] = call
         return False
 
     def _stream_bound(self) -> int:
-        """Return the bytes a stream may queue: many streams share half the connection's bound."""
+        """Return a stream's queue limit. Paced streams share half of the connection's limit."""
         limits = self.limits
         if not limits.connection_queue_bytes:
             return limits.stream_queue_bytes
@@ -468,40 +474,41 @@ class GrpcConnection:
         return max(1, min(limits.stream_queue_bytes, share))
 
     def take_room(self, call: Call, size: int) -> bool:
-        """Whether a whole answer of `size` bytes may be queued; False remembers it for on_drain.
+        """Return whether a response of `size` bytes may be queued; if not, call `on_drain` later.
 
-        Behind a big answer that the peer is still reading, others may queue up to as much again as
-        the connection's bound: they needn't wait for it.
+        While the client is still reading one large response, others may exceed the connection's
+        limit by up to that limit again, so that they need not wait for it.
         """
-        if not self._is_crowded():
-            self._overtaken = 0
+        if not self._is_over_limit():
+            self._overflow_bytes = 0
             return True
-        if self._overtaken < self.limits.connection_queue_bytes:
-            self._overtaken += size
+        if self._overflow_bytes < self.limits.connection_queue_bytes:
+            self._overflow_bytes += size
             return True
-        self._without_room[call.stream_id] = call
+        self._awaiting_capacity[call.stream_id] = call
         return False
 
-    def _is_crowded(self) -> bool:
+    def _is_over_limit(self) -> bool:
         bound = self.limits.connection_queue_bytes
         return bool(bound) and self._unread() > bound
 
     def _unread(self) -> int:
-        """Return the bytes queued, but for those of open streams that heed `writable`.
+        """Return the queued bytes, excluding those of open paced streams.
 
-        Applications pause streams for as long as they like, and their other calls go on.
+        An application may pause a stream indefinitely, and that must not block its other calls.
         """
         return self.http2.queued_body_size() - self._paced_bytes
 
     def _count_paced(self) -> int:
-        """Return the bytes that open streams have queued, as far as they heed `writable`.
+        """Return the bytes queued by open paced streams.
 
-        Half as much again as a stream's bound may come of the last piece; more has not asked.
+        A stream counts with at most 1.5 times its limit, which allows for its last message.
+        Anything beyond that was sent without checking `writable`.
         """
         bound = self.limits.connection_queue_bytes
         queued_body_size = self.http2.queued_body_size
         if queued_body_size() <= bound // 2:
-            return 0  # so little that it decides nothing
+            return 0  # too little to affect any limit
         most = self.limits.stream_queue_bytes * 3 // 2
         counted = 0
         for stream_id, call in self._paced.items():
@@ -513,14 +520,14 @@ class GrpcConnection:
         return min(counted, PACED_QUEUES_MAX * bound)
 
     def data_to_send(self, amount: int | None = None) -> bytes:
-        """Take at most about `amount` bytes to send to the peer; empty when there are none."""
+        """Remove and return up to about `amount` bytes of output; empty if there is none."""
         self.dirty = False
         http2 = self.http2
         data = http2.data_to_send(amount)
         if data:
             self._collect()
-            if self._unheard:
-                data = self._send_elsewhere(data)
+            if self._rejected_streams:
+                data = self._retry_rejected_streams(data)
         if self.answered_early and self._reset_answered():
             data += http2.data_to_send()
             self._collect()
@@ -528,8 +535,8 @@ class GrpcConnection:
             self._paced_bytes = self._count_paced()
         if self._blocked:
             self._unblock()
-        if self._without_room:
-            self._give_room()
+        if self._awaiting_capacity:
+            self._resume_awaiting_capacity()
         if self.limits.connection_queue_bytes and not http2.closing:
             self._throttle()
         if self._http is not None:
@@ -544,22 +551,22 @@ class GrpcConnection:
             self.http2.drain(self._clock())
             self.mark()
 
-    def _send_elsewhere(self, data: bytes) -> bytes:
-        """Have calls made again where somebody looks at them before the engine does."""
-        self._caution.refused(self._clock())
-        unheard, self._unheard = self._unheard, []
-        for stream_id in unheard:
-            data = self.http2.send_elsewhere(stream_id, data)
+    def _retry_rejected_streams(self, data: bytes) -> bytes:
+        """Make the client retry rejected streams on a new connection, where they are sanitized."""
+        self._sanitizer_state.refused(self._clock())
+        rejected, self._rejected_streams = self._rejected_streams, []
+        for stream_id in rejected:
+            data = self.http2.retry_on_new_connection(stream_id, data)
         return data
 
     def _collect(self) -> None:
-        """Take the events that sending brought about: streams that are over."""
+        """Process the StreamClosed events that sending has caused."""
         for event in self.http2.events():
             if type(event) is StreamClosed:
                 self._on_stream_closed(event)
 
     def _reset_answered(self) -> bool:
-        """Reset, without an error, streams answered before their request was whole (RFC 9113)."""
+        """Reset with NO_ERROR the streams answered before their request ended (RFC 9113)."""
         waiting = []
         reset = False
         for stream_id in self.answered_early:
@@ -578,7 +585,7 @@ class GrpcConnection:
         return reset
 
     def _unblock(self) -> None:
-        low = 0 if self._is_crowded() else self._stream_bound() // 2
+        low = 0 if self._is_over_limit() else self._stream_bound() // 2
         for stream_id, call in list(self._blocked.items()):
             try:
                 if not call.closed and self.http2.queued_body_size(stream_id) > low:
@@ -589,16 +596,16 @@ class GrpcConnection:
             if not call.closed:
                 call.resume()
 
-    def _give_room(self) -> None:
+    def _resume_awaiting_capacity(self) -> None:
         if self._unread() > self.limits.connection_queue_bytes // 2:
             return
-        waiting, self._without_room = self._without_room, {}
+        waiting, self._awaiting_capacity = self._awaiting_capacity, {}
         for call in waiting.values():
             if not call.closed:
                 call.resume()
 
     def _throttle(self) -> None:
-        """Hold window back while the peer has too much to read; give it back after."""
+        """Withhold flow-control window while the client has too much to read; return it after."""
         unread = self._unread()
         waiting = self._unacknowledged
         if waiting is None:
@@ -611,7 +618,7 @@ class GrpcConnection:
             self.mark()
 
     def wake(self, now: float) -> None:
-        """Do what is due at `now`: deadlines, keep-alive, time-outs."""
+        """Run the timers due at `now`: call deadlines, upload admission, keepalive and timeouts."""
         if now >= self._next_deadline:
             earliest = NEVER
             for call in list(self.calls.values()):
@@ -631,26 +638,26 @@ class GrpcConnection:
             self.mark()
 
     def end_leaderless(self) -> None:
-        """End the streams that require a leader: there is none (net/grpc/interceptors.py)."""
+        """End the streams that require a leader, after the leader was lost (interceptors.py)."""
         for call in list(self.calls.values()):
             if call.needs_leader:
                 call.cut_off(NO_LEADER)
 
     def drain(self) -> None:
-        """Take no new calls; the connection is `closed` when the open ones are over."""
+        """Start a graceful shutdown: accept no new calls, and close when the open ones end."""
         self.http2.drain(self._clock())
         if self._http is not None:
             self._http.drain()
         self.mark()
 
     def lost(self) -> None:
-        """End every call, cancelled: the peer has gone."""
+        """Cancel all calls, because the client has disconnected."""
         calls = list(self.calls.values())
         self.calls.clear()
         self._paced.clear()
         self._paced_bytes = 0
         self._blocked.clear()
-        self._without_room.clear()
+        self._awaiting_capacity.clear()
         self._next_deadline = NEVER
         self.http2.finish()
         self.on_dirty = None
@@ -672,7 +679,7 @@ def is_grpc(content_type: bytes) -> bool:
 def _refusal(
     router: Mapping[bytes, Method], path: bytes, content_type: bytes, verb: bytes
 ) -> tuple[bytes, Code, str] | None:
-    """Say why a request is no call (HTTP status, code, text); None when it is one after all."""
+    """Return the HTTP status, gRPC code and text that reject a request; None for a valid call."""
     if not is_grpc(content_type):
         text = f'invalid gRPC request content-type "{content_type.decode("latin-1")}"'
         return b"415", Code.INVALID_ARGUMENT, text
@@ -687,7 +694,7 @@ def _refusal(
 
 
 def unknown_method(router: Mapping[bytes, Method], path: bytes) -> str:
-    """Say, as grpc-go, why nothing answers a path."""
+    """Return grpc-go's error text for a path that has no registered method."""
     name = path.decode("latin-1")
     service, slash, method = name[1:].rpartition("/")
     if not name.startswith("/") or not slash:

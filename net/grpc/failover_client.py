@@ -1,12 +1,12 @@
-"""The members behind a gRPC proxy: one connection to one of them, and the next if it is lost.
+"""A gRPC client for a cluster: keeps one connection to one member, and fails over to another.
 
-A connection is made when it is needed. Who needs it waits until there is one, or until no member
-could be reached. A member counts as reached when it has answered in HTTP/2: one that accepts and is
-silent would keep everybody waiting.
+The connection is made on demand. Callers wait until it exists, or until every member has proved
+unreachable. A member counts as reached only once it has answered in HTTP/2, because one that
+accepts the TCP connection and stays silent would block every caller.
 
-While clients use the connection it is probed once a second. If the member hangs or has lost its
-quorum, and another one passes the probe, new calls go to that one. The old connection is closed
-when it fails another probe, so that its calls end and its watches move.
+While the connection is in use, it is probed once a second. If its member hangs or has lost its
+quorum, and another member passes the probe, new calls go to that member. The old connection is
+closed when it fails another probe, so that its calls end and its watches move.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ HEAD_START_SECONDS: Final = 0.5
 PROBE_SECONDS: Final = 1.0
 """The pause between probes, and the time that a member has to answer one."""
 LAST_PROBE_SECONDS: Final = 2.0
-"""The time for a member that has been replaced; after it, calls in flight there fail."""
+"""The probe timeout for a member that has been replaced; after it, its in-flight calls fail."""
 SYNC_SECONDS: Final = 5.0
 PING_PAUSE_MIN: Final = 10.0
-"""Members end connections of clients that ping more often than they allow; grpc-go's minimum."""
+"""grpc-go's minimum ping interval. Members disconnect clients that ping too often."""
 Ready = Callable[[GrpcClientConnection | None], None]
 
 
 class Endpoint(NamedTuple):
-    """Where a member serves. `address` is "host:port", or the path of a unix socket."""
+    """A member's client address: "host:port", or the path of a Unix socket."""
 
     address: str
     secure: bool
@@ -47,7 +47,7 @@ class Endpoint(NamedTuple):
 
     @classmethod
     def parse(cls, text: str, *, secure: bool) -> Endpoint:
-        """Read an endpoint as clients of etcd do; without a scheme it is `secure` if they are."""
+        """Parse an endpoint as etcd's clients do. `secure` applies if it has no scheme."""
         text = text.strip()
         scheme, colon, rest = text.partition(":")
         scheme = scheme.lower()
@@ -55,12 +55,12 @@ class Endpoint(NamedTuple):
             return cls(rest.removeprefix("//"), scheme == "unixs", is_unix=True)
         if not rest.startswith("//"):
             return cls(text, secure)
-        # As DNS tells it a name ends with a dot, which no certificate has.
+        # Names from DNS end with a dot, which names in certificates never have.
         return cls(rest[2:].partition("/")[0].replace(".:", ":"), scheme == "https")
 
     @property
     def url(self) -> str:
-        """Where its pages are."""
+        """The base URL of the member's HTTP endpoints."""
         return f"{'https' if self.secure else 'http'}://{self.address}"
 
 
@@ -68,7 +68,7 @@ Dialled = tuple[Endpoint, GrpcClientConnection]
 
 
 class Upstream:
-    """`log(level, msg, **fields)` hears of members that can't be reached."""
+    """Provides a connection to a working member. Failures go to `log(level, msg, **fields)`."""
 
     def __init__(
         self,
@@ -82,10 +82,11 @@ class Upstream:
     ) -> None:
         """A callable `tls` is called for each connection, so that certificates can be replaced.
 
-        `keepalive`: after so many quiet seconds a ping, and the seconds it has; 0 is never.
+        `keepalive` is the idle time before a ping and the ping's timeout, in seconds. An idle time
+        of 0 disables pings.
         """
         self.endpoints = random.sample(endpoints, len(endpoints))
-        """In the order of dialling; the one that was connected last comes last."""
+        """In dialling order. The most recently connected endpoint comes last."""
         self.error = "no endpoints available"
         self._log = log
         self._tls = tls
@@ -115,7 +116,7 @@ class Upstream:
         self._start(self._sync(interval))
 
     async def _sync(self, interval: float) -> None:
-        # A proxy that was set up for TLS must not be led to plaintext URLs, nor the reverse.
+        # A proxy configured for TLS must not switch to plaintext URLs, nor the reverse.
         kinds = {endpoint.secure for endpoint in self.endpoints}
         while True:
             await asyncio.sleep(interval)
@@ -148,7 +149,7 @@ class Upstream:
             for ready in waiting:
                 try:
                     ready(self._connection)
-                except Exception as error:  # noqa: BLE001 - the others wait as well
+                except Exception as error:  # noqa: BLE001  # the other waiters must still be called
                     contain(error)
 
     def _use(self, endpoint: Endpoint, connection: GrpcClientConnection) -> None:
@@ -161,7 +162,7 @@ class Upstream:
             self._start(self._keep_alive(connection))
 
     async def _monitor(self, endpoint: Endpoint, connection: GrpcClientConnection) -> None:
-        """Fail over when the member stops serving; see the module docstring."""
+        """Probe the connection while it is in use, and fail over if its member stops serving."""
         calls_seen = 0
         while connection is self._connection and not connection.lost:
             await asyncio.sleep(PROBE_SECONDS)
@@ -169,15 +170,15 @@ class Upstream:
             is_used = connection.has_calls or connection.calls_begun != calls_seen
             if not (others and is_used) or connection.lost:
                 continue
-            calls_seen = connection.calls_begun + 1  # with the probe
+            calls_seen = connection.calls_begun + 1  # not counting the probe as use
             listing = await list_members(connection, PROBE_SECONDS)
             if listing.is_serving or connection.lost:
                 continue
             calls_seen = 0  # probe again even if the clients have given up
             found = await self._dial_any(others, probe=True)
             if found is not None and connection is self._connection:
-                told = {"from": endpoint.address, "to": found[0].address, "error": listing.error}
-                self._log("warn", "failing over to another member", **told)
+                fields = {"from": endpoint.address, "to": found[0].address, "error": listing.error}
+                self._log("warn", "failing over to another member", **fields)
                 self._use(*found)
             elif found is not None:
                 found[1].close()
@@ -186,7 +187,7 @@ class Upstream:
 
     @staticmethod
     async def _retire(connection: GrpcClientConnection) -> None:
-        """Let the open calls of a replaced connection go on for as long as its member serves."""
+        """Close a replaced connection once its calls have ended or its member fails a probe."""
         while connection.has_calls:
             if not (await list_members(connection, LAST_PROBE_SECONDS)).is_serving:
                 break
@@ -242,7 +243,7 @@ class Upstream:
         if endpoint.secure and tls is None:
             raise OSError("authentication handshake failed: the certificates can't be used")
 
-        def made() -> GrpcClientConnection:
+        def new_connection() -> GrpcClientConnection:
             return GrpcClientConnection(
                 "localhost" if endpoint.is_unix else endpoint.address,
                 scheme="https" if endpoint.secure else "http",
@@ -252,17 +253,18 @@ class Upstream:
         if endpoint.is_unix:
             name = "localhost" if tls else None
             _, unix = await loop.create_unix_connection(
-                made, endpoint.address, ssl=tls, server_hostname=name
+                new_connection, endpoint.address, ssl=tls, server_hostname=name
             )
             return unix
         host, port = split_host_port(endpoint.address)
         try:
             _, connection = await loop.create_connection(
-                made,
+                new_connection,
                 host,
                 int(port),
                 ssl=tls,
-                server_hostname=host.removesuffix(".") if tls else None,  # as certificates have it
+                # certificates omit the dot
+                server_hostname=host.removesuffix(".") if tls else None,
             )
         except ssl.SSLError as error:
             raise OSError(f"authentication handshake failed: {reason_of(error)}") from None
@@ -271,8 +273,8 @@ class Upstream:
         return connection
 
     async def _keep_alive(self, connection: GrpcClientConnection) -> None:
-        """End a connection whose member no longer answers."""
-        pause, patience = self._keepalive
+        """Ping an idle connection, and close it if the member does not respond in time."""
+        pause, ping_timeout = self._keepalive
         pause = max(pause, PING_PAUSE_MIN)
         while not connection.lost:
             heard = connection.heard
@@ -280,7 +282,7 @@ class Upstream:
             if connection.heard != heard:
                 continue
             connection.ping()
-            await asyncio.sleep(patience)
+            await asyncio.sleep(ping_timeout)
             if connection.heard == heard:
                 connection.close()
                 return

@@ -1,7 +1,7 @@
-"""gRPC's encodings: length-prefixed messages, time-outs, percent-encoded texts.
+"""gRPC's wire encodings: length-prefixed messages, timeouts and percent-encoded status texts.
 
-Pure functions and one small reader; gRPC's "PROTOCOL-HTTP2" document is the source, grpc-go's
-texts are used where a client sees them.
+The specification is gRPC's "PROTOCOL-HTTP2" document. Errors that a client can see use grpc-go's
+texts.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _UNITS: Final = {
 _CAUSE: Final = "proto: cannot parse invalid wire-format data"
 MALFORMED_REQUEST: Final = f"grpc: error unmarshalling request: {_CAUSE}"
 MALFORMED_MESSAGE: Final = f"grpc: failed to unmarshal the received message: {_CAUSE}"
-"""Of a stream."""
+"""grpc-go's text for an unparsable message in a stream; MALFORMED_REQUEST is for unary calls."""
 _PIECE_BYTES_MIN: Final = 1024
-"""Smaller parts of a message are copied together: each that is kept costs 300 bytes more."""
+"""Smaller fragments are copied together, because each retained view costs about 300 bytes."""
 _PRINTABLE: Final = frozenset(range(0x20, 0x7F)) - {ord("%")}
 
 
 class FrameError(Exception):
-    """A request's bytes are no messages of ours; `code` and the text answer the call."""
+    """The received bytes are not valid gRPC messages. `code` and the text are the call's status."""
 
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(text)
@@ -37,10 +37,10 @@ class FrameError(Exception):
 
 
 class FrameReader:
-    """Cuts one call's request bytes into messages; a message's bytes are joined once.
+    """Splits one call's incoming bytes into messages, joining each message's fragments once.
 
-    `held` is how many bytes of an unfinished message wait here, `whole` the messages of a unary
-    request that waits for the end of its stream.
+    `held` is the number of buffered bytes of an incomplete message. `whole` holds the complete
+    messages of a unary request until its stream ends.
     """
 
     __slots__ = ("_chunks", "_flag", "_head", "_length", "_limit", "held", "whole")
@@ -49,14 +49,14 @@ class FrameReader:
         self._limit = message_bytes_max
         self._head = b""
         self._flag = 0
-        self._length = -1  # of the message under way; -1 while its prefix is
+        self._length = -1  # of the current message; -1 until its prefix is complete
         self._chunks: list[memoryview | bytearray] = []
         self.held = 0
         self.whole: list[bytes] = []
 
     @property
     def size(self) -> int:
-        """Bytes that wait here."""
+        """The number of buffered bytes, of complete and incomplete messages."""
         return self.held + sum(map(len, self.whole))
 
     @property
@@ -65,14 +65,14 @@ class FrameReader:
         return self._length + 5 if self._length >= 0 else 0
 
     @property
-    def broken_off(self) -> bool:
-        """Whether part of a message has come without its rest."""
+    def has_partial_message(self) -> bool:
+        """Whether a message has started but is incomplete."""
         return bool(self._head) or self._length >= 0
 
     def feed(self, data: bytes) -> list[tuple[int, bytes]]:
-        """Return the messages that `data` completes, with their compressed-flags.
+        """Return the (compressed flag, message) pairs that `data` completes.
 
-        FrameError: the message is larger than the limit, or its flag is unknown.
+        Raises FrameError if a message exceeds the size limit or has an unknown flag.
         """
         messages: list[tuple[int, bytes]] = []
         view = memoryview(data)
@@ -131,9 +131,10 @@ class FrameReader:
 
 
 def decompress(message: bytes, flag: int, encoding: bytes, limit: int) -> bytes:
-    """Undo a message's compression: none or gzip, up to `limit` bytes.
+    """Return a message decompressed, if its flag is set. Only gzip is supported.
 
-    FrameError: an encoding we lack (UNIMPLEMENTED), bad data, or more than `limit` bytes.
+    Raises FrameError for another encoding (UNIMPLEMENTED), for corrupt data, and if the result
+    exceeds `limit` bytes.
     """
     if not flag:
         return message
@@ -172,7 +173,7 @@ def parse_timeout(value: bytes) -> float | None:
 
 
 def percent_encode(text: str) -> bytes:
-    """Encode a status text for grpc-message: printable ASCII but `%` stays as it is."""
+    """Percent-encode a status text for grpc-message; printable ASCII except `%` is unchanged."""
     raw = text.encode(errors="replace")
     if _PRINTABLE.issuperset(raw):
         return raw

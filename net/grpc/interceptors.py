@@ -1,11 +1,11 @@
-"""What is refused before any handler runs (etcd's newUnaryInterceptor, newStreamInterceptor).
+"""Checks that reject a gRPC call before its handler runs, as etcd's server interceptors do.
 
-1. A learner answers Status, serializable ranges and Snapshot, nothing else.
-2. A client API version must be text.
-3. With `hasleader: true` a call without a leader is refused at once, instead of after a time-out,
-   and a stream ends when there has been no leader for three election timeouts.
+1. A learner serves only Status, serializable Range and Snapshot.
+2. The client API version must be valid UTF-8.
+3. With the header `hasleader: true`, a call is rejected immediately if there is no leader, instead
+   of timing out. A stream ends when there has been no leader for three election timeouts.
 
-That a learner's range is serializable is checked where the request is parsed (api/v3/kv.py).
+Whether a learner's Range is serializable is checked where the request is parsed (api/v3/kv.py).
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ HAS_LEADER: Final = b"hasleader"
 
 
 def requires_leader(value: bytes | None) -> bool:
-    """Whether this value of the header HAS_LEADER asks for a leader."""
+    """Whether this value of the `hasleader` header makes the call require a leader."""
     return value == b"true"
 
 
-class Seen(Protocol):
-    """What of a member's status decides."""
+class MemberStatusView(Protocol):
+    """The parts of the member's status that the interceptor reads."""
 
     @property
     def leader(self) -> int:
@@ -50,19 +50,19 @@ class Seen(Protocol):
 
 
 class Interceptor:
-    """Decides over calls of one member."""
+    """Decides from the member's status and a call's headers whether to reject the call."""
 
     __slots__ = ("_status",)
 
-    def __init__(self, status: Seen) -> None:
+    def __init__(self, status: MemberStatusView) -> None:
         self._status = status
 
     def is_plain(self, fields: Mapping[bytes, bytes]) -> bool:
-        """Whether nothing but path and client API version decides over a call."""
+        """Whether the decision on this call depends only on its path and client API version."""
         return HAS_LEADER not in fields and not self._status.is_learner
 
     def __call__(self, path: bytes, fields: Mapping[bytes, bytes]) -> Status | None:
-        """Return why a call with these headers is refused; None if it is not."""
+        """Return the error that rejects a call with this path and these headers, or None."""
         if self._status.is_learner and path not in LEARNER_METHODS:
             return NOT_SUPPORTED_FOR_LEARNER
         version = fields.get(b"client-api-version")

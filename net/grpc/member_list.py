@@ -1,4 +1,4 @@
-"""The linearizable MemberList by which a gRPC proxy probes a member and finds the others."""
+"""The linearizable MemberList call with which a client probes a member and discovers the others."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _NOT_SERVING: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED)
 
 
 class Listing(NamedTuple):
-    """The result: the client URLs of the voting members, or a gRPC error."""
+    """The result of a MemberList call: the client URLs of the voting members, or a gRPC error."""
 
     code: int
     error: str = ""
@@ -54,7 +54,7 @@ def _parse(message: bytes) -> Listing:
 
 
 async def list_members(connection: GrpcClientConnection, seconds: float) -> Listing:
-    """Ask a member for the list, which needs a quorum, and wait for at most `seconds`."""
+    """Call MemberList linearizably, which needs a quorum, and wait for at most `seconds`."""
     receiver = _Receiver()
     call = connection.call(PATH, receiver, ((b"grpc-timeout", b"%dm" % round(seconds * 1000)),))
     call.send(_REQUEST, last=True)

@@ -1,8 +1,8 @@
-"""Heads of HTTP/1.1 requests that have been seen before, so that they need no parser again.
+"""An optimisation that skips the HTTP/1.1 parser for requests whose headers were seen before.
 
-What a client says of itself is the same with each request: only the first line and the body
-differ. So the rest of a head is looked up among those that the parser has read lately. What comes
-in pieces, or with anything unusual, is the parser's in any case.
+A client usually sends the same headers with every request; only the request line and the body
+differ. The raw header block is therefore looked up among those that were parsed recently. A request
+that arrives in pieces, or has anything unusual, always goes through the parser.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Known = tuple[str, bytes, dict[str, str], bytes]
 
 
 class HeaderCache:
-    """A few heads, and how long the bodies are that they announce."""
+    """A bounded map from raw header blocks to their parsed headers and body length."""
 
     __slots__ = ("known",)
 
@@ -31,7 +31,7 @@ class HeaderCache:
         self.known: dict[bytes, tuple[dict[str, str], int]] = {}
 
     def find(self, data: bytes, limits: Limits) -> Known | None:
-        """Return the request that `data` is, if it is a whole one with a known head."""
+        """Return the request in `data`, if it is exactly one request and its headers are cached."""
         end = data.find(_END)
         line = _LINE.match(data)
         if line is None or end < 0:
@@ -43,7 +43,7 @@ class HeaderCache:
         return method.decode(), target, known[0], data[end + 4 :]
 
     def learn(self, data: bytes, headers: dict[str, str], body_bytes: int) -> None:
-        """Note the head of a request that was parsed, kept its connection and was all of `data`."""
+        """Cache the headers of `data`, which was parsed as exactly one keep-alive request."""
         end, line = data.find(_END), _LINE.match(data)
         if line is None or end - line.end() > HEAD_BYTES_MAX or headers.keys() & _UNUSUAL:
             return

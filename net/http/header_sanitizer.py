@@ -1,21 +1,22 @@
-"""Requests that the engine refuses and Go's servers do not, made acceptable.
+"""Rewrites HTTP/2 request headers that Go's servers accept but libnghttp2 would reject.
 
-`:authority`: libnghttp2 holds the field to RFC 3986; grpc-go never looks at it. So clients that put
-more than a host there work with etcd: an endpoint with a slash at its end, the path of a Unix
-socket, the `#initially=[…]` of clientv3 3.5.0, nothing at all. trouped does not read the field
-either. Values with a space at either end, as `Bearer ` without a token: libnghttp2 resets the call.
+libnghttp2 validates `:authority` against RFC 3986, while grpc-go ignores it, as does trouped. Some
+clients that work with etcd send more than a host there: an endpoint with a trailing slash, the path
+of a Unix socket, the `#initially=[…]` of clientv3 3.5.0, or nothing. libnghttp2 also resets a
+stream if a header value has a leading or trailing space, such as `Bearer ` without a token.
 
-A connection's first request decides, for a client has one authority a connection, and mostly the
-same metadata for all calls:
+A client uses one authority per connection, and mostly the same metadata for all calls, so the first
+request decides how its connection is treated:
 
-1. The engine takes it, as nearly always: from then on nothing is looked at.
-2. It does not: every header block of the connection is decoded, its fields made acceptable, and
-   the block encoded anew. Such a client pays some 100 us a request.
-3. It refuses a later one, unseen: the client is told to make that call on another connection
-   (Http2Connection.send_elsewhere), and for some time more of what new connections begin with is
-   looked at, since others of its calls may come there before that one.
+1. It needs no change, which is nearly always the case. The sanitizer is then removed.
+2. It needs a change. Every header block of the connection is then decoded, corrected and encoded
+   again, which costs about 100 us per request.
+3. libnghttp2 rejects a later request after the sanitizer was removed. The client is then made to
+   retry that call on a new connection (Http2Connection.retry_on_new_connection). For a while, more
+   of the first requests of each new connection are inspected, because the client's other calls may
+   arrive there before the retried one.
 
-What else is wrong with a frame is left to the engine's judgement.
+Any other defect in a frame is left for libnghttp2 to handle.
 """
 
 from __future__ import annotations
@@ -30,8 +31,9 @@ from hpack import Decoder, Encoder, HPACKError
 __all__ = ["HeaderSanitizer", "SanitizerState", "acceptable"]
 
 AUTHORITY: Final = b":authority"
-UNNAMED: Final = b"localhost"  # what a request that names nobody is given
-# What libnghttp2 takes besides letters, digits and `_.-~`. Its `%` begins an escape in ours.
+UNNAMED: Final = b"localhost"  # substituted for a missing or empty authority
+# The characters that libnghttp2 accepts besides letters, digits and `_.-~`. It accepts `%` too, but
+# here that starts an escape.
 DELIMITERS: Final = "!$&'()*+,:;=@[]"
 FRAME_BYTES_MAX: Final = 16384  # the server leaves SETTINGS_MAX_FRAME_SIZE as it is
 CAUTION_SECONDS: Final = 10.0
@@ -43,13 +45,13 @@ _END_STREAM: Final = 0x1
 _END_HEADERS: Final = 0x4
 _PADDED: Final = 0x8
 _PRIORITY: Final = 0x20
-_BROKEN_BLOCK: Final = b"\x80"  # index 0 of the tables: the engine ends the connection
+_BROKEN_BLOCK: Final = b"\x80"  # an invalid HPACK index, so libnghttp2 ends the connection
 
 Field = tuple[bytes, bytes]
 
 
 class SanitizerState:
-    """How many requests of a new connection are looked at; for all connections of a server."""
+    """Decides how many requests of each new connection are inspected. One is shared per server."""
 
     __slots__ = ("_until",)
 
@@ -57,20 +59,20 @@ class SanitizerState:
         self._until = 0.0
 
     def refused(self, now: float) -> None:
-        """Note that the engine has refused a request that nobody had looked at."""
+        """Record that libnghttp2 has rejected a request that was not inspected."""
         self._until = now + CAUTION_SECONDS
 
     def requests(self, now: float) -> int:
-        """Return the number for a connection that begins now."""
+        """Return how many requests to inspect on a connection that starts now."""
         return CAUTION_REQUESTS if now < self._until else 1
 
 
 class HeaderSanitizer:
-    """Stands between the bytes of a connection and its engine, until `done`.
+    """Filters a connection's input before libnghttp2 sees it, until `done` is set.
 
-    That is when the first `requests` have needed no change.
-    `prelude_bytes` come before the first frame. Holds a frame or a header block at most: of
-    `continuations_max` CONTINUATION frames and `header_bytes_max` bytes once decoded.
+    `done` is set when the first `requests` requests have needed no change. `prelude_bytes` is the
+    length of the preface before the first frame. At most one frame or header block is buffered; a
+    block may have `continuations_max` CONTINUATION frames and decode to `header_bytes_max` bytes.
     """
 
     __slots__ = (
@@ -101,53 +103,53 @@ class HeaderSanitizer:
         self._prelude = prelude_bytes
         self._continuations_max = continuations_max
         self._decoder = Decoder(max_header_list_size=header_bytes_max)
-        self._encoder: Encoder | None = None  # from the first field on that had to be changed
-        self._held = bytearray()  # what the engine has not seen
-        self._at = 0  # of the next frame in it; the frames before are of an open header block
+        self._encoder: Encoder | None = None  # set once a field had to be changed
+        self._held = bytearray()  # input not yet passed to libnghttp2
+        self._at = 0  # offset of the next frame; earlier frames belong to an open header block
         self._block = b""
         self._flags = self.stream_id = 0  # of the HEADERS frame that opened the last block
-        self._continuations = -1  # none: no header block is open
+        self._continuations = -1  # -1 while no header block is open
 
     def screen(self, data: bytes | bytearray | memoryview) -> bytes:
-        """Return what the engine is to see now that these bytes have come."""
+        """Consume input, and return the bytes that can now be passed to libnghttp2."""
         held = self._held
         held += data
-        seen = bytearray()
+        output = bytearray()
         if self._prelude:
-            seen += held[: self._prelude]
+            output += held[: self._prelude]
             del held[: self._prelude]
-            self._prelude -= len(seen)
+            self._prelude -= len(output)
         start = 0
         while not self.done and len(held) >= self._at + _FRAME.size:
             high, low, kind, flags, stream_id = _FRAME.unpack_from(held, self._at)
             payload = self._at + _FRAME.size
             end = payload + (high << 16 | low)
             if end - payload > FRAME_BYTES_MAX:
-                seen += self._give_up(held[start:], stream_id)
+                output += self._give_up(held[start:], stream_id)
                 start = len(held)
             elif end > len(held):
                 break
             elif self._continuations < 0 and kind != _HEADERS:
                 self._at = end
-                seen += held[start:end]
+                output += held[start:end]
                 start = end
             elif not self._append(kind, flags, stream_id, held[payload:end]):
-                seen += self._give_up(held[start:], stream_id)
+                output += self._give_up(held[start:], stream_id)
                 start = len(held)
             else:
                 self._at = end
                 if flags & _END_HEADERS:
-                    seen += self._close(held[start:end], stream_id)
+                    output += self._close(held[start:end], stream_id)
                     start = end
         if self.done:
-            seen += held[start:]
+            output += held[start:]
             start = len(held)
         del held[:start]
         self._at -= start
-        return bytes(seen)
+        return bytes(output)
 
     def _append(self, kind: int, flags: int, stream_id: int, payload: bytearray) -> bool:
-        """Take a frame as the next part of a header block; False when it can't be one."""
+        """Add a frame to the current header block; return False if it is not valid there."""
         if self._continuations < 0:
             if flags & _PADDED:
                 if not payload or payload[0] >= len(payload):
@@ -172,7 +174,7 @@ class HeaderSanitizer:
         return True
 
     def _close(self, frames: bytearray, stream_id: int) -> bytes | bytearray:
-        """Return the frames of a whole header block, changed or not."""
+        """Return the frames of a complete header block, rewritten if necessary."""
         block, self._block = self._block, b""
         self._continuations = -1
         try:
@@ -189,15 +191,19 @@ class HeaderSanitizer:
         return _frames(stream_id, self._flags & _END_STREAM, self._encoder.encode(accepted))
 
     def _give_up(self, frames: bytearray, stream_id: int) -> bytes | bytearray:
-        """Let the engine judge what is broken, by the frames if its tables are still the peer's."""
+        """Stop sanitizing, and return bytes that make libnghttp2 handle the malformed input.
+
+        These are the original frames, unless rewriting has made its HPACK table differ from the
+        client's.
+        """
         self.done = True
         return frames if self._encoder is None else _frames(stream_id, 0, _BROKEN_BLOCK)
 
 
 def acceptable(fields: Sequence[Field]) -> list[Field]:
-    """Return a request's fields as the engine takes them; trailers get no authority.
+    """Return header fields in a form that libnghttp2 accepts. Trailers get no `:authority`.
 
-    Control characters stay, and are refused as Go's servers refuse them.
+    Control characters are kept, so that they are rejected, as by Go's servers.
     """
     accepted = [
         (name, _quote(value) if name == AUTHORITY else value.strip(b" \t"))
@@ -218,7 +224,7 @@ def _quote(value: bytes) -> bytes:
 
 
 def _frames(stream_id: int, end_stream: int, block: bytes) -> bytes:
-    """Return a header block as HEADERS and, where it is too long for one, CONTINUATION."""
+    """Return a header block as one HEADERS frame, plus CONTINUATION frames if it is too long."""
     cuts = range(0, max(len(block), 1), FRAME_BYTES_MAX)
     frames = b""
     for at in cuts:

@@ -173,7 +173,7 @@ class Http1Connection:
         peer_common_name: str = "",
     ) -> None:
         self._routes = routes
-        self._quick = routes.quick if routes.serves_anybody else None
+        self._quick = routes.quick if routes.allows_any_client else None
         self.peer_common_name = peer_common_name
         self.limits = limits
         self._clock = clock
@@ -416,7 +416,7 @@ class Http1Connection:
         request = Request(self, method, self._target, self._headers, b"".join(self._body))
         # The parser treats everything after CONNECT as tunnel data, and tunnels are unsupported.
         request.keep_alive = parser.should_keep_alive() and method != "CONNECT"
-        request.is_old = parser.get_http_version() == "1.0"
+        request.is_http10 = parser.get_http_version() == "1.0"
         self._state = _OPEN if request.keep_alive else _State.LAST_REQUEST
         self._pending.append(request)
         self._reset_message()
@@ -460,22 +460,22 @@ class Http1Connection:
         keep_alive: bool,
         request: Request | None = None,
     ) -> bytes:
-        is_old, cors = (request.is_old, request.cors) if request is not None else (False, ())
-        version = "1.0" if is_old else "1.1"
+        is_http10, cors = (request.is_http10, request.cors) if request is not None else (False, ())
+        version = "1.0" if is_http10 else "1.1"
         head = _first_lines(version, response.status, response.content_type, cors)
         if response.headers:
             head += _lines(response.headers)
         date = b"Date: %b\r\n" % self._date().encode() if self._date is not None else b""
-        if keep_alive and length is not None and not is_old:
+        if keep_alive and length is not None and not is_http10:
             return b"%b%b%bContent-Length: %d\r\n\r\n" % (head, response.lines, date, length)
         head += response.lines + date
         if length is not None:
             head += b"Content-Length: %d\r\n" % length
-        elif not is_old:
+        elif not is_http10:
             head += b"Transfer-Encoding: chunked\r\n"
         if not keep_alive:
             head += b"Connection: close\r\n"
-        elif is_old:
+        elif is_http10:
             head += b"Connection: keep-alive\r\n"
         return head + b"\r\n"
 
@@ -502,7 +502,7 @@ class Http1Connection:
         if request is not self._current:
             return
         if self._switched is None:
-            request.keep_alive &= not request.is_old  # HTTP/1.0 ends it by closing
+            request.keep_alive &= not request.is_http10  # HTTP/1.0 ends it by closing
             keep_alive = self._keeps_alive(request)
             self._out.append(self._head(response, None, keep_alive=keep_alive, request=request))
         if response.body:
@@ -516,7 +516,7 @@ class Http1Connection:
         if self._switched is not None:
             self.put(self._switched.framed(data))
         elif request.method != "HEAD":
-            self._out.append(data if request.is_old else b"%x\r\n%b\r\n" % (len(data), data))
+            self._out.append(data if request.is_http10 else b"%x\r\n%b\r\n" % (len(data), data))
             self.mark()
 
     def end(self, request: Request) -> None:
@@ -524,7 +524,7 @@ class Http1Connection:
         if request is self._current:
             if self._switched is not None:
                 self._out.append(self._switched.ending())
-            elif request.method != "HEAD" and not request.is_old:
+            elif request.method != "HEAD" and not request.is_http10:
                 self._out.append(b"0\r\n\r\n")
             self._answered(request, keep_alive=self._keeps_alive(request))
 

@@ -1,17 +1,22 @@
-"""HTTP/2 for a server, without sockets: the only module that knows the engine (libnghttp2).
+"""The server side of an HTTP/2 connection, without I/O, as a wrapper around libnghttp2.
 
-What the engine decides: framing, HPACK, flow control, stream states, and the floods it can see by
-itself (CONTINUATION frames, unsent acknowledgements, header lists).
-What is decided here, with the clock handed in: windows and limits, the keep-alive of both sides
-as grpc-go has it, floods of frames that cost an answer each, and how a connection ends:
+libnghttp2, called "the engine" here, is used through the `ngh2` package. The gRPC client
+(net/grpc/client.py) drives its own engine. The engine handles framing, HPACK, flow control, stream
+states, and the floods that it can detect itself: CONTINUATION frames, unsent acknowledgements and
+oversized header lists.
 
-1. A peer that breaks the protocol or a limit gets one GOAWAY that says why, then the end. It names
-   the last stream that was handed on, whatever came after the fault: clients send again what is
-   above it.
-2. `drain` announces the end (GOAWAY with the highest id, and a PING), and names the last stream
-   once the peer has answered or DRAIN_NOTICE_TIMEOUT has passed (RFC 9113, section 6.8).
+This module adds window sizes and limits, grpc-go's keepalive rules for both sides, rate limits on
+frames that each cost a response, and the two ways in which a connection ends:
 
-Received data is acknowledged only when its reader says so: this is the back-pressure.
+1. A client that violates the protocol or a limit gets one GOAWAY with the reason, and the
+   connection closes. The GOAWAY names the last stream that was dispatched, even if that arrived
+   after the violation, because clients retry all later streams.
+2. `drain` announces a graceful shutdown with a GOAWAY for the highest id and a PING. It names the
+   real last stream once the client has answered or DRAIN_NOTICE_TIMEOUT has passed (RFC 9113,
+   section 6.8).
+
+Received data is acknowledged only when its consumer asks for that, which provides backpressure. The
+current time is always passed in.
 """
 
 from __future__ import annotations
@@ -55,16 +60,17 @@ __all__ = [
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 NEVER: Final = float("inf")
-RESERVED_DESCRIPTORS: Final = 150  # etcd's reservedInternalFDNum: not for clients
+RESERVED_DESCRIPTORS: Final = 150  # etcd's reservedInternalFDNum: not used for clients
 GRPC_OVERHEAD_BYTES: Final = 512 * 1024  # etcd's grpcOverheadBytes
 DRAIN_NOTICE_TIMEOUT: Final = 1.0
 PING_STRIKES_MAX: Final = 2  # grpc-go's maxPingStrikes
-# So much is no mere control frames: a part of a big answer forgives pings as its beginning does.
-# grpc-go's clients measure the bandwidth by one ping for each such part.
+# Output of this size is more than control frames, so it clears the ping strikes, just as the start
+# of a response does. grpc-go clients estimate bandwidth with one ping per part of a large response.
 FORGIVING_BYTES_MIN: Final = 4096
 PING_IDLE_MIN_TIME: Final = 7200.0  # grpc-go: without a call open, pings every two hours at most
 _STREAMS_UNLIMITED: Final = 2**32 - 1
-# Resets are counted here: the engine names the last stream as of its GOAWAY, and takes more after.
+# Resets are rate-limited here instead. The engine would name the last stream in its GOAWAY and then
+# go on accepting later ones.
 _RESETS_UNLIMITED: Final = (2**32 - 1, 2**32 - 1)
 _KEEPALIVE: Final = b"trouped\x00"
 _DRAIN: Final = b"trouped\x01"
@@ -78,7 +84,7 @@ _AT_ONCE_BYTES: Final = 64 * 1024  # more than the engine may have to send befor
 
 @frozen(kw_only=True)
 class Limits:
-    """Bounds of a client connection. Bytes and seconds; etcd's flags where there is one."""
+    """The limits of a client connection, in bytes and seconds. Comments name etcd's flags."""
 
     message_bytes_max: int = 2 * 1024 * 1024  # --max-request-bytes and 512 KiB for gRPC
     concurrent_streams: int = _STREAMS_UNLIMITED  # --max-concurrent-streams
@@ -86,28 +92,28 @@ class Limits:
     keepalive_interval: float = 7200.0  # --grpc-keepalive-interval
     keepalive_timeout: float = 20.0  # --grpc-keepalive-timeout
 
-    # What a stream may send unasked; longer requests are admitted by uploads.py.
+    # The initial flow-control window of a stream. Larger requests are admitted by uploads.py.
     stream_window: int = 65_535
     connection_window: int = 4 * 1024 * 1024
     upload_bytes_max: int = 32 * 1024 * 1024  # of the large requests being received at once
-    # Bytes of unfinished messages a connection may hold, mostly the first window of each request
-    # that waits to be admitted. The call that passes it is refused.
+    # The bytes of incomplete messages that a connection may buffer, mostly the first window of each
+    # request that awaits admission. The call that exceeds this limit is rejected.
     assembly_bytes_max: int = 256 * 1024 * 1024
-    # A stream with more unsent bytes is not `writable`; a connection with more unsent bytes
-    # gets no more window for requests until it has read half of them.
+    # A stream with more unsent bytes is not `writable`. A connection with more unsent bytes gets no
+    # more window for requests until the client has read half of them.
     stream_queue_bytes: int = 256 * 1024
     connection_queue_bytes: int = 8 * 1024 * 1024
 
     header_list_bytes_max: int = 64 * 1024
     header_count_max: int = 512
     continuations_max: int = 8
-    # Token buckets (burst, per second). Clients that cancel by deadline reset every call, so
-    # resets are far above the engine's own 1,000 and 33.
+    # Token buckets, as (burst, per second). Clients that cancel on a deadline reset every call, so
+    # the reset limit is far above the engine's default of 1,000 and 33.
     resets: tuple[int, int] = (10_000, 1_000)
     settings: tuple[int, int] = (100, 10)
     empty_frames: tuple[int, int] = (1_000, 100)
 
-    handshake_timeout: float = 20.0  # until TLS, the preface and the first SETTINGS are in
+    handshake_timeout: float = 20.0  # for TLS, the preface and the first SETTINGS
     http1_header_bytes_max: int = 64 * 1024
     http1_body_bytes_max: int = 4 * 1024 * 1024  # the biggest message as JSON, bytes in base64
     http1_idle_timeout: float = 300.0  # etcd's http.Server has five minutes
@@ -131,18 +137,19 @@ class Limits:
         )
 
     def within(self, descriptors: int, *, sixteenths: int) -> Limits:
-        """Return bounds for a server with a share of what clients get of a process's descriptors.
+        """Return these limits with `connections_max` capped by the available file descriptors.
 
-        `descriptors` is RLIMIT_NOFILE; RLIM_INFINITY is negative.
+        The server gets `sixteenths`/16 of the descriptors that are not reserved. `descriptors` is
+        RLIMIT_NOFILE; RLIM_INFINITY is negative.
         """
         if descriptors < 0:
             return self
-        room = max(0, descriptors - RESERVED_DESCRIPTORS) * sixteenths // 16
-        return replaced(self, connections_max=max(1, min(self.connections_max, room)))
+        available = max(0, descriptors - RESERVED_DESCRIPTORS) * sixteenths // 16
+        return replaced(self, connections_max=max(1, min(self.connections_max, available)))
 
 
 class Bucket:
-    """A token bucket: `take` says False when more than burst + rate * seconds were taken."""
+    """A token bucket that allows a burst, and then a fixed number of events per second."""
 
     __slots__ = ("_burst", "_filled", "_rate", "_tokens")
 
@@ -166,11 +173,11 @@ class Bucket:
 
 
 class Http2Connection:
-    """One server-side connection. Every method that takes `now` takes seconds of one clock.
+    """One server-side HTTP/2 connection. Every `now` is in seconds on the same clock.
 
-    The engine's own methods are handed out as attributes (send_response, send_data, ...), for a
-    call in between costs as much as the work; they raise Http2Error when the stream or the
-    connection has gone, which is ordinary: the peer may leave at any time.
+    The engine's methods (send_response, send_data, ...) are exposed directly as attributes, because
+    a wrapper would cost as much as the work itself. They raise Http2Error if the stream or the
+    connection has ended. That is normal, since the client may leave at any time.
     """
 
     __slots__ = (
@@ -178,13 +185,13 @@ class Http2Connection:
         "_empty",
         "_engine",
         "_failure_code",
+        "_final_goaway_due",
+        "_last_inspected_stream",
         "_last_ping",
         "_limits",
-        "_looked_to",
-        "_names_last",
         "_ping_sent",
         "_resets",
-        "_screen",
+        "_sanitizer",
         "_settings",
         "_strikes",
         "acknowledge",
@@ -205,7 +212,7 @@ class Http2Connection:
     )
 
     def __init__(self, limits: Limits, now: float, *, screened: int = 1) -> None:
-        """`screened` is how many requests are looked at before the engine sees them."""
+        """`screened` is the number of initial requests that the header sanitizer inspects."""
         configuration = Configuration(
             auto_window_update=False,
             stream_reset_rate_limit=_RESETS_UNLIMITED,
@@ -231,22 +238,22 @@ class Http2Connection:
         self.reset_stream = engine.reset_stream
         self.queued_body_size = engine.queued_body_size
         self.acknowledge = engine.acknowledge_received_data
-        self.failure = ""  # why we ended the connection; empty while it is sound
+        self.failure = ""  # why the server ended the connection; empty while it is healthy
         self.closing = False  # nothing more is read; close once data_to_send is empty
         self.draining = False
-        self.settled = False  # the peer's first SETTINGS are in
-        self.sent = False  # set by the owner when a response is sent: forgives pings
+        self.settled = False  # the client's first SETTINGS frame has arrived
+        self.sent = False  # set by the owner when a response is sent; clears the ping strikes
         self.last_stream_id = 0
         self.last_read = now
         self.wake_at = now + limits.handshake_timeout
-        self._failure_code: int | None = None  # the engine has given up; -1 once that was said
-        self._screen: HeaderSanitizer | None = HeaderSanitizer(
+        self._failure_code: int | None = None  # set if the engine failed; -1 once GOAWAY is sent
+        self._sanitizer: HeaderSanitizer | None = HeaderSanitizer(
             prelude_bytes=len(PREFACE),
             header_bytes_max=limits.header_list_bytes_max,
             continuations_max=limits.continuations_max,
             requests=screened,
         )
-        self._looked_to = 0  # the last stream whose request went through it, once it is gone
+        self._last_inspected_stream = 0  # the last stream that the sanitizer saw before its removal
         self._resets = Bucket(limits.resets)
         self._settings = Bucket(limits.settings)
         self._empty = Bucket(limits.empty_frames)
@@ -254,16 +261,19 @@ class Http2Connection:
         self._last_ping = -NEVER
         self._ping_sent: float | None = None
         self._drain_at: float | None = None
-        self._names_last = False
+        self._final_goaway_due = False
 
     def receive(self, data: bytes | bytearray | memoryview, now: float) -> list[Event]:
-        """Return what these bytes mean; a peer at fault sets `closing` and `failure`."""
+        """Process input and return its events.
+
+        A protocol violation sets `closing` and `failure`.
+        """
         self.last_read = now
-        if self._screen is not None:
-            data = self._screen.screen(data)
-            if self._screen.done:
-                self._looked_to = self._screen.stream_id
-                self._screen = None
+        if self._sanitizer is not None:
+            data = self._sanitizer.screen(data)
+            if self._sanitizer.done:
+                self._last_inspected_stream = self._sanitizer.stream_id
+                self._sanitizer = None
         try:
             self._engine.receive_data(data)
         except Http2Error as error:
@@ -271,7 +281,7 @@ class Http2Connection:
         return self._engine.events()
 
     def control(self, event: Event, now: float, *, calls: int) -> None:
-        """Take an event that is about the connection; `calls` are the calls open now."""
+        """Handle a connection-level event. `calls` is the number of calls currently open."""
         if isinstance(event, SettingsReceived):
             if not self.settled:
                 self.settled = True
@@ -284,7 +294,7 @@ class Http2Connection:
         elif isinstance(event, PingReceived):
             self._police_ping(now, calls)
         elif isinstance(event, PingAcknowledged) and self._drain_at is not None:
-            self._name_last_stream()
+            self._schedule_final_goaway()
 
     def set_stream_window(self, stream_id: int, size: int) -> None:
         """Let the peer send `size` unacknowledged bytes on a stream, if that is still open."""
@@ -297,12 +307,12 @@ class Http2Connection:
             self._engine.send_informational_response(stream_id, ((b":status", b"100"),))
 
     def count_empty_frame(self, now: float) -> None:
-        """Count a DATA frame that carries nothing: it costs us work and the peer no window."""
+        """Rate-limit empty DATA frames, which cost the server work and the client no window."""
         if not self._empty.take(now):
             self._expel("too_many_empty_frames")
 
     def _police_ping(self, now: float, calls: int) -> None:
-        """End the connection at the third ping too early (grpc-go's EnforcementPolicy)."""
+        """Disconnect a client on its third too-frequent ping (grpc-go's EnforcementPolicy)."""
         last, self._last_ping = self._last_ping, now
         if self.sent:
             self.sent = False
@@ -314,30 +324,30 @@ class Http2Connection:
                 self._expel("too_many_pings")
 
     def wake(self, now: float) -> None:
-        """Do what is due: handshake time-out, keep-alive, second half of a drain."""
+        """Run the timer that is due: handshake timeout, keepalive, or a drain's final GOAWAY."""
         if self.closing or now < self.wake_at:
             return
         limits = self._limits
         if not self.settled:
             self._end("handshake timed out")
         elif self._drain_at is not None:
-            self._name_last_stream()
+            self._schedule_final_goaway()
         elif self._ping_sent is not None and self.last_read <= self._ping_sent:
             self._end("keepalive ping failed to receive ACK within timeout")
-        # The sum that wake_at is made of, lest rounding has us woken at it again and again.
+        # Use the same sum as for wake_at, so that rounding cannot cause repeated wake-ups.
         elif now >= self.last_read + limits.keepalive_interval:
             self._ping_sent = now
             self.wake_at = now + limits.keepalive_timeout
             try:
                 self._engine.ping(_KEEPALIVE)
             except Http2Error:
-                self.finish()  # the peer has said goodbye, and nothing was sent since
+                self.finish()  # the client has sent GOAWAY, and nothing was sent since
         else:
             self._ping_sent = None
             self.wake_at = self.last_read + limits.keepalive_interval
 
     def drain(self, now: float) -> None:
-        """Announce that no new stream will be taken; open streams go on."""
+        """Announce a graceful shutdown: no new streams are accepted, and open ones continue."""
         if self.closing or self.draining:
             return
         self.draining = True
@@ -350,21 +360,21 @@ class Http2Connection:
         self._drain_at = now + DRAIN_NOTICE_TIMEOUT
         self.wake_at = min(self.wake_at, self._drain_at)
 
-    def _name_last_stream(self) -> None:
-        """Have the next bytes name it: what comes until then is still served."""
+    def _schedule_final_goaway(self) -> None:
+        """Send a drain's final GOAWAY with the next output; streams until then are still served."""
         self._drain_at = None
         self.wake_at = NEVER
-        self._names_last = True
+        self._final_goaway_due = True
 
-    def has_looked_at(self, stream_id: int) -> bool:
-        """Whether a stream's request was looked at before the engine saw it."""
-        return self._screen is not None or stream_id <= self._looked_to
+    def was_inspected(self, stream_id: int) -> bool:
+        """Whether the header sanitizer has inspected this stream's request."""
+        return self._sanitizer is not None or stream_id <= self._last_inspected_stream
 
-    def send_elsewhere(self, stream_id: int, data: bytes) -> bytes:
-        """Have a call made again on another connection that `data` resets as malformed.
+    def retry_on_new_connection(self, stream_id: int, data: bytes) -> bytes:
+        """Rewrite output that resets a stream as malformed, so that the client retries the call.
 
-        Returns what to send instead. Clients make a call again, and tell nobody, if it is refused
-        as one that was not processed; for that to go elsewhere this connection takes no new ones.
+        Returns the bytes to send instead of `data`. Clients transparently retry a stream that is
+        reset with REFUSED_STREAM. A GOAWAY makes them do so on a new connection.
         """
         reset = _RESET.pack(0, 4, _RESET_TYPE, 0, stream_id, ErrorCode.PROTOCOL_ERROR)
         before, found, after = data.partition(reset)
@@ -377,50 +387,54 @@ class Http2Connection:
         last, code = self.last_stream_id, ErrorCode.NO_ERROR
         try:
             self._engine.send_goaway(code, last_stream_id=last)
-            after += self._engine.data_to_send(_AT_ONCE_BYTES)  # from here on it takes no new ones
+            # it accepts no new streams after this
+            after += self._engine.data_to_send(_AT_ONCE_BYTES)
         except Http2Error as error:
             self._fail(error)
-        # The client is to know before it makes the call again.
+        # The GOAWAY comes first, so that the client sees it before it retries.
         return before + _GOAWAY.pack(0, _GOAWAY_BODY_BYTES, _GOAWAY_TYPE, 0, 0, last, code) + after
 
     @property
     def drained(self) -> bool:
-        """Whether the last stream has been named: with no stream open the end may come."""
+        """Whether a drain has named its last stream, so the connection may close once idle."""
         return self.draining and self._drain_at is None
 
     def finish(self) -> None:
-        """End a connection that has nothing more to say."""
+        """Mark the connection as closing, without sending a GOAWAY."""
         self.closing = True
         self.wake_at = NEVER
 
     def data_to_send(self, amount: int | None = None) -> bytes:
-        """Take at most `amount` bytes for the peer; empty when there is nothing to send."""
+        """Remove and return at most `amount` bytes of output; empty if there is none."""
         if self._failure_code is not None:
-            return self._say_failure()
+            return self._failure_goaway()
         engine = self._engine
         try:
-            if self._names_last:
-                self._names_last = False
+            if self._final_goaway_due:
+                self._final_goaway_due = False
                 engine.send_goaway(ErrorCode.NO_ERROR)
             data = engine.data_to_send(amount)
         except Http2Error as error:
             self._fail(error)
             return self.data_to_send()
         if not engine.want_read and not engine.want_write:
-            data = self._name_all(data)
+            data = self._correct_final_goaway(data)
             self.finish()
         if len(data) >= FORGIVING_BYTES_MIN:
             self.sent = True
         return data
 
     def _fail(self, error: Http2Error) -> None:
-        """End with a GOAWAY of our own: the engine has given up and sends nothing more."""
+        """Prepare a hand-made GOAWAY, because the engine has failed and sends nothing more."""
         calm = isinstance(error, DenialOfServiceError)
         self._failure_code = ErrorCode.ENHANCE_YOUR_CALM if calm else ErrorCode.PROTOCOL_ERROR
         self._end(str(error))
 
-    def _say_failure(self) -> bytes:
-        """Return that GOAWAY, once: only now all that came before the fault has been handed on."""
+    def _failure_goaway(self) -> bytes:
+        """Return the GOAWAY for an engine failure, once.
+
+        It is built only now, after every request before the failure has been dispatched.
+        """
         code, self._failure_code = self._failure_code, -1
         if code == -1:
             return b""
@@ -428,11 +442,11 @@ class Http2Connection:
         size = _GOAWAY_BODY_BYTES + len(reason)
         return _GOAWAY.pack(0, size, _GOAWAY_TYPE, 0, 0, self.last_stream_id, code) + reason
 
-    def _name_all(self, data: bytes) -> bytes:
-        """Return the engine's last bytes with a GOAWAY that names every stream handed on.
+    def _correct_final_goaway(self, data: bytes) -> bytes:
+        """Correct the engine's final GOAWAY so that it covers every stream that was dispatched.
 
-        At a flood the engine decides to end, names the last stream as of then, and goes on to take
-        what had come with it.
+        When the engine detects a flood, it records the last stream at that moment, but still
+        accepts the streams that arrived in the same read.
         """
         at = len(data) - _GOAWAY.size
         if at < 0:
@@ -444,7 +458,7 @@ class Http2Connection:
         return data[:at] + _GOAWAY.pack(*head, last_stream_id, code)
 
     def _expel(self, reason: str) -> None:
-        """End the connection because of what its peer does."""
+        """Disconnect a misbehaving client with GOAWAY ENHANCE_YOUR_CALM."""
         if self.closing:
             return
         self._end(reason)

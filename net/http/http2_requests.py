@@ -40,7 +40,10 @@ class HttpStreams:
         peer: str,
         peer_common_name: str,
     ) -> None:
-        """`mark()` asks for a flush; `answered_early(stream)` for a reset once the answer left."""
+        """`mark()` requests a flush.
+
+        `answered_early(stream)` resets a stream after its response.
+        """
         self._routes = routes
         self.http2 = http2
         self._uploads = uploads
@@ -53,11 +56,11 @@ class HttpStreams:
         self.streams: dict[int, HttpStream] = {}
         self.blocked: dict[int, HttpStream] = {}  # found to have too much queued
         self.wants_drain = False
-        """Whether the client is to open another connection for its next requests."""
+        """Whether to send GOAWAY, so that the client opens a new connection for later requests."""
         self._held = 0  # bytes of incomplete bodies
 
     def open(self, event: RequestReceived, now: float) -> None:
-        """Take the headers of a request, and serve it if it has no body."""
+        """Start a request from its headers, and dispatch it if it has no body."""
         stream_id = event.stream_id
         if len(self.streams) >= self.limits.http2_requests_max:
             self.wants_drain = True
@@ -75,7 +78,7 @@ class HttpStreams:
             self.http2.send_continue(stream_id)
 
     def receive(self, stream_id: int, data: bytes, now: float) -> None:
-        """Take a part of a request's body."""
+        """Buffer a part of a request's body."""
         stream = self.streams.get(stream_id)
         if stream is None or stream.body is None:
             return
@@ -114,14 +117,14 @@ class HttpStreams:
             self._uploads.release(stream.id, now)
 
     def close(self, stream_id: int, now: float) -> bool:
-        """Forget a stream that has ended; False if it is not one of these."""
+        """Remove a stream that has ended; return False if it was not a plain HTTP stream."""
         stream = self.streams.pop(stream_id, None)
         if stream is None:
             return False
         self.blocked.pop(stream_id, None)
         self._drop_body(stream, now)
         stream.request.cancel()
-        del stream.request  # which refers back to it, and the garbage collector may be off
+        del stream.request  # breaks a reference cycle; the garbage collector may be disabled
         return True
 
     def unblock(self) -> None:
@@ -132,16 +135,16 @@ class HttpStreams:
                 stream.request.resume()
 
     def drain(self) -> None:
-        """End the responses that would never end by themselves."""
+        """Ask the handlers of endless responses to finish, for a graceful shutdown."""
         for stream in list(self.streams.values()):
             stream.request.drain()
 
 
 class HttpStream:
-    """One request and its response; what a Request knows as its `connection` (http1.Responder)."""
+    """One plain HTTP request and its response on an HTTP/2 stream; a `messages.Responder`."""
 
     certificate_name: Final = ""
-    """Calls made through the JSON gateway never act in the certificate's name, as in etcd."""
+    """Always empty: as in etcd, JSON gateway calls are never authenticated by certificate."""
 
     def __init__(self, owner: HttpStreams, stream_id: int, fields: tuple[Header, ...]) -> None:
         self._owner = owner
@@ -182,7 +185,7 @@ class HttpStream:
             self._send(response.body, end=True)
 
     def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Decline: the prepared form is HTTP/1.1 text."""
+        """Return False, because response templates are HTTP/1.1 text."""
         return False
 
     def begin(self, request: Request, response: Response) -> None:
@@ -204,7 +207,7 @@ class HttpStream:
         raise AssertionError("HTTP/2 has no protocol upgrade")
 
     def end_now(self) -> None:
-        """Break the response off, so that the client sees that it is incomplete."""
+        """Reset the stream, so that the client sees that the response is incomplete."""
         with suppress(Http2Error):
             self._owner.http2.reset_stream(self.id, ErrorCode.INTERNAL_ERROR)
         self._owner.mark()

@@ -129,7 +129,7 @@ class Request:
     # Class-level defaults, because most requests never change them and __init__ is a hot path.
     body = b""
     keep_alive = True
-    is_old = False  # HTTP/1.0
+    is_http10 = False  # HTTP/1.0
     offers_websocket = False  # set only if the parser has stopped after it, ready for `switch`
     is_secure = False  # whether it arrived over TLS
     closed = False

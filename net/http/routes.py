@@ -92,7 +92,7 @@ class HttpRoutes:
     """An optional fast path that receives an Http1Connection and its unparsed input.
 
     It returns whether it has taken over the request (`Http1Connection.take`). It is used only if
-    `serves_anybody`, because it skips the Host and CORS checks.
+    `allows_any_client`, because it skips the Host and CORS checks.
     """
     _exact: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
     _prefixes: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
@@ -101,7 +101,7 @@ class HttpRoutes:
     _unclean_route: tuple[Handler, frozenset[str]] | None = None
 
     @property
-    def serves_anybody(self) -> bool:
+    def allows_any_client(self) -> bool:
         """Whether every Host and every origin is allowed, so that neither needs to be checked."""
         hosts, origins = self.hosts or ANY_HOST, self.origins
         return "*" in hosts and origins is not None and "*" in (origins or ANY_HOST)

@@ -44,7 +44,7 @@ class Uploads:
             self._http2.set_stream_window(stream_id, 0)
 
     def release(self, stream_id: int, now: float) -> None:
-        """Forget a request that is complete or was given up, and admit the next ones."""
+        """Remove a request that is complete or cancelled, and admit the next ones."""
         size = self.sizes.pop(stream_id, 0)
         if stream_id in self._waiting:
             del self._waiting[stream_id]
@@ -65,5 +65,5 @@ class Uploads:
                 return
             del self._waiting[stream_id]
             self._bytes += size
-            # libnghttp2 offsets an increase against the earlier decrease before it tells the peer.
+            # libnghttp2 subtracts the earlier decrease from an increase before it sends the update.
             self._http2.set_stream_window(stream_id, size + self._limits.stream_window)

@@ -1,10 +1,10 @@
-"""What a member shows to clients by TLS and wants to be shown: files that may be replaced any time.
+"""Builds TLS contexts from certificate, key, CA and CRL files, and reloads them when they change.
 
-Before each handshake the files are looked at, and read again if one has changed. Those that can't
-be used are told once and change nothing: the ones read before stay in use. Without any (a gateway
-that starts while they are broken) nobody gets in.
+The files are checked before each handshake, and read again if one has changed. Unusable files are
+reported once, and the previously loaded ones stay in use. If there are none, because a gateway
+started while the files were broken, every client is rejected.
 
-Errors are etcd's and Go's texts, as far as they are about the same things.
+Error messages are etcd's and Go's, wherever those have an equivalent.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from trouped.base.records import frozen
 from trouped.net.go_syntax import quote
 from trouped.net.tls import pem
 from trouped.net.tls.cipher_suites import openssl_ciphers
-from trouped.net.tls.client_ca_list import name_authorities
+from trouped.net.tls.client_ca_list import advertise_client_cas
 from trouped.net.tls.host_names import matches as matches
 from trouped.net.tls.tls_socket import TlsSocket
 from trouped.net.tls.verification import DER, disable_session_cache, verify_like_go
 
 PROTOCOLS: Final = ("h2", "http/1.1")
-"""By preference. Reverse proxies offer both and send gRPC, which needs `h2`."""
+"""The ALPN protocols, by preference. Reverse proxies offer both and send gRPC, which needs `h2`."""
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 NO_CERTIFICATE: Final = "tls: failed to find any PEM data in certificate input"
 WRONG_NAME: Final = "client certificate authentication failed"  # etcd's text
-NAMES_TOLD: Final = 5
-"""Of those in a certificate that is refused for them."""
+NAMES_REPORTED_MAX: Final = 5
+"""How many of a certificate's names are listed in the error when none of them is allowed."""
 SECURITY_LEVEL_MIN: Final = 2
 """OpenSSL's level for 112 bits of security: RSA keys of 2048 bits, and no SHA-1 signatures."""
 Connected: TypeAlias = ssl.SSLObject | ssl.SSLSocket
@@ -52,12 +52,12 @@ _PAIR_ERRORS: Final = {
 
 
 class CertificateError(Exception):
-    """Files of certificates or keys that can't be used."""
+    """A certificate, key, CA or CRL file cannot be used."""
 
 
 @frozen
 class TlsSettings:
-    """The flags of TLS for clients."""
+    """The TLS flags of a listener or of outgoing connections."""
 
     cert_file: str
     key_file: str
@@ -86,12 +86,12 @@ class TlsSettings:
 
     @property
     def wants_certificate(self) -> bool:
-        """Whether clients must show one: an authority is enough for that, as in etcd."""
+        """Whether the other side must present a certificate. As in etcd, a CA file implies this."""
         return self.client_cert_auth or bool(self.trusted_ca_file)
 
 
 def make_context(settings: TlsSettings) -> ssl.SSLContext:
-    """Read the files into what a server needs. Raises CertificateError."""
+    """Load the files into a server-side TLS context. Raises CertificateError."""
     _check_pair(settings)
     context = new_context(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_CIPHER_SERVER_PREFERENCE
@@ -100,14 +100,15 @@ def make_context(settings: TlsSettings) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_TICKET  # of TLS 1.2
     context.num_tickets = 0
     disable_session_cache(context)
-    name_authorities(context, _set_up(context, settings))
+    advertise_client_cas(context, _set_up(context, settings))
     return context
 
 
 def make_dialling_context(settings: TlsSettings) -> ssl.SSLContext:
-    """Read the files into what a member needs that dials another, which must have the name dialled.
+    """Load the files into a client-side TLS context. Raises CertificateError.
 
-    Without `wants_certificate` the server is not verified. Raises CertificateError.
+    With `wants_certificate`, the server's certificate must be valid for the host name that was
+    dialled. Otherwise the server is not verified.
     """
     context = new_context(ssl.PROTOCOL_TLS_CLIENT)
     if not settings.wants_certificate:
@@ -165,12 +166,12 @@ def _set_up(context: ssl.SSLContext, settings: TlsSettings) -> list[bytes]:
         verify_like_go(context)
         if settings.trusted_ca_file:
             return _trust(context, settings.trusted_ca_file)
-        context.set_default_verify_paths()  # the system's authorities, as for Go
+        context.set_default_verify_paths()  # the system's CAs, as in Go
     return []
 
 
 def load_pair(context: ssl.SSLContext, cert: str, key: str) -> None:
-    """Have a context show a certificate, or say what is wrong with it. Raises CertificateError."""
+    """Load a certificate chain and its key into a context. Raises CertificateError."""
     cert_blocks, key_blocks = pem.decode(_read(cert)), pem.decode(_read(key))
     chain = _certificates(cert_blocks)
     if not chain:
@@ -185,10 +186,10 @@ def load_pair(context: ssl.SSLContext, cert: str, key: str) -> None:
             text = "tls: found a certificate rather than a key in the PEM for the private key"
         raise CertificateError(text)
     try:
-        # With a password OpenSSL does not ask for one at the terminal.
+        # An empty password keeps OpenSSL from prompting for one on the terminal.
         try:
             context.load_cert_chain(cert, key, password="")
-        except ssl.SSLError:  # perhaps a spelling of PEM that only Go reads
+        except ssl.SSLError:  # perhaps PEM formatting that only Go accepts
             with _memory_file(pem.encode([*chain, _keys(key_blocks)[0]])) as path:
                 context.load_cert_chain(path, password="")
     except (OSError, ValueError) as error:
@@ -247,7 +248,7 @@ def read_certificates(path: str) -> list[bytes]:
 
 
 def _read(path: str) -> bytes:
-    """Return what a file holds; errors are told as Go tells them."""
+    """Return a file's content. Raises CertificateError with Go's error text."""
     try:
         with open(path, "rb") as file:
             return file.read()
@@ -258,9 +259,9 @@ def _read(path: str) -> bytes:
 
 
 def revoked_serials(path: str) -> frozenset[int]:
-    """Return the numbers in a revocation list, DER as etcd has it or PEM. Raises CertificateError.
+    """Return the serial numbers in a CRL file, in DER (as etcd requires) or PEM.
 
-    Nothing else of it counts, neither its issuer nor its date: so it is in etcd.
+    As in etcd, the CRL's issuer and dates are ignored. Raises CertificateError.
     """
     from cryptography import x509
 
@@ -274,18 +275,21 @@ def revoked_serials(path: str) -> frozenset[int]:
 
 
 class Certificates:
-    """The files in use; `context` for the next handshake, `refusal` and `name_of` after it."""
+    """The currently loaded TLS files, which are reloaded when they change.
+
+    Use `context` for a handshake. After it, `refusal` checks the client and `name_of` names it.
+    """
 
     def __init__(
         self,
         settings: TlsSettings,
-        told: Callable[[str, str], None],
+        report: Callable[[str, str], None],
         make: Callable[[TlsSettings], ssl.SSLContext] = make_context,
     ) -> None:
-        """`told(msg, error)` hears of replaced files; `error` is "" for those that are used."""
+        """`report(msg, error)` is called when the files change; `error` is "" if they loaded."""
         self._make = make
         self._settings = settings
-        self._told = told
+        self._report = report
         self._paths = [
             path
             for path in (
@@ -296,26 +300,26 @@ class Certificates:
             )
             if path
         ]
-        self._seen: object = None
+        self._file_states: object = None
         self._context: ssl.SSLContext | None = None
         self._revoked: frozenset[int] | None = None if settings.client_crl_file else frozenset()
         self._names = settings.client_cert_allowed_hostname
 
     @property
     def context(self) -> ssl.SSLContext | None:
-        """What the next handshake is made with; None as long as no files could be used."""
+        """The context for the next handshake, or None if the files have never been usable."""
         self.look()
         return self._context
 
     def look(self) -> None:
-        """Read the files if one of them has changed."""
-        seen = [_state(path) for path in self._paths]
-        if seen != self._seen:
-            first, self._seen = self._seen is None, seen
+        """Reload the files if one of them has changed."""
+        states = [_state(path) for path in self._paths]
+        if states != self._file_states:
+            first, self._file_states = self._file_states is None, states
             self._load(first=first)
         elif self._context is not None and self._context.session_stats()["number"]:
             # The session cache could not be disabled. A new context has an empty one.
-            with suppress(CertificateError):  # the files are broken now, and that was told
+            with suppress(CertificateError):  # the files are broken, as already reported
                 self._context = self._make(self._settings)
 
     def _load(self, *, first: bool) -> None:
@@ -332,15 +336,15 @@ class Certificates:
         if errors:
             kept = self._context is not None and self._revoked is not None
             msg = "certificates can't be used" + (", keeping those read before" if kept else "")
-            self._told(msg, "; ".join(errors))
+            self._report(msg, "; ".join(errors))
         elif not first:
-            self._told("certificates were replaced", "")
+            self._report("certificates were replaced", "")
 
     def refusal(self, tls: Connected) -> str:
-        """Return why a client whose handshake has succeeded is not let in all the same, or "".
+        """Return why a client is rejected despite a successful handshake, or "" to accept it.
 
-        This and `name_of` raise ValueError or SSLError for a certificate that can't be read:
-        OpenSSL takes more for one than those who read it.
+        The CRL and the allowed host names are checked here. This method and `name_of` raise
+        ValueError or SSLError for a certificate that OpenSSL accepted but Python cannot parse.
         """
         if not self._settings.wants_certificate:
             return ""
@@ -350,19 +354,19 @@ class Certificates:
             for serial in _serials(tls) & self._revoked:
                 return f"transport: certificate serial {serial:x} revoked"  # etcd's text
         if self._names:
-            shown = subject_names(tls)
-            if not any(matches(allowed, shown) for allowed in self._names):
-                names = ", ".join(quote(value) for _, value in shown[:NAMES_TOLD])
+            presented = subject_names(tls)
+            if not any(matches(allowed, presented) for allowed in self._names):
+                names = ", ".join(quote(value) for _, value in presented[:NAMES_REPORTED_MAX])
                 return f"{WRONG_NAME}: it is for {names or 'no host'}, which is not allowed"
         return ""
 
     def name_of(self, tls: Connected) -> str:
-        """Return the common name a client is known by: only with --client-cert-auth."""
+        """Return the Common Name that authenticates the client; "" without --client-cert-auth."""
         return common_name(tls) if self._settings.client_cert_auth else ""
 
 
 def _state(path: str) -> tuple[int, ...]:
-    """Return what changes when a file is replaced or written to."""
+    """Return the stat fields that change when a file is replaced or written to."""
     try:
         found = os.stat(path)
     except OSError:
@@ -371,7 +375,7 @@ def _state(path: str) -> tuple[int, ...]:
 
 
 def _serials(tls: Connected) -> set[int]:
-    """Return the numbers of the client's certificate and of those it has sent with it."""
+    """Return the serial numbers of the client's certificate and of the chain it has sent."""
     from cryptography import x509
 
     own: Any = tls.getpeercert()
@@ -386,7 +390,7 @@ def _serials(tls: Connected) -> set[int]:
 
 
 def common_name(tls: Connected) -> str:
-    """Return the common name in the client's certificate, "" without one; the last, as for Go."""
+    """Return the Common Name in the peer's certificate, or "". As in Go, the last one counts."""
     name = ""
     subject: Any = (tls.getpeercert() or {}).get("subject", ())
     for part in subject:
@@ -397,6 +401,6 @@ def common_name(tls: Connected) -> str:
 
 
 def subject_names(tls: Connected) -> tuple[tuple[str, str], ...]:
-    """Return the names and addresses that the client's certificate is for."""
+    """Return the subject alternative names in the peer's certificate, as (type, value) pairs."""
     names: Any = (tls.getpeercert() or {}).get("subjectAltName", ())
     return tuple(names)

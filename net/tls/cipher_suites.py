@@ -1,7 +1,7 @@
-"""TLS cipher suites by the names Go gives them, which `--cipher-suites` takes.
+"""Maps Go's cipher suite names, which `--cipher-suites` takes, to OpenSSL's names.
 
-The value is the name OpenSSL knows; None marks suites that today's OpenSSL no longer has, and
-those of TLS 1.3, which are always on: both are accepted, as etcd does, and change nothing.
+None marks suites that current OpenSSL no longer has, and those of TLS 1.3, which are always
+enabled. As in etcd, both kinds are accepted and have no effect.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ OPENSSL_NAMES: Final[dict[str, str | None]] = {
     "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384": "ECDHE-RSA-AES256-GCM-SHA384",
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256": "ECDHE-RSA-CHACHA20-POLY1305",
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256": "ECDHE-ECDSA-CHACHA20-POLY1305",
-    # Go's names of before 1.14, which etcd still takes:
+    # Names from before Go 1.14, which etcd still accepts:
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305": "ECDHE-RSA-CHACHA20-POLY1305",
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305": "ECDHE-ECDSA-CHACHA20-POLY1305",
     # Go calls these insecure:

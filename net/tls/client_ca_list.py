@@ -16,7 +16,7 @@ from typing import Final
 from trouped.net.tls import libssl
 
 NAMES_BYTES_MAX: Final = 30_000
-"""Java takes no handshake message of more than 32 KiB, and TLS has no room beyond 64."""
+"""Java rejects handshake messages over 32 KiB, and TLS limits this list to 64 KiB."""
 _SIGNATURES: Final = (
     ("d2i_X509", c_void_p, (c_void_p, c_void_p, c_long)),
     ("X509_free", None, (c_void_p,)),
@@ -27,8 +27,11 @@ _SIGNATURES: Final = (
 )
 
 
-def name_authorities(context: ssl.SSLContext, certificates: Iterable[bytes]) -> None:
-    """Make a new context name all of these CAs (DER that OpenSSL has loaded before), or none."""
+def advertise_client_cas(context: ssl.SSLContext, certificates: Iterable[bytes]) -> None:
+    """Make a new context advertise all of these CAs, or none if the list would be too long.
+
+    The certificates are DER that OpenSSL has already loaded successfully.
+    """
     library = openssl()
     if library is None:
         return

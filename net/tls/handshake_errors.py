@@ -1,4 +1,4 @@
-"""Why a handshake of TLS has failed, in Go's words for what OpenSSL finds."""
+"""Translates OpenSSL's handshake failures into Go's error messages."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _REMEDIES: Final = {
     67: "use a CA with an RSA key of at least 2048 bits, or an ECDSA key",  # CA_KEY_TOO_SMALL
     68: "issue it again with SHA-256 or stronger",  # CA_MD_TOO_WEAK
 }
-"""By OpenSSL's X509_V_ERR code."""
+"""Advice to append to a verification error, by OpenSSL's X509_V_ERR code."""
 
 
 def reason_of(error: Exception) -> str:
-    """Say in words why a handshake has failed."""
+    """Return a Go-style message that explains why a TLS handshake failed."""
     if isinstance(error, ssl.SSLCertVerificationError):
         text = f"tls: failed to verify certificate: {error.verify_message}"
         remedy = _REMEDIES.get(error.verify_code)

@@ -1,14 +1,14 @@
-"""TLS between the sockets and the connections of a server: a client's bytes are decrypted here.
+"""Server-side TLS for client connections: the layer between the socket and HTTP or gRPC.
 
-A ClientServer speaks it where it listens with `partial(TlsProtocol, handshakes)`; plaintext clients
-never come by here.
+A ClientServer uses it for sockets on which it listens with `partial(TlsProtocol, handshakes)`.
+Plaintext-only ports do not go through this module.
 
 Rules:
-1. Handshakes are made a few in a turn of the loop, for HANDSHAKE_SECONDS or one: a crowd that
-   connects at once waits for each other, not those who are connected for them.
-2. Who does not end his handshake is cut off with `handshake_timeout`, and until then may have sent
-   HANDSHAKE_BYTES_MAX that were not looked at.
-3. Nothing is handed on before the client's certificate was accepted.
+1. Each event-loop iteration spends HANDSHAKE_SECONDS on handshakes, and always runs at least one
+   step. A burst of new clients therefore does not stall the established connections.
+2. A client that does not complete its handshake within `handshake_timeout` is disconnected. Until
+   then, reading pauses once HANDSHAKE_BYTES_MAX of its input are unprocessed.
+3. No application data is passed on before the client's certificate has been accepted.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ if TYPE_CHECKING:
 HANDSHAKE_SECONDS: Final = 0.001
 HANDSHAKE_BYTES_MAX: Final = 128 * 1024
 PIECE_BYTES: Final = 64 * 1024
-"""Encrypted at a time: a BIO keeps the room that it once took."""
+"""The bytes encrypted at a time, because a MemoryBIO never shrinks its buffer."""
 _RECORD_BYTES: Final = 16 * 1024
 
 
 class Handshakes:
-    """The certificates of a process, and who waits for his turn with them."""
+    """The queue of a process's pending TLS handshakes, and the certificates that they use."""
 
     def __init__(
         self,
@@ -55,36 +55,36 @@ class Handshakes:
         self._call_soon = call_soon
         self._clock = clock
         self._waiting: deque[TlsProtocol] = deque()
-        self._called = False
+        self._is_scheduled = False
 
     def queue(self, protocol: TlsProtocol) -> None:
-        """Have a handshake gone on with when it is its turn."""
+        """Queue the next step of a client's handshake."""
         self._waiting.append(protocol)
-        self._call()
+        self._schedule_batch()
 
-    def _call(self) -> None:
-        if self._waiting and not self._called:
-            self._called = True
-            self._call_soon(self._turn)
+    def _schedule_batch(self) -> None:
+        if self._waiting and not self._is_scheduled:
+            self._is_scheduled = True
+            self._call_soon(self._run_batch)
 
-    def _turn(self) -> None:
-        self._called = False
+    def _run_batch(self) -> None:
+        self._is_scheduled = False
         until = self._clock() + HANDSHAKE_SECONDS
         try:
             while self._waiting:
                 protocol = self._waiting.popleft()
                 try:
-                    protocol.shake_hands()
+                    protocol.advance_handshake()
                 except Exception as error:  # noqa: BLE001
                     protocol.fail(error)
                 if self._clock() >= until:
                     break
         finally:
-            self._call()
+            self._schedule_batch()
 
 
 class TlsTransport:
-    """A transport that encrypts; what it does not do itself the one below does."""
+    """An asyncio transport that encrypts writes, and delegates the rest to the plain transport."""
 
     __slots__ = ("_outgoing", "_plain", "_tls")
 
@@ -96,7 +96,7 @@ class TlsTransport:
         self._outgoing = outgoing
 
     def write(self, data: bytes) -> None:
-        """Send bytes to the client; what comes after a goodbye is dropped, as by any transport."""
+        """Encrypt and send bytes. As with any transport, writes after closing are dropped."""
         tls, plain = self._tls, self._plain
         try:
             if len(data) <= PIECE_BYTES:
@@ -113,23 +113,23 @@ class TlsTransport:
                 plain.abort()
 
     def close(self) -> None:
-        """Say goodbye; what was written still leaves."""
+        """Send close_notify and close the socket; buffered data is still sent."""
         if not self._plain.is_closing():
             self._notify_close()
             self._plain.close()
 
     def write_eof(self) -> None:
-        """Close the sending direction; what was written still leaves."""
+        """Send close_notify and half-close the socket; buffered data is still sent."""
         self._notify_close()
         self._plain.write_eof()
 
     def _notify_close(self) -> None:
-        with suppress(ssl.SSLError):  # it would wait for the client's goodbye
+        with suppress(ssl.SSLError):  # it would wait for the client's close_notify
             self._tls.unwrap()
         self.push()
 
     def push(self) -> None:
-        """Send what TLS itself has to say."""
+        """Send any records that TLS itself has produced, such as alerts and key updates."""
         if self._outgoing.pending:
             self._plain.write(self._outgoing.read())
 
@@ -138,11 +138,11 @@ class TlsTransport:
 
 
 class TlsProtocol(ClientProtocol):
-    """One client of a port that speaks TLS."""
+    """The asyncio protocol of one client on a TLS port."""
 
     __slots__ = (
+        "_handshake_reads_paused",
         "_handshakes",
-        "_held_up",
         "_incoming",
         "_outgoing",
         "_plaintext",
@@ -157,7 +157,7 @@ class TlsProtocol(ClientProtocol):
     def __init__(
         self, handshakes: Handshakes, server: ClientServer, *, plaintext: bool = False
     ) -> None:
-        """With `plaintext` those are served too who don't begin with a handshake."""
+        """With `plaintext`, clients that do not start with a TLS handshake are served too."""
         super().__init__(server)
         self.certificate_name = ""
         self._handshakes = handshakes
@@ -166,10 +166,12 @@ class TlsProtocol(ClientProtocol):
         self._tls: ssl.SSLObject | None = None
         self._secured: TlsTransport | None = None
         self._queued = False
-        self._held_up = False  # not read from, for it sends more than it may before it is let in
+        self._handshake_reads_paused = (
+            False  # reading is paused: too much input before the handshake ended
+        )
 
     def received(self, nbytes: int) -> None:
-        """Decrypt what has arrived, or take it for the handshake."""
+        """Decrypt the received bytes, or buffer them for the handshake if it is not complete."""
         buffer = self._server.buffer
         if self._incoming is None:
             if buffer[0] != TLS_HANDSHAKE[0]:
@@ -184,11 +186,11 @@ class TlsProtocol(ClientProtocol):
             self._queued = True
             self._handshakes.queue(self)
         if self._incoming.pending > HANDSHAKE_BYTES_MAX and self.transport is not None:
-            self._held_up = True
+            self._handshake_reads_paused = True
             self.transport.pause_reading()
 
     def _without_tls(self, nbytes: int) -> None:
-        """Leave a client of plaintext, and what it has said, to a protocol of its own."""
+        """Hand a plaintext client and its first bytes to a plain ClientProtocol, or reject it."""
         if not self._plaintext:
             self._refuse(NO_HANDSHAKE)
             return
@@ -200,8 +202,8 @@ class TlsProtocol(ClientProtocol):
         plain.connection_made(transport)
         plain.buffer_updated(nbytes)
 
-    def shake_hands(self) -> None:
-        """Go on with the handshake, as far as the client's bytes reach."""
+    def advance_handshake(self) -> None:
+        """Advance the TLS handshake as far as the received bytes allow."""
         self._queued = False
         plain, incoming = self.transport, self._incoming
         if plain is None or incoming is None or plain.is_closing():
@@ -218,10 +220,10 @@ class TlsProtocol(ClientProtocol):
             tls.do_handshake()
         except ssl.SSLWantReadError:
             self._send(plain)
-            self._go_on_reading(plain)
+            self._resume_handshake_reads(plain)
             return
         except (ssl.SSLError, OSError) as error:
-            self._send(plain)  # the alert that says why
+            self._send(plain)  # the TLS alert with the reason
             self._refuse(reason_of(error))
             return
         self._send(plain)
@@ -236,7 +238,7 @@ class TlsProtocol(ClientProtocol):
             return
         self._secured = TlsTransport(plain, tls, self._outgoing)
         self.transport = cast("asyncio.Transport", self._secured)
-        self._go_on_reading(plain)
+        self._resume_handshake_reads(plain)
         if incoming.pending:
             self._decrypt()
 
@@ -244,24 +246,24 @@ class TlsProtocol(ClientProtocol):
         if self._outgoing.pending:
             plain.write(self._outgoing.read())
 
-    def _go_on_reading(self, plain: asyncio.Transport) -> None:
-        if self._held_up:
-            self._held_up = False
+    def _resume_handshake_reads(self, plain: asyncio.Transport) -> None:
+        if self._handshake_reads_paused:
+            self._handshake_reads_paused = False
             plain.resume_reading()
 
     def _refuse(self, why: str) -> None:
-        """Let nobody in, and say so."""
+        """Reject the client: count it, report the reason, and close the connection."""
         assert self.transport is not None
         server = self._server
         server.rejected += 1
         if server.on_rejected is not None:
             server.on_rejected(peer_name(self.transport.get_extra_info("peername")), why)
         self.transport.close()
-        self.wake_at = server.clock() + CLOSE_TIMEOUT  # for one who does not read what is left
+        self.wake_at = server.clock() + CLOSE_TIMEOUT  # in case it never reads the alert
         server.schedule(self)
 
     def _decrypt(self) -> None:
-        """Hand on what has arrived, in the buffer that all connections share."""
+        """Decrypt the pending input into the server's shared buffer, and pass it on."""
         tls, incoming, buffer = self._tls, self._incoming, self._server.buffer
         assert tls is not None
         assert incoming is not None
@@ -277,7 +279,7 @@ class TlsProtocol(ClientProtocol):
                     super().received(filled)
                     filled = 0
         except ssl.SSLWantReadError:
-            pass  # the rest of a record is under way
+            pass  # the rest of the record has not arrived yet
         except ssl.SSLError:
             if self.transport is not None and not self.transport.is_closing():
                 self.abort()
@@ -290,16 +292,16 @@ class TlsProtocol(ClientProtocol):
             self.transport.close()
 
     def wake(self, now: float) -> None:
-        """Cut off a client whose handshake takes too long."""
-        shaking = self._secured is None and self._incoming is not None
-        if shaking and now >= self.wake_at and self.transport is not None:
+        """Disconnect a client whose handshake has timed out, or else run the usual timers."""
+        in_handshake = self._secured is None and self._incoming is not None
+        if in_handshake and now >= self.wake_at and self.transport is not None:
             if not self.transport.is_closing():
-                self._refuse("tls: the handshake was not ended in time")
+                self._refuse("tls: the handshake did not complete in time")
             self.abort()
         else:
             super().wake(now)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Let go of everything."""
+        """Cancel the open requests and release the TLS state."""
         super().connection_lost(exc)
         self._tls = self._secured = None

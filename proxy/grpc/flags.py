@@ -1,4 +1,4 @@
-"""The options of `trouped grpc-proxy start`: all that etcd has, with its defaults."""
+"""The flags of `trouped grpc-proxy start`: all of etcd's, with etcd's defaults."""
 
 from __future__ import annotations
 
@@ -8,44 +8,80 @@ from trouped.net.go_syntax import HOUR, SECOND
 from trouped.proxy.options import Option
 
 OPTIONS: Final = (
-    Option("endpoints", "strings", ("127.0.0.1:2379",), "members to stand before"),
-    Option("endpoints-auto-sync-interval", "duration", 0, "how often to refresh them; 0 is never"),
-    Option("listen-addr", "string", "127.0.0.1:23790", "where clients connect"),
-    Option("advertise-client-url", "string", "127.0.0.1:23790", "told to who asks for members"),
-    Option("namespace", "string", "", "prefix of all keys that clients see"),
-    Option("metrics-addr", "string", "", "another URL to serve the pages at"),
+    Option(
+        "endpoints",
+        "strings",
+        ("127.0.0.1:2379",),
+        "comma-separated client endpoints of the members",
+    ),
+    Option(
+        "endpoints-auto-sync-interval",
+        "duration",
+        0,
+        "interval for refreshing the endpoints from the member list; 0 disables it",
+    ),
+    Option("listen-addr", "string", "127.0.0.1:23790", "address to listen on for clients"),
+    Option(
+        "advertise-client-url",
+        "string",
+        "127.0.0.1:23790",
+        "client URL that the proxy returns for MemberList",
+    ),
+    Option("namespace", "string", "", "prefix added to the keys of all requests"),
+    Option("metrics-addr", "string", "", "additional URL on which to serve /metrics and /health"),
     Option("discovery-srv", "string", "", "domain whose SRV records name the members"),
-    Option("discovery-srv-name", "string", "", "suffix of the service that is looked for there"),
-    Option("insecure-discovery", "bool", False, "take members from DNS that speak no TLS"),
+    Option("discovery-srv-name", "string", "", "suffix of the SRV service name to query"),
+    Option("insecure-discovery", "bool", False, "accept SRV records of members without TLS"),
     # TLS to the members.
-    Option("cacert", "string", "", "authority that members' certificates are verified by"),
-    Option("cert", "string", "", "certificate to show to members; it may have no common name"),
-    Option("key", "string", "", "its key"),
-    Option("insecure-skip-tls-verify", "bool", False, "verify no member's certificate; for tests"),
+    Option("cacert", "string", "", "CA file for verifying the members' certificates"),
+    Option("cert", "string", "", "client certificate for members; must not have a Common Name"),
+    Option("key", "string", "", "private key for --cert"),
+    Option(
+        "insecure-skip-tls-verify",
+        "bool",
+        False,
+        "do not verify the members' certificates (for testing only)",
+    ),
     # TLS from clients.
-    Option("cert-file", "string", "", "certificate to show to clients"),
-    Option("key-file", "string", "", "its key"),
-    Option("trusted-ca-file", "string", "", "authority that clients need a certificate of"),
-    Option("client-crl-file", "string", "", "clients' certificates that were revoked"),
+    Option("cert-file", "string", "", "server certificate presented to clients"),
+    Option("key-file", "string", "", "private key for --cert-file"),
+    Option("trusted-ca-file", "string", "", "CA file for verifying client certificates (mTLS)"),
+    Option("client-crl-file", "string", "", "revocation list (CRL) for client certificates"),
     Option("listen-cipher-suites", "strings", (), "cipher suites for clients"),
-    Option("tls-min-version", "string", "TLS1.2", "least version for clients: TLS1.2 or TLS1.3"),
-    Option("tls-max-version", "string", "", "highest version for clients: TLS1.2 or TLS1.3"),
+    Option(
+        "tls-min-version", "string", "TLS1.2", "minimum TLS version for clients: TLS1.2 or TLS1.3"
+    ),
+    Option("tls-max-version", "string", "", "maximum TLS version for clients: TLS1.2 or TLS1.3"),
     # Limits and keep-alives.
-    Option("max-send-bytes", "int", 1_572_864, "biggest request that is handed on"),
-    Option("max-recv-bytes", "int", 2_147_483_647, "biggest response that is taken"),
-    Option("max-concurrent-streams", "uint32", 4_294_967_295, "calls a client may have open"),
-    Option("dial-keepalive-time", "duration", 0, "ping members after so much silence; 0 is never"),
-    Option("dial-keepalive-timeout", "duration", 20 * SECOND, "how long they have to answer"),
-    Option("grpc-keepalive-min-time", "duration", 5 * SECOND, "clients may ping so often"),
-    Option("grpc-keepalive-interval", "duration", 2 * HOUR, "ping clients after so much silence"),
-    Option("grpc-keepalive-timeout", "duration", 20 * SECOND, "how long they have to answer"),
-    Option("debug", "bool", False, "log more"),
-    # Without effect here.
+    Option("max-send-bytes", "int", 1_572_864, "maximum size of a request forwarded to a member"),
+    Option("max-recv-bytes", "int", 2_147_483_647, "maximum size of a response from a member"),
+    Option(
+        "max-concurrent-streams",
+        "uint32",
+        4_294_967_295,
+        "maximum concurrent streams per client connection",
+    ),
+    Option(
+        "dial-keepalive-time", "duration", 0, "idle time before pinging a member; 0 disables pings"
+    ),
+    Option("dial-keepalive-timeout", "duration", 20 * SECOND, "timeout of a ping to a member"),
+    Option(
+        "grpc-keepalive-min-time",
+        "duration",
+        5 * SECOND,
+        "minimum interval between a client's pings",
+    ),
+    Option("grpc-keepalive-interval", "duration", 2 * HOUR, "idle time before pinging a client"),
+    Option("grpc-keepalive-timeout", "duration", 20 * SECOND, "timeout of a ping to a client"),
+    Option("debug", "bool", False, "enable debug logging"),
+    # Accepted but ignored.
     Option("data-dir", "string", "default.proxy", "not used"),
     Option("enable-pprof", "bool", False, "not used"),
-    Option("permit-without-stream", "bool", False, "not used: pings don't wait for calls"),
+    Option(
+        "permit-without-stream", "bool", False, "not used: pings are sent even without open calls"
+    ),
     Option("self-signed-cert-validity", "uint", 1, "not used"),
-    # Refused.
+    # Not implemented: setting one is an error.
     Option("auto-tls", "bool", False, "not built yet"),
     Option("experimental-enable-grpc-logging", "bool", False, "not built yet"),
     Option("experimental-leasing-prefix", "string", "", "not built yet"),

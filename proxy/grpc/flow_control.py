@@ -1,7 +1,7 @@
-"""Reads of clients that ask for more than they take: the rest of their requests wait.
+"""Backpressure in the gRPC proxy: delays the reads of a client that does not consume its responses.
 
-Their answers can't be left with the member: it would take all clients of the proxy for one that
-does not read.
+The responses cannot be left unread at the member instead. All clients share one connection to it,
+so the member would throttle them all.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from trouped.net.grpc.call import CallConnection
 from trouped.net.grpc.connection import Call
 
 READS: Final = frozenset({b"/etcdserverpb.KV/Range", b"/etcdserverpb.KV/Txn"})
-"""What may have big answers."""
+"""The methods whose responses may be large."""
 OPEN_MAX: Final = 32
-"""Reads of one client that are with a member at a time."""
+"""The maximum number of one client's reads that are in flight to a member."""
 
 
 class PendingRead(Protocol):
@@ -29,7 +29,7 @@ class PendingRead(Protocol):
 
 
 class Reader:
-    """One client: how many of its reads are `open`, and which wait."""
+    """The reads of one client connection: the number in flight (`open`), and those `waiting`."""
 
     __slots__ = ("open", "waiting")
 
@@ -39,19 +39,19 @@ class Reader:
 
 
 class Readers:
-    """All clients that have reads under way."""
+    """Tracks and limits the in-flight reads of every client connection."""
 
     def __init__(self) -> None:
         self._readers: dict[CallConnection, Reader] = {}
 
     def begin(self, call: Call, forwarded: PendingRead) -> None:
-        """Hand a read on when it is its turn."""
+        """Queue a read, and forward it as soon as its client is within the limits."""
         reader = self._readers.setdefault(call.connection, Reader())
         reader.waiting.append((call, forwarded))
-        call.on_close = lambda: self._go_on(call.connection)
-        self._go_on(call.connection)
+        call.on_close = lambda: self._forward_waiting(call.connection)
+        self._forward_waiting(call.connection)
 
-    def _go_on(self, connection: CallConnection) -> None:
+    def _forward_waiting(self, connection: CallConnection) -> None:
         reader = self._readers.get(connection)
         if reader is None:
             return
@@ -59,17 +59,17 @@ class Readers:
             call, forwarded = reader.waiting[0]
             if not call.closed:
                 if not call.take_room(0):
-                    call.on_drain = lambda: self._go_on(connection)
+                    call.on_drain = lambda: self._forward_waiting(connection)
                     return
                 call.on_drain = None
                 reader.open += 1
-                forwarded.over = lambda: self._over(connection, reader)
+                forwarded.over = lambda: self._on_read_ended(connection, reader)
             reader.waiting.popleft()
             if not call.closed:
                 forwarded.start()
         if not reader.open and not reader.waiting:
             self._readers.pop(connection, None)
 
-    def _over(self, connection: CallConnection, reader: Reader) -> None:
+    def _on_read_ended(self, connection: CallConnection, reader: Reader) -> None:
         reader.open -= 1
-        self._go_on(connection)
+        self._forward_waiting(connection)

@@ -1,7 +1,7 @@
-"""Calls that go to a member as they are: bytes in, bytes out, with whoever makes them.
+"""Forwards gRPC calls to a member as opaque bytes.
 
-A client's deadline, its token and its leaving are handed on. What a member answers is not looked
-into, unless the proxy has a namespace.
+The client's deadline, credentials and cancellation are propagated. Messages are parsed only if the
+proxy has a namespace.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from trouped.net.grpc.frames import MALFORMED_REQUEST
 from trouped.proxy.grpc.flow_control import READS, Readers
 
 Change = Callable[[bytes], bytes]
-"""What becomes of a message on its way. Raises DecodeError."""
+"""Rewrites a serialized message as it passes through the proxy. Raises DecodeError."""
 CREDENTIALS: Final = (b"token", b"authorization")
 MALFORMED_RESPONSE: Final = "grpc: failed to unmarshal the received message"
 
 
 def credentials(fields: Mapping[bytes, bytes]) -> tuple[Header, ...]:
-    """Return the headers that say who makes a call."""
+    """Return the headers that carry a call's credentials."""
     return tuple((name, fields[name]) for name in CREDENTIALS if name in fields)
 
 
 def headers_of(call: Call) -> tuple[Header, ...]:
-    """Return what a member is to know of a call beside its message."""
+    """Return the headers to forward with a call: its credentials and its remaining timeout."""
     headers = cast("tuple[Header, ...]", call.identity or ())
     if call.deadline is None:
         return headers
@@ -42,7 +42,7 @@ def headers_of(call: Call) -> tuple[Header, ...]:
 
 
 class Forwarder:
-    """Makes the methods of a proxy that are forwarded."""
+    """Creates the gRPC methods that the proxy forwards to a member."""
 
     def __init__(self, upstream: Upstream, request_bytes_max: int) -> None:
         self.upstream = upstream
@@ -50,9 +50,9 @@ class Forwarder:
         self._reading = Readers()
 
     def methods(self, changes: Mapping[bytes, tuple[Change, Change]]) -> dict[bytes, Method]:
-        """Return all methods of etcd's services but those whose requests are streams.
+        """Return a forwarding method for each etcd RPC that does not stream its requests.
 
-        `changes`: path -> what becomes of its requests and of its responses.
+        `changes` maps a path to the functions that rewrite its requests and its responses.
         """
         found: dict[bytes, Method] = {}
         for module in (rpc_pb2, lock_pb2, election_pb2):
@@ -91,9 +91,9 @@ class Forwarder:
 
 
 class Forwarded:
-    """One call on its way; the receiver of its answers."""
+    """One forwarded call: sends the request to a member, and relays the responses to the client."""
 
-    __slots__ = ("_after", "_call", "_is_stream", "_message", "_upstream", "_upward", "over")
+    __slots__ = ("_after", "_call", "_is_stream", "_member_call", "_message", "_upstream", "over")
 
     def __init__(
         self,
@@ -109,37 +109,37 @@ class Forwarded:
         self._message = message
         self._after = after
         self._is_stream = is_stream
-        self._upward: ClientCall | None = None
-        self.over: Callable[[], None] | None = None  # called once, however it ends
+        self._member_call: ClientCall | None = None
+        self.over: Callable[[], None] | None = None  # called once, however the call ends
 
     def start(self) -> None:
-        """Hand the call on, as soon as there is a member."""
+        """Forward the call as soon as there is a connection to a member."""
         self._upstream.connected(self._begin)
 
     def _begin(self, connection: GrpcClientConnection | None) -> None:
         call = self._call
         if call.closed:
-            self._tell_over()
+            self._notify_ended()
             return
         if connection is None:
             self.on_end(Code.UNAVAILABLE, self._upstream.error)
             return
-        call.on_close = self._leave
+        call.on_close = self._cancel
         try:
-            self._upward = connection.call(call.path, self, headers_of(call))
-            self._upward.send(self._message, last=True)
+            self._member_call = connection.call(call.path, self, headers_of(call))
+            self._member_call.send(self._message, last=True)
         except Exception as error:  # noqa: BLE001 - this may run for another client's request
             fail_request(call, error)
         self._message = b""
 
     def on_message(self, message: bytes) -> None:
-        """Hand an answer back, as fast as the client reads."""
+        """Relay a response to the client, and pause the member's stream if the client is slow."""
         if self._after is not None:
             try:
                 message = self._after(message)
             except DecodeError as error:
                 self._call.finish(Code.INTERNAL, f"{MALFORMED_RESPONSE}: {error}")
-                self._leave()
+                self._cancel()
                 return
         call = self._call
         if not self._is_stream:
@@ -147,26 +147,26 @@ class Forwarded:
             call.reply(message)
             return
         call.send(message)
-        if self._upward is not None and not call.writable:
-            self._upward.reading = False
-            call.on_drain = self._read_on
+        if self._member_call is not None and not call.writable:
+            self._member_call.reading = False
+            call.on_drain = self._resume_reading
 
-    def _leave(self) -> None:
-        """End the member's call as the client has ended his."""
-        if self._upward is not None:
-            self._upward.cancel()
-        self._tell_over()
+    def _cancel(self) -> None:
+        """Cancel the call to the member, because the client's call has ended."""
+        if self._member_call is not None:
+            self._member_call.cancel()
+        self._notify_ended()
 
-    def _tell_over(self) -> None:
+    def _notify_ended(self) -> None:
         over, self.over = self.over, None
         if over is not None:
             over()
 
-    def _read_on(self) -> None:
-        if self._upward is not None:
-            self._upward.reading = True
+    def _resume_reading(self) -> None:
+        if self._member_call is not None:
+            self._member_call.reading = True
 
     def on_end(self, code: int, text: str) -> None:
-        """End the client's call as the member has."""
+        """End the client's call with the member's status."""
         self._call.finish(code, text)
-        self._tell_over()
+        self._notify_ended()

@@ -1,4 +1,4 @@
-"""The pages of a gRPC proxy: a member's metrics and health, and its own below /proxy."""
+"""The gRPC proxy's HTTP endpoints: a member's metrics and health, and its own under /proxy."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ HEALTH_SECONDS: Final = 1.0
 _METRICS: Final = "text/plain; version=0.0.4"
 
 
-class Pages:
-    """What answers clients that speak HTTP/1.1."""
+class HttpEndpoints:
+    """The handlers of the proxy's /metrics and /health endpoints."""
 
     def __init__(
         self, upstream: Upstream, watches: Watches, tls: Callable[[], ssl.SSLContext | None]
@@ -37,7 +37,7 @@ class Pages:
         self._upstream = upstream
         self._tls = tls
         self._registry = CollectorRegistry()
-        self._registry.register(OwnFigures(watches))
+        self._registry.register(ProxyCollector(watches))
         ProcessCollector(registry=self._registry)
         self.contained = Counter(
             "trouped_proxy_contained_exceptions",
@@ -47,7 +47,7 @@ class Pages:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def routes(self) -> HttpRoutes:
-        """Return what to route here."""
+        """Return the HTTP routing table."""
         routes = HttpRoutes()
         routes.add("/metrics", self._metrics)
         routes.add("/health", self._health)
@@ -76,12 +76,12 @@ class Pages:
 
     @staticmethod
     def _read(url: str, tls: ssl.SSLContext | None) -> bytes:
-        with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS, context=tls) as page:
-            data: bytes = page.read()
+        with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS, context=tls) as response:
+            data: bytes = response.read()
             return data
 
     def _health(self, request: Request) -> None:
-        """Answer whether a member answers a linearizable read."""
+        """Report healthy if a member serves a linearizable read."""
         read = HealthRead(self._upstream, lambda reason: request.reply(_health_of(reason)))
         self._upstream.connected(read.begin)
 
@@ -93,7 +93,10 @@ def _health_of(reason: str) -> Response:
 
 
 class HealthRead:
-    """One read; `answer` gets why there is no health, "" if there is."""
+    """The read of one health check.
+
+    `answer` is called with the failure reason, or "" if healthy.
+    """
 
     def __init__(self, upstream: Upstream, answer: Callable[[str], None]) -> None:
         self._upstream = upstream
@@ -101,7 +104,7 @@ class HealthRead:
         self._call: ClientCall | None = None
 
     def begin(self, connection: GrpcClientConnection | None) -> None:
-        """Read the key that etcd reads."""
+        """Send a Range request for the key that etcd's health check reads."""
         if connection is None:
             self._answer(f"GET ERROR:{self._upstream.error}")
             return
@@ -116,21 +119,24 @@ class HealthRead:
             self._answer("GET ERROR:context deadline exceeded")
 
     def on_message(self, message: bytes) -> None:
-        """Know that it can be read; what it says does not matter."""
+        """Ignore the response; only the call's status matters."""
 
     def on_end(self, code: int, text: str) -> None:
-        """Answer."""
+        """Report the result. A permission error still shows that the member is serving."""
         self._answer(f"GET ERROR:{text}" if code and text != PERMISSION_DENIED.text else "")
 
 
-class OwnFigures(Collector):
-    """How much is spared the members, by etcd's names. There is no cache: its figures stay 0."""
+class ProxyCollector(Collector):
+    """The proxy's own metrics, under etcd's names.
+
+    There is no cache, so the cache metrics are 0.
+    """
 
     def __init__(self, watches: Watches) -> None:
         self._watches = watches
 
     def collect(self) -> list[Metric]:
-        """Return today's figures."""
+        """Return the current values."""
         watches = self._watches
         name = "etcd_grpc_proxy_"
         return [

@@ -1,8 +1,8 @@
-"""Keep-alives of many clients as one stream to a member, and one renewal at a time for each lease.
+"""Coalesces the lease keepalives of many clients into one stream to a member.
 
-Whoever asks while a lease is being renewed waits for the next renewal: an answer never tells of one
-that began before it was asked for. Who does not read his answers is asked for nothing more, and his
-stream ends when too much has come by it.
+At most one renewal per lease is in flight. A keepalive that arrives meanwhile waits for the next
+renewal, so a response never reports a renewal that started before its request. Keepalives of a
+client that does not read its responses are queued, and its stream ends if too many accumulate.
 """
 
 from __future__ import annotations
@@ -22,97 +22,97 @@ from trouped.net.grpc.frames import MALFORMED_MESSAGE
 
 PATH: Final = b"/etcdserverpb.Lease/LeaseKeepAlive"
 RETRY_SECONDS: Final = 0.1
-OWED_MAX: Final = 65_536
-"""Keep-alives of one stream without an answer; one that has more is ended, as by a member."""
+UNANSWERED_MAX: Final = 65_536
+"""The limit on one stream's unanswered keepalives. A stream that exceeds it is ended."""
 
 
 class Renewals:
-    """The method LeaseKeepAlive of a proxy."""
+    """The proxy's implementation of the LeaseKeepAlive RPC."""
 
     def __init__(self, upstream: Upstream) -> None:
         self._upstream = upstream
-        self._lines: dict[tuple[Header, ...], Line] = {}
+        self._shared_streams: dict[tuple[Header, ...], SharedStream] = {}
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the gRPC methods to register, by path."""
         return {PATH: Method.stream(self._open)}
 
     def _open(self, call: Call) -> ClientStream:
         headers = cast("tuple[Header, ...]", call.identity or ())
-        line = self._lines.get(headers)
-        if line is None:
-            line = self._lines[headers] = Line(self._upstream, headers)
-        line.clients += 1
-        return ClientStream(call, line, self)
+        shared = self._shared_streams.get(headers)
+        if shared is None:
+            shared = self._shared_streams[headers] = SharedStream(self._upstream, headers)
+        shared.clients += 1
+        return ClientStream(call, shared, self)
 
-    def left(self, line: Line) -> None:
-        """Let go of a stream to a member that nobody needs."""
-        line.clients -= 1
-        if not line.clients:
-            line.close()
-            del self._lines[line.headers]
+    def left(self, shared: SharedStream) -> None:
+        """Record that a client has left a shared stream, and close it if no client is left."""
+        shared.clients -= 1
+        if not shared.clients:
+            shared.close()
+            del self._shared_streams[shared.headers]
 
 
 class ClientStream:
-    """One client's keep-alives. `owed` are those without an answer."""
+    """One client's LeaseKeepAlive stream."""
 
-    def __init__(self, call: Call, line: Line, renewals: Renewals) -> None:
+    def __init__(self, call: Call, shared: SharedStream, renewals: Renewals) -> None:
         self._call = call
-        self._line = line
+        self._shared = shared
         self._renewals = renewals
-        self._owed = 0
-        self._waiting: deque[int] = deque()  # until he reads
+        self._unanswered = 0
+        self._waiting: deque[int] = deque()  # lease ids held back until the client reads
         self._half_closed = False
         self._left = False
 
     def on_message(self, message: bytes) -> None:
-        """Take one keep-alive."""
+        """Queue one keepalive request."""
         try:
             lease = LeaseKeepAliveRequest.FromString(message).ID
         except DecodeError:
             self.fail(Code.INTERNAL, MALFORMED_MESSAGE)
             return
-        if self._owed + len(self._waiting) >= OWED_MAX:
+        if self._unanswered + len(self._waiting) >= UNANSWERED_MAX:
             self.fail(REQUEST_TOO_MANY_REQUESTS.code, REQUEST_TOO_MANY_REQUESTS.text)
             return
         self._waiting.append(lease)
         self.on_drain()
 
     def answer(self, message: bytes) -> None:
-        """Hand an answer on."""
-        self._owed -= 1
+        """Relay a member's response to the client."""
+        self._unanswered -= 1
         self._call.send(message)
         self._end_if_done()
 
     def fail(self, code: int, text: str) -> None:
-        """End the stream."""
+        """End the stream with a gRPC status."""
         self.on_cancel()
         self._call.finish(code, text)
 
     def _end_if_done(self) -> None:
-        if self._half_closed and not self._owed and not self._waiting:
+        if self._half_closed and not self._unanswered and not self._waiting:
             self.fail(Code.OK, "")
 
     def on_half_close(self) -> None:
-        """The client sends no more: the stream ends with the last answer."""
+        """End the stream once every keepalive has been answered."""
         self._half_closed = True
         self._end_if_done()
 
     def on_cancel(self) -> None:
-        """The call has ended; what is on its way is passed over."""
+        """Leave the shared stream. Responses still in flight will be dropped."""
         if not self._left:
             self._left = True
-            self._renewals.left(self._line)
+            self._renewals.left(self._shared)
 
     def on_drain(self) -> None:
-        """Ask for what has waited."""
+        """Forward the queued keepalives while the client's stream is writable."""
         while self._waiting and self._call.writable:
-            self._owed += 1
-            self._line.renew(self._waiting.popleft(), self)
+            self._unanswered += 1
+            self._shared.renew(self._waiting.popleft(), self)
 
 
-class Line:
-    """One stream to a member, for clients with the same headers."""
+class SharedStream:
+    """One LeaseKeepAlive stream to a member, shared by all clients with the same credentials."""
 
     def __init__(self, upstream: Upstream, headers: tuple[Header, ...]) -> None:
         self.headers = headers
@@ -120,18 +120,18 @@ class Line:
         self._upstream = upstream
         self._call: ClientCall | None = None
         self._connecting = False
-        self._asked: dict[int, list[ClientStream]] = {}  # in the order they were asked for
-        self._next: dict[int, list[ClientStream]] = {}  # these came while their lease was asked for
+        self._in_flight: dict[int, list[ClientStream]] = {}  # by lease, in request order
+        self._next: dict[int, list[ClientStream]] = {}  # waiting for their lease's next renewal
 
     def renew(self, lease: int, client: ClientStream) -> None:
         """Renew a lease for a client."""
-        if lease in self._asked:
+        if lease in self._in_flight:
             self._next.setdefault(lease, []).append(client)
         else:
-            self._ask(lease, [client])
+            self._send_renewal(lease, [client])
 
-    def _ask(self, lease: int, clients: list[ClientStream]) -> None:
-        self._asked[lease] = clients
+    def _send_renewal(self, lease: int, clients: list[ClientStream]) -> None:
+        self._in_flight[lease] = clients
         if self._call is not None:
             self._call.send(LeaseKeepAliveRequest(ID=lease).SerializeToString())
         elif not self._connecting:
@@ -144,35 +144,35 @@ class Line:
             self._fail_all(Code.UNAVAILABLE, self._upstream.error)
         elif self.clients:
             self._call = connection.call(PATH, self, self.headers)
-            for lease in self._asked:
+            for lease in self._in_flight:
                 self._call.send(LeaseKeepAliveRequest(ID=lease).SerializeToString())
 
     def on_message(self, message: bytes) -> None:
-        """Hand an answer to all who have waited for it."""
+        """Relay a member's response to every client that is waiting for this renewal."""
         lease = LeaseKeepAliveResponse.FromString(message).ID
-        clients = self._asked.pop(lease, [])
+        clients = self._in_flight.pop(lease, [])
         if lease in self._next:
-            self._ask(lease, self._next.pop(lease))
+            self._send_renewal(lease, self._next.pop(lease))
         for client in clients:
             client.answer(message)
 
     def on_end(self, code: int, text: str) -> None:
-        """Tell those whose keep-alive was refused: the one that was asked for first."""
+        """Reconnect. If the member returned an error, fail the clients of the oldest renewal."""
         self._call = None
-        if not self._asked:
+        if not self._in_flight:
             return
         if code != Code.UNAVAILABLE:
-            refused = next(iter(self._asked))
-            for client in [*self._asked.pop(refused), *self._next.pop(refused, ())]:
+            refused = next(iter(self._in_flight))
+            for client in [*self._in_flight.pop(refused), *self._next.pop(refused, ())]:
                 client.fail(code, text)
-        if self._asked and self.clients:
+        if self._in_flight and self.clients:
             self._connecting = True
             loop = asyncio.get_running_loop()
             loop.call_later(RETRY_SECONDS, self._upstream.connected, self._begin)
 
     def _fail_all(self, code: int, text: str) -> None:
-        waiting = [*self._asked.values(), *self._next.values()]
-        self._asked, self._next = {}, {}
+        waiting = [*self._in_flight.values(), *self._next.values()]
+        self._in_flight, self._next = {}, {}
         for clients in waiting:
             for client in clients:
                 client.fail(code, text)

@@ -1,8 +1,8 @@
-"""`trouped grpc-proxy start`: clients of one proxy are few clients of the members.
+"""`trouped grpc-proxy start`: serves many clients over one connection to a member.
 
-Calls go on as they are (forwarding.py), watches and keep-alives are made few (watches.py,
-keepalive.py). Nothing is kept here: when the proxy ends its clients connect again, to another one or
-to a member.
+Most calls are forwarded unchanged (forwarding.py). Watches and lease keepalives are coalesced
+(watches.py, keepalive.py). The proxy stores nothing: if it exits, its clients reconnect to another
+proxy or to a member.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from trouped.proxy.endpoints import addresses_of, discover
 from trouped.proxy.errors import contain_exceptions
 from trouped.proxy.grpc.flags import NOT_BUILT, OPTIONS
 from trouped.proxy.grpc.forwarding import Forwarder, credentials
-from trouped.proxy.grpc.http import Pages
+from trouped.proxy.grpc.http import HttpEndpoints
 from trouped.proxy.grpc.keepalive import Renewals
 from trouped.proxy.grpc.namespace import Namespace
 from trouped.proxy.grpc.watches import Watches
@@ -52,7 +52,7 @@ from trouped.supervisor.startup.sd_notify import READY, tell
 __all__ = ["OPTIONS", "start"]
 
 REQUEST_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of clients: what grpc-go takes."""
+"""The largest request accepted from a client; grpc-go's default."""
 
 
 def start(values: dict[str, Any]) -> int:
@@ -86,7 +86,7 @@ def start(values: dict[str, Any]) -> int:
 
 
 def tls_settings(values: dict[str, Any]) -> TlsSettings | None:
-    """Return how clients are served by TLS, None if they aren't. Raises StartError."""
+    """Return the TLS settings of the client listener, or None for plaintext. Raises StartError."""
     versions = [values["tls-min-version"], values["tls-max-version"]]
     for name, version in zip(("tls-min-version", "tls-max-version"), versions, strict=True):
         if version and version not in VERSIONS:
@@ -111,7 +111,7 @@ def tls_settings(values: dict[str, Any]) -> TlsSettings | None:
 
 
 def member_tls(values: dict[str, Any], protocol: str) -> ssl.SSLContext:
-    """Return how members are spoken to by TLS. Raises CertificateError."""
+    """Return the TLS context for connections to members. Raises CertificateError."""
     cert = values["cert"]
     context = make_client_context(
         protocol,
@@ -121,7 +121,7 @@ def member_tls(values: dict[str, Any], protocol: str) -> ssl.SSLContext:
         trusting=values["insecure-skip-tls-verify"],
     )
     if cert and (name := common_name_in(cert)):
-        # Who has a name in his certificate is that user: all clients of the proxy would be.
+        # A member would authenticate every client of the proxy as the user with that name.
         raise CertificateError(f"cert has non empty Common Name ({name}): {cert}")
     return context
 
@@ -139,13 +139,15 @@ def common_name_in(path: str) -> str:
 
 
 class GrpcProxy:
-    """A proxy's parts, wired."""
+    """The gRPC proxy: wires the member connection, the gRPC methods and the HTTP endpoints."""
 
     def __init__(self, values: dict[str, Any], endpoints: Sequence[str], sink: LogSink) -> None:
         self._values = values
         self._sink = sink
-        by_tls = any(values[name] for name in ("cacert", "cert", "key", "insecure-skip-tls-verify"))
-        members = [Endpoint.parse(endpoint, secure=by_tls) for endpoint in endpoints]
+        uses_tls = any(
+            values[name] for name in ("cacert", "cert", "key", "insecure-skip-tls-verify")
+        )
+        members = [Endpoint.parse(endpoint, secure=uses_tls) for endpoint in endpoints]
         secure = any(member.secure for member in members)
         self._upstream = Upstream(
             members,
@@ -164,8 +166,8 @@ class GrpcProxy:
         self._router |= self._watches.methods() | Renewals(self._upstream).methods()
         if values["advertise-client-url"]:
             self._router[b"/etcdserverpb.Cluster/MemberList"] = Method.unary(self._list_itself)
-        page_tls = self._reloading_tls("http/1.1") if secure else lambda: None
-        self._pages = Pages(self._upstream, self._watches, page_tls)
+        http_tls = self._reloading_tls("http/1.1") if secure else lambda: None
+        self._http_endpoints = HttpEndpoints(self._upstream, self._watches, http_tls)
 
     def _log(self, level: str, msg: str, **fields: object) -> None:
         self._sink.log(level, msg, caller="grpc-proxy", **fields)
@@ -186,7 +188,7 @@ class GrpcProxy:
         return lambda: certificates.context
 
     def _list_itself(self, call: Call, message: bytes) -> None:
-        """Name the proxy as the only member, lest clients that ask for members pass it by."""
+        """List the proxy as the only member, so that clients that sync endpoints keep using it."""
         del message
         url = self._values["advertise-client-url"]
         member = Member(name=socket.gethostname(), clientURLs=[url])
@@ -195,30 +197,34 @@ class GrpcProxy:
     async def serve(self, listening: TlsSettings | None) -> None:
         """Serve clients until the process ends."""
         loop = asyncio.get_running_loop()
-        contain_exceptions(self._log, self._pages.contained.inc)
+        contain_exceptions(self._log, self._http_endpoints.contained.inc)
         if (interval := self._values["endpoints-auto-sync-interval"]) > 0:
             self._upstream.sync_endpoints(interval / SECOND)
         metrics = self._values["metrics-addr"]
-        url = pages_url(metrics) if metrics else None
+        url = metrics_url(metrics) if metrics else None
         if url is not None and url.is_secure and listening is None:
             text = "KeyFile and CertFile are not presented"
             raise StartError(f"cannot listen on TLS for {url.address}: {text}")
-        server = ClientServer(loop, self._router, self._pages.routes(), self._limits())
+        server = ClientServer(loop, self._router, self._http_endpoints.routes(), self._limits())
         server.identify = credentials
-        speak = ClientProtocol if listening is None else self._by_tls(listening, server)
+        protocol_factory = (
+            ClientProtocol if listening is None else self._tls_protocol_factory(listening, server)
+        )
         address = self._values["listen-addr"]
         for bound in bind_urls([address_to_bind(address)]):
-            server.listen(bound.socket, speak)
+            server.listen(bound.socket, protocol_factory)
         self._log("info", "listening for gRPC proxy client requests", address=address)
         if url is not None:
-            pages = ClientServer(loop, {}, self._pages.routes(), self._limits())
+            metrics_server = ClientServer(loop, {}, self._http_endpoints.routes(), self._limits())
             for bound in bind_urls([url]):
-                pages.listen(bound.socket, speak if url.is_secure else ClientProtocol)
+                metrics_server.listen(
+                    bound.socket, protocol_factory if url.is_secure else ClientProtocol
+                )
             self._log("info", "gRPC proxy listening for metrics", address=metrics)
         self._log("info", "started gRPC proxy", address=address)
         if notified := os.environ.get("NOTIFY_SOCKET"):
             tell(notified, READY, self._sink)
-        await loop.create_future()  # for ever
+        await loop.create_future()  # run forever
 
     def _limits(self) -> Limits:
         values = self._values
@@ -234,7 +240,7 @@ class GrpcProxy:
             keepalive_timeout=timeout,
         )
 
-    def _by_tls(
+    def _tls_protocol_factory(
         self, settings: TlsSettings, server: ClientServer
     ) -> Callable[[ClientServer], ClientProtocol]:
         def rejected(peer: str, why: str) -> None:
@@ -246,21 +252,21 @@ class GrpcProxy:
         return partial(TlsProtocol, Handshakes(certificates, asyncio.get_running_loop().call_soon))
 
 
-def pages_url(text: str) -> Url:
-    """Return what --metrics-addr names: a URL whose path doesn't matter. Raises StartError."""
+def metrics_url(text: str) -> Url:
+    """Parse --metrics-addr into a URL to bind, ignoring an HTTP path. Raises StartError."""
     scheme, separator, rest = text.strip().partition("://")
     is_unix = scheme.lower() in ("unix", "unixs")
     try:
         url = parse_url(scheme + separator + (rest if is_unix else re.split("[/?#]", rest)[0]))
     except ValueError as error:
         reason = str(error)
-        is_no_url = reason.startswith("parse ")  # of which etcd does not say more
+        is_no_url = reason.startswith("parse ")  # etcd gives no details for these
         raise StartError(f"cannot parse {quote(text)}" if is_no_url else reason) from None
     return url if is_unix else address_to_bind(url.host)._replace(scheme=url.scheme)
 
 
 def address_to_bind(text: str) -> Url:
-    """Return what --listen-addr names; no host is all addresses. Raises StartError."""
+    """Resolve --listen-addr to a URL to bind; no host means all addresses. Raises StartError."""
     try:
         host, port = split_host_port(text)
     except ValueError as error:

@@ -1,14 +1,16 @@
-"""Watches of many clients as few watches of a member: one for each key or range that is watched.
+"""Coalesces the watches of many clients into one watch at a member for each key range.
 
-1. Every new watcher begins with a watch of its own at the member, so that its `created` and its
-   first revision are the member's. Once that is *synced* (it has told all there is) its watchers
-   join the one there already is for the range, and it is cancelled.
-2. A *feed* has told everything below `next`. Watchers join one that is behind them: each passes
-   over what it had.
-3. Whoever does not read leaves his feed, and begins a new one where he was when he reads again.
-4. When the member is lost all feeds go on at another one where they were. Clients notice nothing.
+A *feed* is one watch at the member. It has delivered every event below its `next` revision.
 
-A source is for clients with the same token: the member decides what they may see.
+1. Every new watcher starts with its own feed, so that its `created` response and first revision
+   come from the member. Once that feed is *synced* (has caught up), it is merged with the existing
+   feed for the same range, and one of the two is cancelled.
+2. Watchers join the feed that is further behind, and each skips the events it already has.
+3. A watcher whose client does not read leaves its feed. When the client reads again, the watcher
+   resumes at the revision where it stopped.
+4. If the member is lost, all feeds resume at another member, transparently to the clients.
+
+Only clients with the same credentials share feeds, so the member still enforces permissions.
 """
 
 from __future__ import annotations
@@ -36,11 +38,11 @@ PATH: Final = b"/etcdserverpb.Watch/Watch"
 WHOLE_STREAM: Final = -1
 RETRY_SECONDS: Final = 0.1
 ASK_AGAIN_SECONDS: Final = 1.0
-_AGAIN: Final = frozenset({Code.UNAVAILABLE, Code.CANCELED, Code.UNKNOWN, Code.OK})
-"""How a stream ends whose member has gone."""
+_RECONNECT_CODES: Final = frozenset({Code.UNAVAILABLE, Code.CANCELED, Code.UNKNOWN, Code.OK})
+"""The status codes with which a stream ends when its member has gone; these cause a reconnect."""
 
 Range = tuple[bytes, bytes, bool]
-"""Key, range end and whether previous values are told."""
+"""A watched range: key, range end, and whether events include the previous value."""
 
 
 class WatchSink(Protocol):
@@ -63,7 +65,7 @@ class WatchSink(Protocol):
 
 
 class Watcher:
-    """One watcher of a client: it wants events from `next` on; 0 is from now on."""
+    """One client's watcher. It needs the events from revision `next` on; 0 means from now on."""
 
     __slots__ = ("created", "feed", "filters", "id", "next", "range", "stream", "wants_progress")
 
@@ -72,14 +74,14 @@ class Watcher:
         self.id = identity
         self.range: Range = (request.key, request.range_end, request.prev_kv)
         self.next = request.start_revision
-        self.filters = frozenset(map(int, request.filters))  # NOPUT is PUT, NODELETE is DELETE
+        self.filters = frozenset(map(int, request.filters))  # NOPUT equals PUT, NODELETE DELETE
         self.wants_progress = request.progress_notify
-        self.created = False  # and the client was told
+        self.created = False  # whether the client has received the `created` response
         self.feed: Feed | None = None
 
 
 class Feed:
-    """One watch of a member. `started` once it is created there."""
+    """One watch at a member, shared by its `watchers`. It is `started` once the member confirms."""
 
     __slots__ = ("id", "next", "range", "started", "synced", "watchers")
 
@@ -93,10 +95,10 @@ class Feed:
 
 
 class Source:
-    """The watches of clients with the same `headers`; a receiver of the member's responses.
+    """One Watch stream to a member, shared by all clients with the same `headers`.
 
-    `strip` takes the namespace off a key. `ended` is called when nobody is left. `coalesced` counts
-    responses that the member did not have to send.
+    `strip` removes the namespace prefix from a key. `ended` is called when the last client has
+    left. `coalesced` counts the responses that the member did not have to send.
     """
 
     def __init__(
@@ -114,37 +116,39 @@ class Source:
         self.coalesced = 0
         self.feeds: dict[int, Feed] = {}
         self._by_range: dict[Range, list[Feed]] = {}
-        self._creating: deque[Feed] = deque()  # not answered yet, in the member's order
+        self._creating: deque[Feed] = deque()  # awaiting `created`, in request order
         self._serial = 0
         self._call: ClientCall | None = None
         self._clients: dict[WatchSink, None] = {}
-        self._asked: list[Feed] | None = None  # what the next progress of the stream is about
-        self._asking: dict[WatchSink, None] = {}
+        self._progress_feeds: list[Feed] | None = (
+            None  # feeds covered by the pending progress request
+        )
+        self._progress_clients: dict[WatchSink, None] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     # --- clients ------------------------------------------------------------------------------
 
     def enter(self, client: WatchSink) -> None:
-        """Take a client in."""
+        """Register a client stream, and connect to a member if it is the first."""
         self._clients[client] = None
         if len(self._clients) == 1:
             self._connect()
 
     def leave(self, client: WatchSink) -> None:
-        """Forget a client and its watchers."""
+        """Remove a client stream and its watchers."""
         for watcher in client.watchers.values():
             self.remove(watcher)
-        self._asking.pop(client, None)
+        self._progress_clients.pop(client, None)
         self._clients.pop(client, None)
         if not self._clients:
             if self._call is not None:
                 self._call.cancel()
             if self._timer is not None:
-                self._timer.cancel()  # it would ask for ever: the call has no answers any more
+                self._timer.cancel()  # it would repeat forever, since the call is cancelled
             self._ended()
 
     def add(self, watcher: Watcher) -> None:
-        """Have a watcher told what it wants."""
+        """Attach a watcher to a feed that can serve it, or create a new feed for it."""
         for feed in self._by_range.get(watcher.range, ()):
             same = not feed.started and feed.next == watcher.next
             if same or (watcher.created and feed.synced and 0 < feed.next <= watcher.next):
@@ -158,7 +162,7 @@ class Source:
         self._create(feed)
 
     def remove(self, watcher: Watcher) -> None:
-        """Tell a watcher nothing more."""
+        """Detach a watcher from its feed, and cancel the feed if no watcher is left."""
         feed, watcher.feed = watcher.feed, None
         if feed is not None:
             watcher.next = max(watcher.next, feed.next)
@@ -167,21 +171,23 @@ class Source:
                 self._drop(feed, cancel=True)
 
     def ask_progress(self, client: WatchSink | None = None) -> None:
-        """Find out how far the member has told everything; a client waits for the answer."""
+        """Send a progress request to the member. If `client` is given, it gets the response."""
         if client is not None:
-            self._asking[client] = None
-        if self._asked is None and self._call is not None:
-            self._asked = [feed for feed in self.feeds.values() if feed.started]
-            self._ask()
+            self._progress_clients[client] = None
+        if self._progress_feeds is None and self._call is not None:
+            self._progress_feeds = [feed for feed in self.feeds.values() if feed.started]
+            self._send_progress_request()
 
-    def _ask(self) -> None:
-        """Ask until there is an answer: a member that has not told everything gives none."""
+    def _send_progress_request(self) -> None:
+        """Repeat the progress request until answered; a member ignores it while catching up."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._asked is not None and self._call is not None:
+        if self._progress_feeds is not None and self._call is not None:
             self._send(WatchRequest(progress_request=WatchProgressRequest()))
-            self._timer = asyncio.get_running_loop().call_later(ASK_AGAIN_SECONDS, self._ask)
+            self._timer = asyncio.get_running_loop().call_later(
+                ASK_AGAIN_SECONDS, self._send_progress_request
+            )
 
     @staticmethod
     def _join(watcher: Watcher, feed: Feed) -> None:
@@ -210,7 +216,7 @@ class Source:
 
     def _create(self, feed: Feed) -> None:
         if self._call is None:
-            return  # with all others, when there is a member
+            return  # `_begin` creates all feeds once a member is connected
         self._creating.append(feed)
         key, end, previous = feed.range
         request = WatchCreateRequest(
@@ -234,11 +240,11 @@ class Source:
             self._send(WatchRequest(cancel_request=WatchCancelRequest(watch_id=feed.id)))
 
     def on_end(self, code: int, text: str) -> None:
-        """Go on elsewhere (rule 4), or tell the clients why that is no use."""
+        """Reconnect if the member was lost; for any other error, end the clients' streams."""
         self._call = None
-        self._asked = None
+        self._progress_feeds = None
         self._creating.clear()
-        if code not in _AGAIN or text == NO_LEADER.text:
+        if code not in _RECONNECT_CODES or text == NO_LEADER.text:
             for client in list(self._clients):
                 client.end(code, text)
             return
@@ -247,14 +253,14 @@ class Source:
         asyncio.get_running_loop().call_later(RETRY_SECONDS, self._connect)
 
     def on_message(self, message: bytes) -> None:
-        """Take a response of the member."""
+        """Handle a WatchResponse from the member."""
         response = WatchResponse.FromString(message)
         if response.header.revision:
             self.header = response.header
         if response.created:
             feed = self._creating.popleft()
             if feed.id not in self.feeds:
-                return  # everybody has left meanwhile
+                return  # all its watchers have left meanwhile
             if response.canceled:
                 self._end_feed(feed, response)
             else:
@@ -265,7 +271,7 @@ class Source:
             if response.canceled:
                 self._end_feed(found, response)
             else:
-                self._tell(found, response, message)
+                self._deliver(found, response, message)
 
     def _created(self, feed: Feed, response: WatchResponse) -> None:
         revision = response.header.revision
@@ -276,25 +282,25 @@ class Source:
             watcher.next = watcher.next or feed.next
             if not watcher.created:
                 watcher.created = True
-                told = WatchResponse(header=response.header, watch_id=watcher.id, created=True)
-                watcher.stream.send(told.SerializeToString())
-        self._settle(feed)
+                reply = WatchResponse(header=response.header, watch_id=watcher.id, created=True)
+                watcher.stream.send(reply.SerializeToString())
+        self._merge_feeds(feed)
 
     def _end_feed(self, feed: Feed, response: WatchResponse) -> None:
         """End all watchers of a feed that the member has ended."""
         self._drop(feed, cancel=False)
         for watcher in list(feed.watchers):
             if watcher.feed is not feed:
-                continue  # its client has just been let go
+                continue  # its client's stream has just been ended
             watcher.feed = None
             if watcher.created and response.created:
-                # Another member knows the token no longer: clients come back with a new one.
+                # The new member rejects the token, so the client must reconnect with a new one.
                 watcher.stream.end(Code.UNAVAILABLE, response.cancel_reason)
             else:
                 watcher.stream.ended(watcher, response)
 
-    def _tell(self, feed: Feed, response: WatchResponse, message: bytes) -> None:
-        """Hand on events, or how far there are none."""
+    def _deliver(self, feed: Feed, response: WatchResponse, message: bytes) -> None:
+        """Deliver a feed's events, or its progress notification, to each of its watchers."""
         events = response.events
         if self._strip is not None and events:
             for event in events:
@@ -307,13 +313,13 @@ class Source:
         for watcher in list(feed.watchers):
             if not events and not watcher.wants_progress:
                 continue
-            if not watcher.stream.call.writable:  # rule 3; its place is that before this response
+            if not watcher.stream.call.writable:  # rule 3: resume before this response
                 self.remove(watcher)
                 watcher.stream.waits(watcher)
                 continue
             part: bytes | None = message
             if events and (watcher.filters or watcher.next > before):
-                part = _part(response, watcher)
+                part = _filter_for(response, watcher)
             if part is not None:
                 watcher.stream.send(part + b"\x10" + varint(watcher.id))
             watcher.next = max(watcher.next, last + 1)
@@ -321,32 +327,32 @@ class Source:
         feed.next = max(feed.next, last + 1)
         feed.synced = feed.synced or last == response.header.revision
         if feed.id in self.feeds:
-            self._settle(feed)
+            self._merge_feeds(feed)
 
     def _progress(self, revision: int) -> None:
-        """Know that the member has told everything up to a revision."""
-        asked, self._asked = self._asked or [], None
+        """Handle a progress response: the member has sent all events up to `revision`."""
+        asked, self._progress_feeds = self._progress_feeds or [], None
         for feed in asked:
             feed.next = max(feed.next, revision + 1)
             feed.synced = True
         for feed in asked:
             if feed.id in self.feeds:
-                self._settle(feed)
-        for client in list(self._asking):
+                self._merge_feeds(feed)
+        for client in list(self._progress_clients):
             feeds = [watcher.feed for watcher in client.watchers.values()]
             if all(feed is not None and feed.next > revision for feed in feeds):
-                del self._asking[client]
-                told = WatchResponse(header=self.header, watch_id=WHOLE_STREAM)
-                told.header.revision = revision
-                client.send(told.SerializeToString())
+                del self._progress_clients[client]
+                reply = WatchResponse(header=self.header, watch_id=WHOLE_STREAM)
+                reply.header.revision = revision
+                client.send(reply.SerializeToString())
         for feed in self.feeds.values():
             if feed.started and not feed.synced:
-                self._settle(feed)
-        if self._asking:
+                self._merge_feeds(feed)
+        if self._progress_clients:
             self.ask_progress()
 
-    def _settle(self, feed: Feed) -> None:
-        """Let the feeds of a range become one, if they can (rule 1)."""
+    def _merge_feeds(self, feed: Feed) -> None:
+        """Merge a feed with the other synced feeds for its range, once it has caught up."""
         others = [each for each in self._by_range[feed.range] if each is not feed]
         if not others:
             return
@@ -364,8 +370,8 @@ class Source:
                 feed = first
 
 
-def _part(response: WatchResponse, watcher: Watcher) -> bytes | None:
-    """Return a response with what one watcher wants of it; None if that is nothing."""
+def _filter_for(response: WatchResponse, watcher: Watcher) -> bytes | None:
+    """Return the response with only the events that one watcher needs, or None if none are left."""
     kept = [
         event
         for event in response.events
@@ -377,5 +383,5 @@ def _part(response: WatchResponse, watcher: Watcher) -> bytes | None:
 
 
 def coalesced_watchers(sources: Iterable[Source]) -> int:
-    """Return how many watchers cost the members nothing."""
+    """Return how many watchers share another watcher's feed, and so cost the member nothing."""
     return sum(len(feed.watchers) - 1 for source in sources for feed in source.feeds.values())

@@ -1,4 +1,4 @@
-"""The clients' side of watches that go through a proxy; the members' side is watch_upstream.py."""
+"""The client-facing side of the proxy's Watch RPC. watch_upstream.py has the member-facing side."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ INVALID_ID = -1
 
 
 class Watches:
-    """The method Watch of a proxy."""
+    """The proxy's implementation of the Watch RPC."""
 
     def __init__(self, upstream: Upstream, namespace: Namespace | None) -> None:
         self._upstream = upstream
         self.namespace = namespace
         self.sources: dict[tuple[Header, ...], Source] = {}
-        self._coalesced = 0  # by sources that are gone
+        self._coalesced = 0  # counted by sources that have since closed
 
     def methods(self) -> dict[bytes, Method]:
-        """Return what to route here."""
+        """Return the gRPC methods to register, by path."""
         return {PATH: Method.stream(self._open)}
 
     @property
     def events_coalesced(self) -> int:
-        """How many responses went to clients that no member had to send."""
+        """The number of responses sent to clients that a member did not have to send."""
         return self._coalesced + sum(source.coalesced for source in self.sources.values())
 
     def _open(self, call: Call) -> ClientStream:
@@ -58,7 +58,7 @@ class Watches:
 
 
 class ClientStream:
-    """One client's stream of watchers."""
+    """One client's Watch stream, with its watchers by id."""
 
     def __init__(self, call: Call, source: Source, namespace: Namespace | None) -> None:
         self.call = call
@@ -70,7 +70,7 @@ class ClientStream:
         source.enter(self)
 
     def on_message(self, message: bytes) -> None:
-        """Take a request."""
+        """Handle a WatchRequest: create, cancel or progress."""
         try:
             request = WatchRequest.FromString(message)
         except DecodeError:
@@ -113,42 +113,42 @@ class ClientStream:
         if watcher is not None:
             self._waiting.pop(watcher, None)
             self._source.remove(watcher)
-            told = WatchResponse(header=self._source.header, watch_id=identity, canceled=True)
-            self.send(told.SerializeToString())
+            reply = WatchResponse(header=self._source.header, watch_id=identity, canceled=True)
+            self.send(reply.SerializeToString())
 
     def send(self, response: bytes) -> None:
-        """Send a response."""
+        """Send a serialized WatchResponse to the client."""
         self.call.send(response)
 
     def ended(self, watcher: Watcher, response: WatchResponse) -> None:
-        """Tell that the member has ended a watcher, or refused it."""
+        """Report to the client that the member has cancelled or rejected a watcher."""
         del self.watchers[watcher.id]
-        told = WatchResponse()
-        told.CopyFrom(response)
-        told.created = not watcher.created
-        told.watch_id = watcher.id if watcher.created else INVALID_ID
-        self.send(told.SerializeToString())
+        reply = WatchResponse()
+        reply.CopyFrom(response)
+        reply.created = not watcher.created
+        reply.watch_id = watcher.id if watcher.created else INVALID_ID
+        self.send(reply.SerializeToString())
 
     def waits(self, watcher: Watcher) -> None:
-        """Have a watcher go on when the client reads again."""
+        """Pause a watcher until the client's stream is writable again."""
         self._waiting[watcher] = None
 
     def end(self, code: int, text: str) -> None:
-        """End the stream."""
+        """End the stream with a gRPC status."""
         self.on_cancel()
         self.call.finish(code, text)
 
     def on_half_close(self) -> None:
-        """Go on: events may be all the client is interested in."""
+        """Keep the stream open: a client that sends no more requests may still want events."""
 
     def on_cancel(self) -> None:
-        """Forget the watchers."""
+        """Remove all of the stream's watchers."""
         self._source.leave(self)
         self.watchers = {}
         self._waiting = {}
 
     def on_drain(self) -> None:
-        """Go on with the watchers that found no room."""
+        """Resume the watchers that were paused by backpressure."""
         waiting, self._waiting = self._waiting, {}
         for watcher in waiting:
             self._source.add(watcher)

@@ -1,7 +1,7 @@
 """The command line, the environment and the configuration file (YAML or JSON).
 
 The result is a ConfigError, or a configuration that the member can pass to its actors and publish.
-No name is resolved, no socket is opened and no file outside the temporary folder is read.
+No name is resolved, no socket is opened and no file outside the temporary directory is read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs one input of a target: in a temporary folder, without a network, within a CPU budget."""
+"""Runs one input of a target in a temporary directory, without a network, within a CPU budget."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ sys.addaudithook(_audit)
 
 @contextmanager
 def other_files_hidden() -> Iterator[None]:
-    """Make every file outside the input's temporary folder appear not to exist."""
+    """Make every file outside the input's temporary directory appear not to exist."""
     _confined.hides_files = True
     try:
         yield

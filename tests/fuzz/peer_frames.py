@@ -120,7 +120,7 @@ def without_network() -> Iterator[None]:
 
 
 def _links(choices: Choices, folder: Path) -> None:
-    """ZeroMQ frames into a member's links, and into the inquiry of one that is joining."""
+    """Feed ZeroMQ frames to a member's peer links, and to a joining member's query."""
     inert: Any = Inert()
     settings = PeerSettings(OWN, CLUSTER)
     members = [PeerMember(one, "name", tuple(_urls(choices))) for one in (OWN, PEER)]

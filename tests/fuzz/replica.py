@@ -77,7 +77,7 @@ class Replica(Backend):
         return applied.results
 
     def move_mark(self) -> None:
-        """Tell the state machine that every batch so far was answered."""
+        """Advance the state machine's low-water mark: every batch so far was answered."""
         self.mark = self._next_id
         self.apply(encode_batch(SESSION, self.mark, 0, b"", []))
 

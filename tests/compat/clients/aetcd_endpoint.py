@@ -1,4 +1,4 @@
-"""A pytest plugin for aetcd's tests: clients that name no server go to the one under test."""
+"""A pytest plugin for aetcd's tests: makes the server under test the default endpoint."""
 
 from __future__ import annotations
 

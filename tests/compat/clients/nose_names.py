@@ -1,4 +1,4 @@
-"""A pytest plugin for python-etcd's tests: names that were there when they were written."""
+"""A pytest plugin for python-etcd's tests: restores the nose and unittest names that they use."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from unittest import TestCase
 
 
 def nottest(function: Callable[..., None]) -> Callable[..., None]:
-    """Mark what is no test, as nose's decorator did."""
+    """Mark a function as not being a test, as nose's decorator did."""
     function.__test__ = False
     return function
 

@@ -1,7 +1,7 @@
-"""Client libraries of others with their own tests: the sdist from the index, a venv of its own.
+"""Installs third-party client libraries from their sdists, to run their own test suites.
 
-They register the same protobuf names as we do, so they live in processes and venvs apart. Both are
-kept in a cache folder (`XDG_CACHE_HOME`, else `~/.cache`), so only the first run needs the index.
+They register the same protobuf names as trouped, so each gets its own process and venv. The sdist
+and venv are cached (`XDG_CACHE_HOME`, else `~/.cache`), so only the first run needs the index.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ INSTALL_SECONDS: Final = 600.0
 
 
 class UnavailableError(Exception):
-    """The package index was not reachable, or has not what is asked of it."""
+    """The package index is unreachable, or does not have the requested package."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sdist:
-    """A client's sdist. `needs` is what its tests want besides what it declares itself.
+    """A client library's sdist. `needs` lists its tests' undeclared dependencies.
 
-    `options` go to its pytest. `endpoint` is the variable its tests read the server's URL from,
-    `port` the one with its port alone, if there are such.
-    Left out are tests that change whatever server listens on localhost:2379, not the one named.
+    `options` are passed to its pytest. `endpoint` and `port` name the environment variables from
+    which its tests read the server's URL and port, if any. Tests that modify whichever server
+    listens on localhost:2379, instead of the configured one, are deselected.
     """
 
     name: str
@@ -40,7 +40,7 @@ class Sdist:
 
     @property
     def home(self) -> Path:
-        """The cache folder of this version."""
+        """The cache directory of this version."""
         return cache() / f"{self.name}-{self.version}"
 
     @property
@@ -81,7 +81,7 @@ AETCD: Final = Sdist(
     ("--with-cluster", "--no-cov", "-p", "aetcd_endpoint", "tests/integration"),
     "TEST_ETCD_HTTP_URL",
 )
-# Its generated code and its use of fixtures in properties are of before these versions.
+# Its generated code and its use of fixtures in property tests need these old versions.
 ETCD3: Final = Sdist(
     "etcd3",
     "0.12.0",
@@ -101,7 +101,7 @@ ETCD3GW: Final = Sdist(
     "TOOZ_TEST_HTTP_URL",
     "TOOZ_TEST_ETCD_PORT",
 )
-# Of the v2 API. Its tests start members themselves, on ports 6001 to 6003 and 8001 to 8003.
+# A v2 client. Its tests start members themselves, on ports 6001 to 6003 and 8001 to 8003.
 PYTHON_ETCD: Final = Sdist(
     "python-etcd",
     "0.4.5",
@@ -111,13 +111,13 @@ PYTHON_ETCD: Final = Sdist(
 
 
 def cache() -> Path:
-    """Return the folder that what others made is kept in between the runs."""
+    """Return the directory in which third-party packages are cached between runs."""
     home = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     return home / "trouped-tests"
 
 
 def run(*command: str) -> None:
-    """Run an installation's step to its end. Raises UnavailableError."""
+    """Run one installation command to completion. Raises UnavailableError."""
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=INSTALL_SECONDS, check=False
     )

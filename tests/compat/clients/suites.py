@@ -1,4 +1,4 @@
-"""Runs a client's own tests against a cluster and says how each ended."""
+"""Runs a client library's own test suite against a cluster, and collects the outcomes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.compat.clients.sdists import Sdist
 from trouped.pytest_trouped.cluster import Cluster
 
 SUITE_SECONDS: Final = 1800.0
-# What both clients' own runs (pifpaf) call the members; their tests look at the names.
+# The member names that the clients' own test setup (pifpaf) uses and their tests check.
 NAMES: Final = ("pifpaf0", "pifpaf1", "pifpaf2")
 
 
@@ -24,7 +24,7 @@ class SuiteError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """How one test ended: passed, failed, error or skipped, with the last line of why."""
+    """One test's outcome (passed, failed, error or skipped), with the start of its message."""
 
     outcome: str
     why: str = ""
@@ -36,11 +36,11 @@ def prepare(cluster: Cluster) -> None:
         member.name = name
 
 
-def run(sdist: Sdist, cluster: Cluster, etcdctl: str, folder: Path) -> dict[str, Ended]:
+def run(sdist: Sdist, cluster: Cluster, etcdctl: str, directory: Path) -> dict[str, Ended]:
     """Run all tests of a client against the first member. Raises SuiteError.
 
-    The tests call `etcdctl`, and `pgrep` to find the other two members and stop them: they get
-    the one we name, and one that knows these members' processes only.
+    The tests call `etcdctl`, and use `pgrep` to find and stop the other two members. Both are
+    replaced on PATH: by the given etcdctl, and by a `pgrep` that lists only those members' pids.
     """
     others = [str(pid) for member in cluster.members[1:] for pid in member.pids()]
     programs = {
@@ -51,28 +51,28 @@ def run(sdist: Sdist, cluster: Cluster, etcdctl: str, folder: Path) -> dict[str,
     environ = {"TEST_ETCD_VERSION": "v3.5.1", sdist.endpoint: first.url}
     if sdist.port:
         environ[sdist.port] = str(first.client_port)
-    return _run(sdist, programs, environ, folder)
+    return _run(sdist, programs, environ, directory)
 
 
-def run_with(sdist: Sdist, etcd: str, folder: Path) -> dict[str, Ended]:
-    """Run the tests of a client that start members of their own: `etcd` is the command for one.
+def run_with(sdist: Sdist, etcd: str, directory: Path) -> dict[str, Ended]:
+    """Run a client's tests that start their own members, using the command `etcd`.
 
     Raises SuiteError.
     """
-    return _run(sdist, {"etcd": f'exec {etcd} "$@"'}, {}, folder)
+    return _run(sdist, {"etcd": f'exec {etcd} "$@"'}, {}, directory)
 
 
 def _run(
-    sdist: Sdist, programs: dict[str, str], environ: dict[str, str], folder: Path
+    sdist: Sdist, programs: dict[str, str], environ: dict[str, str], directory: Path
 ) -> dict[str, Ended]:
-    """Run a client's tests where these programs, given as lines of shell, are the first found."""
-    path = folder / "bin"
+    """Run a client's tests with `programs` (name -> shell command) first on PATH."""
+    path = directory / "bin"
     path.mkdir(parents=True)
     for name, line in programs.items():
         (path / name).write_text(f"#!/bin/sh\n{line}\n")
         (path / name).chmod(0o755)
     ours = {k: v for k, v in os.environ.items() if not k.startswith(("ETCD", "PYTEST"))}
-    report = folder / "report.xml"
+    report = directory / "report.xml"
     done = subprocess.run(
         [
             *(str(sdist.python), "-m", "pytest", "-q", "-p", "no:cacheprovider"),
@@ -83,7 +83,7 @@ def _run(
         | {
             "PATH": f"{path}:{ours['PATH']}",
             "PYTHONPATH": str(Path(__file__).parent),  # plugins for the suites
-            "HYPOTHESIS_STORAGE_DIRECTORY": str(folder / "hypothesis"),
+            "HYPOTHESIS_STORAGE_DIRECTORY": str(directory / "hypothesis"),
         }
         | environ,
         capture_output=True,
@@ -91,14 +91,14 @@ def _run(
         timeout=SUITE_SECONDS,
         check=False,
     )
-    (folder / "output.txt").write_text(done.stdout + done.stderr)
+    (directory / "output.txt").write_text(done.stdout + done.stderr)
     if not report.exists():
         raise SuiteError(done.stdout[-3000:] + done.stderr[-3000:])
     return _read(report)
 
 
 def counted(results: dict[str, Ended]) -> str:
-    """Return how many tests ended how, as `70 passed, 2 failed`."""
+    """Return a summary of the outcomes, such as `70 passed, 2 failed`."""
     counts = Counter(ended.outcome for ended in results.values())
     return ", ".join(f"{count} {outcome}" for outcome, count in sorted(counts.items()))
 

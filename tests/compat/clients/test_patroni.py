@@ -1,4 +1,4 @@
-"""Patroni keeps a PostgreSQL with a standby going on a cluster of trouped."""
+"""Patroni manages a PostgreSQL primary and standby, with trouped as its configuration store."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ pytestmark = [
 
 
 @pytest.fixture
-def folder() -> Iterator[Path]:
-    """Make a folder that PostgreSQL's own user can read, with a path short enough for sockets."""
+def directory() -> Iterator[Path]:
+    """A directory that the postgres user can read, with a path short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(prefix="patroni-") as made:
         path = Path(made)
         path.chmod(0o755)
@@ -40,15 +40,15 @@ def folder() -> Iterator[Path]:
     ("section", "flags"), [("etcd3", []), ("etcd", ["--enable-v2=true"])], ids=["v3", "v2"]
 )
 def test_patroni_fails_over_and_back(
-    section: str, flags: list[str], folder: Path, tmp_path: Path
+    section: str, flags: list[str], directory: Path, tmp_path: Path
 ) -> None:
     try:
-        install(folder / "patroni")
+        install(directory / "patroni")
     except UnavailableError as error:
         pytest.skip(f"no Patroni from the index: {error}")
     with Cluster(tmp_path, flags=flags) as cluster:
         store: dict[str, Any] = {section: {"hosts": cluster.endpoints}}
-        a, b = nodes = [Node(folder, name, store) for name in ("a", "b")]
+        a, b = nodes = [Node(directory, name, store) for name in ("a", "b")]
         try:
             a.start()
             wait_for(lambda: a.has_role("primary"), "a leads", nodes)

@@ -1,4 +1,7 @@
-"""`python -m tests.compat.differential --requests 20000 --seed 1`: trouped beside etcd 3.5.1."""
+"""Compares trouped with etcd 3.5.1 on random KV and lease requests.
+
+Usage: `python -m tests.compat.differential --requests 20000 --seed 1`.
+"""
 
 from __future__ import annotations
 

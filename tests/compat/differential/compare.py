@@ -20,7 +20,7 @@ HISTORY: Final = 5  # requests shown before the one that differed
 
 
 class Server(Protocol):
-    """What answers: a client of a real member, or a fake."""
+    """A server under comparison: a client of a real member, or a fake."""
 
     def begin(self, request: Message) -> Callable[[], Answer]: ...
 
@@ -29,7 +29,7 @@ class Server(Protocol):
 
 @dataclass(frozen=True)
 class Allowed:
-    """A difference that is no fault, and why."""
+    """A known, acceptable difference: its reason, and a predicate that recognizes it."""
 
     why: str
     holds: Callable[[Message, Answer, Answer], bool]
@@ -37,7 +37,7 @@ class Allowed:
 
 @dataclass
 class Outcome:
-    """What a run did: counts by request type and status, and what was allowed."""
+    """The statistics of a run: requests by type and status, and allowed differences by reason."""
 
     requests: int = 0
     kinds: dict[str, int] = field(default_factory=dict)
@@ -56,7 +56,7 @@ class DifferenceError(AssertionError):
 
 
 def _without_identity(answer: Answer) -> Answer:
-    """Take out of the header what differs between clusters; nested headers hold none of it."""
+    """Clear the header fields that differ between clusters; nested headers never have them."""
     if answer.message is None:
         return answer
     message = type(answer.message)()
@@ -98,15 +98,15 @@ def refuses_sort_order(request: Message, a: Answer, b: Answer) -> bool:
 
 
 def refuses_in_other_order(request: Message, a: Answer, b: Answer) -> bool:
-    """Whether a txn has several faults and each names another: later releases name the first."""
+    """Whether the servers report different errors for a txn that has several."""
     checks = {status.text for status in CHECKS}
     return isinstance(request, pb.TxnRequest) and a.text in checks and b.text in checks
 
 
 def same_but_for_lease_order(request: Message, a: Answer, b: Answer) -> bool:
-    """Whether two answers about leases differ only in what their clocks say and in order.
+    """Whether two lease responses differ only in remaining TTLs and in order.
 
-    etcd gives the keys of a lease in no order, and leases in the order of their expiry.
+    etcd returns a lease's keys unordered, and lists leases in order of expiry.
     """
     if not isinstance(request, pb.LeaseTimeToLiveRequest | pb.LeaseLeasesRequest):
         return False
@@ -132,11 +132,11 @@ def without_clocks(answer: Answer) -> Answer:
 ALLOWED: Final[tuple[Allowed, ...]] = (
     Allowed("3.5.1 takes sort orders that do not exist, later ones refuse", refuses_sort_order),
     Allowed(
-        "3.5.1 looks at a txn's puts first, later ones at one after the other",
+        "3.5.1 checks a txn's puts first, later versions check in order",
         refuses_in_other_order,
     ),
-    Allowed("the order of keys that sort alike is open", same_but_for_ties),
-    Allowed("two clocks, and the order of a lease's keys is open", same_but_for_lease_order),
+    Allowed("the order of keys that sort equally is unspecified", same_but_for_ties),
+    Allowed("clocks differ, and lease keys are unordered", same_but_for_lease_order),
 )
 
 

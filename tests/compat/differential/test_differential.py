@@ -1,4 +1,4 @@
-"""trouped and etcd 3.5.1 answer the same requests alike; and the comparison would notice if not."""
+"""trouped and etcd 3.5.1 give the same responses, and the comparison detects differences."""
 
 from __future__ import annotations
 
@@ -181,11 +181,13 @@ def ties() -> Iterator[tuple[Answer, Answer, bool]]:
 
 
 @pytest.mark.parametrize(("a", "b", "alike"), list(ties()))
-def test_only_the_order_of_keys_that_sort_alike_is_open(a: Answer, b: Answer, alike: bool) -> None:
+def test_only_the_order_of_equally_sorted_keys_may_differ(
+    a: Answer, b: Answer, alike: bool
+) -> None:
     assert same_but_for_ties(BY_VERSION, a, b) is alike
 
 
-def told(left: int, *keys: bytes, granted: int = 60) -> Answer:
+def ttl_answer(left: int, *keys: bytes, granted: int = 60) -> Answer:
     message = pb.LeaseTimeToLiveResponse(ID=5, TTL=left, grantedTTL=granted, keys=keys)
     return Answer("OK", "", message)
 
@@ -193,19 +195,19 @@ def told(left: int, *keys: bytes, granted: int = 60) -> Answer:
 @pytest.mark.parametrize(
     ("other", "alike"),
     [
-        (told(49, b"b", b"a"), True),  # a second later, in another order
-        (told(-1, b"a", b"b"), False),
-        (told(50, b"a"), False),
-        (told(50, b"a", b"b", granted=61), False),
+        (ttl_answer(49, b"b", b"a"), True),  # a second later, in another order
+        (ttl_answer(-1, b"a", b"b"), False),
+        (ttl_answer(50, b"a"), False),
+        (ttl_answer(50, b"a", b"b", granted=61), False),
     ],
 )
-def test_only_clocks_and_order_of_leases_are_open(other: Answer, alike: bool) -> None:
+def test_only_ttls_and_order_of_leases_may_differ(other: Answer, alike: bool) -> None:
     request = pb.LeaseTimeToLiveRequest(ID=5, keys=True)
 
-    assert same_but_for_lease_order(request, told(50, b"a", b"b"), other) is alike
+    assert same_but_for_lease_order(request, ttl_answer(50, b"a", b"b"), other) is alike
 
 
-def test_ties_in_a_transaction_are_open_too() -> None:
+def test_ties_in_a_transaction_may_differ_too() -> None:
     request = pb.TxnRequest(success=[pb.RequestOp(request_range=BY_VERSION)])
 
     def answered(keys: bytes) -> Answer:

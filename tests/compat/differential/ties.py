@@ -1,6 +1,6 @@
-"""Brings keys that sort alike into one order, in Ranges and in Ranges within transactions.
+"""Normalizes the order of keys that sort equally, in Range responses and within transactions.
 
-Go's sort (of 1.16) is not stable past 6 elements, so etcd leaves that order open.
+Go 1.16's sort is unstable beyond 6 elements, so etcd's order for such keys is unspecified.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def _settle_range(request: pb.RangeRequest, response: pb.RangeResponse) -> None:
         return
     groups = [list(group) for _, group in groupby(response.kvs, lambda kv: getattr(kv, field))]
     if response.more and groups:
-        # The limit may cut through the last group: which of its keys are shown is open, too.
+        # The limit may cut through the last group, so which of its keys appear is unspecified too.
         for kv in groups[-1]:
             kv.key, kv.value = b"", kv.value if field == "value" else b""
             for other in {"create_revision", "mod_revision", "version", "lease"} - {field}:

@@ -50,7 +50,7 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 class Workload:
-    """Draws requests; `observe` tells it the revisions that came back."""
+    """Generates requests. Pass the revision of each response to `observe`."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
@@ -98,7 +98,7 @@ class Workload:
         return self._random.choice(RANGE_ENDS)  # at times below the key
 
     def _revision(self) -> int:
-        """Draw a revision: of the past, compacted, now, to come, or absurd."""
+        """Draw a revision: past, compacted, current, future or invalid."""
         kind = self._random.randrange(20)
         if kind < 12:
             return self._random.randint(max(1, self.compact_revision - 2), self.revision)
@@ -138,8 +138,8 @@ class Workload:
     def unsortable(self) -> pb.RangeRequest:
         """Draw a Range with a sort order that does not exist.
 
-        Alone, never in a transaction: etcd 3.5.1 takes it, later ones do not, and the stores would
-        part. A sort target that does not exist crashes 3.5.1, so it is never sent.
+        It is never put in a transaction: etcd 3.5.1 accepts it and later versions do not, so the
+        stores would diverge. A sort target that does not exist crashes 3.5.1, so it is never sent.
         """
         request = self.range()
         request.sort_order = self._random.choice((3, 17, -1))  # type: ignore[assignment]
@@ -246,7 +246,7 @@ class Workload:
         return pb.RequestOp() if self._chance(0.1) else pb.RequestOp(request_range=self.range())
 
     def compact(self) -> pb.CompactionRequest:
-        """Draw a Compact: of the recent past, repeated, to come, or absurd."""
+        """Draw a Compact at a recent, already compacted, future or invalid revision."""
         kind = self._random.randrange(10)
         revision = self._random.randint(
             self.compact_revision + 1, max(self.compact_revision + 1, self.revision - 1)

@@ -1,4 +1,4 @@
-"""Programs of the released versions."""
+"""The fixture that installs released versions of trouped."""
 
 from __future__ import annotations
 

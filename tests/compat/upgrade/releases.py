@@ -23,7 +23,7 @@ def unavailable(reason: str) -> NoReturn:
 
 
 def samples(version: str) -> Path:
-    """Return the folder with a release's archived data directories and the answers they gave."""
+    """Return the directory with a release's archived data and the responses recorded from it."""
     released = Path(os.environ.get("TROUPED_RELEASED", ROOT.parent / "shared" / "released"))
     if released == Path("none"):
         pytest.skip("TROUPED_RELEASED=none: the samples are not in the repository")
@@ -34,7 +34,7 @@ def samples(version: str) -> Path:
 
 
 def install(version: str, folder: Path) -> str:
-    """Install a release from this repository's history into `folder`; return its program."""
+    """Install a release from this repository's history, and return its `trouped` executable."""
     commit = COMMITS[version]
     command = ["git", "show", f"{commit}:supervisor/root.py"]
     source = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)

@@ -1,4 +1,4 @@
-"""Shared by the tests of rolling upgrade and other test modules."""
+"""Helpers that configure a cluster to run a released version, optionally with peer TLS."""
 
 from __future__ import annotations
 

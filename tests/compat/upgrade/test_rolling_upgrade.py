@@ -1,4 +1,4 @@
-"""Members of a released version and of this one form a cluster while they are replaced."""
+"""Rolling upgrades and downgrades between released versions and this one, under load."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ WRITES = 50
 
 @contextmanager
 def observed(cluster: Cluster) -> Iterator[Load]:
-    """Have clients write, read and watch at all members; then check all that they were told."""
+    """Run writers, readers and watchers against all members, then check their histories."""
     history = History()
     first = cluster.client(cluster.leader()).put(KEYS[0], b"begin")
     history.begin(cluster.client(cluster.leader()))
@@ -51,7 +51,7 @@ def observed(cluster: Cluster) -> Iterator[Load]:
 
 
 def add_role(cluster: Cluster) -> str:
-    """Ask the first member for something that members of the first release can't carry out."""
+    """Send the first member a RoleAdd request, which members of release 0.1 cannot apply."""
     request = pb.AuthRoleAddRequest(name="r").SerializeToString()
     path = "/etcdserverpb.Auth/RoleAdd"
     return str(cluster.client(cluster.members[0]).raw(path, request))
@@ -78,7 +78,7 @@ def replace(members: Sequence[ClusterMember], binary: str, load: Load) -> None:
         pytest.param("0.2", "keys", marks=pytest.mark.slow),
     ],
 )
-def test_an_upgrade_under_load_loses_nothing_and_neither_does_the_way_back(
+def test_upgrade_and_downgrade_under_load_lose_nothing(
     released: Callable[[str], str], tmp_path: Path, version: str, links: str
 ) -> None:
     old = released(version)
@@ -99,7 +99,7 @@ def test_an_upgrade_under_load_loses_nothing_and_neither_does_the_way_back(
         replace(cluster.members[::2], old, load)
 
 
-def test_members_with_flags_of_peer_tls_come_to_speak_it_and_can_go_back(
+def test_members_with_peer_tls_flags_switch_to_tls_and_can_be_downgraded(
     released: Callable[[str], str], tmp_path: Path
 ) -> None:
     first_release = released("0.1")
@@ -120,7 +120,7 @@ def test_members_with_flags_of_peer_tls_come_to_speak_it_and_can_go_back(
 
 
 def is_refused(port: int) -> bool:
-    """Greet a peer port as members of the first release do; tell whether it hangs up."""
+    """Send release 0.1's plaintext greeting to a peer port; return whether it disconnects."""
     with socket.create_connection(("127.0.0.1", port), timeout=30) as plain:
         plain.sendall(b"\xff" + bytes(8) + b"\x7f")
         try:

@@ -1,4 +1,4 @@
-"""Shared by the tests of upgrade with auth and other test modules."""
+"""Helpers that enable authentication, add users and make authenticated calls to a cluster."""
 
 from __future__ import annotations
 

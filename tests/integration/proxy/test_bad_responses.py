@@ -43,7 +43,7 @@ def test_a_namespace_is_removed_at_every_level_of_a_deep_response() -> None:
 
 @pytest.fixture
 def broken_member() -> Iterator[str]:
-    """A server that answers puts properly, and ranges and streams with garbage."""
+    """A server that answers Put correctly, and Range and streaming calls with garbage."""
     garbage = grpc.stream_stream_rpc_method_handler(lambda asked, _: (GARBAGE for _ in asked))
     services = {
         "KV": {"Range": garbage, "Put": grpc.unary_unary_rpc_method_handler(lambda *_: b"")},
@@ -82,4 +82,4 @@ def test_garbage_from_a_member_fails_only_its_call(broken_member: str, tmp_path:
         assert channel.unary_unary("/etcdserverpb.KV/Put")(put, timeout=60) == b""
         with urllib.request.urlopen(f"http://{proxy.endpoint}/proxy/metrics", timeout=60) as page:
             assert b"trouped_proxy_contained_exceptions_total 2.0" in page.read()
-        assert "DecodeError" in json.dumps(proxy.told(LOG_MESSAGE))
+        assert "DecodeError" in json.dumps(proxy.logged(LOG_MESSAGE))

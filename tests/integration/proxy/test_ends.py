@@ -1,4 +1,4 @@
-"""What proxies do when a member or its clients leave in the middle of something."""
+"""How the proxies behave when a member or a client disconnects or stalls mid-request."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from trouped.net.grpc import client as grpc_client
 from trouped.net.grpc.failover_client import Endpoint, Upstream
 from trouped.proxy.grpc import keepalive
 from trouped.proxy.grpc.http import Pages
-from trouped.proxy.grpc.keepalive import Line
+from trouped.proxy.grpc.keepalive import SharedStream
 from trouped.proxy.grpc.watch_upstream import Source
 from trouped.proxy.tcp_proxy import TcpProxy
 from trouped.supervisor.bootstrap.srv_records import SrvRecord
 
 
 class Client:
-    """Somebody's stream; `failed` is how it ended."""
+    """A fake client stream; `failed` records the status with which it ended."""
 
     def __init__(self):
         self.watchers = {}
@@ -36,7 +36,7 @@ class Client:
 
 
 class SilentMember:
-    """A connection, and the upstream that has it: calls are made, and nothing is answered."""
+    """A fake Upstream and connection that accept calls and never respond."""
 
     def __init__(self):
         self.sent = []
@@ -54,8 +54,8 @@ class SilentMember:
         pass
 
 
-def test_a_question_about_progress_ends_with_who_asked():
-    async def scene():
+def test_progress_request_is_not_repeated_after_its_client_leaves():
+    async def scenario():
         client = Client()
         source = Source(SilentMember(), (), None, lambda: None)
         source.enter(client)
@@ -68,12 +68,12 @@ def test_a_question_about_progress_ends_with_who_asked():
         gc.collect()
         assert left() is None
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_all_who_wait_for_a_lease_hear_that_it_is_refused():
+def test_rejected_renewal_fails_every_client_waiting_for_that_lease():
     member = SilentMember()
-    line = Line(member, ())
+    line = SharedStream(member, ())
     line.clients = 2
     clients = [Client(), Client()]
     for client in clients:
@@ -85,13 +85,13 @@ def test_all_who_wait_for_a_lease_hear_that_it_is_refused():
     assert [client.failed for client in clients] == [(Code.UNAUTHENTICATED, "why")] * 2
 
 
-def test_who_does_not_read_gets_no_more_renewals(monkeypatch):
-    monkeypatch.setattr(keepalive, "OWED_MAX", 5)
+def test_client_that_does_not_read_gets_no_more_renewals(monkeypatch):
+    monkeypatch.setattr(keepalive, "UNANSWERED_MAX", 5)
     member, ends = SilentMember(), []
     call = SimpleNamespace(
         identity=(), writable=True, finish=lambda *end: ends.append(end), send=lambda _: None
     )
-    line = Line(member, ())
+    line = SharedStream(member, ())
     line.clients = 1
     stream = keepalive.ClientStream(call, line, SimpleNamespace(left=lambda line: None))
     asked = [LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in range(1, 7)]
@@ -112,15 +112,15 @@ def test_who_does_not_read_gets_no_more_renewals(monkeypatch):
     assert member.sent == asked[:5]
 
 
-def test_metrics_of_who_speaks_no_http_are_an_error():
-    async def scene():
-        async def babble(reader, writer):
+def test_metrics_from_a_member_that_does_not_speak_http_are_an_error():
+    async def scenario():
+        async def send_garbage(reader, writer):
             await reader.readline()
             writer.write(b"220 hello\r\n\r\n")
             await writer.drain()
             writer.close()
 
-        server = await asyncio.start_server(babble, "127.0.0.1", 0)
+        server = await asyncio.start_server(send_garbage, "127.0.0.1", 0)
         host, port = server.sockets[0].getsockname()
         upstream = Upstream([Endpoint(f"{host}:{port}", secure=False)], print)
         answered = asyncio.get_running_loop().create_future()
@@ -130,17 +130,17 @@ def test_metrics_of_who_speaks_no_http_are_an_error():
         assert (await asyncio.wait_for(answered, 60)).status == 500
         server.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_client_whose_member_leaves_at_once_is_let_go():
+def test_client_is_disconnected_if_its_member_closes_immediately():
     class Leaving(TcpProxy):
         async def _dial(self):
             member = await super()._dial()
             asyncio.get_running_loop().call_soon(member.connection_lost, None)
             return member
 
-    async def scene():
+    async def scenario():
         server = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0)
         proxy = Leaving([SrvRecord(*server.sockets[0].getsockname())], 60, print)
         listener = socket.create_server(("127.0.0.1", 0))
@@ -155,11 +155,11 @@ def test_a_client_whose_member_leaves_at_once_is_let_go():
         listener.close()
         server.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 class Early(TcpProxy):
-    """Joins a client with its member only after a moment, in which both may have said much."""
+    """A proxy that delays its dial, so that both sides can send before they are joined."""
 
     async def _dial(self):
         member = await super()._dial()
@@ -167,8 +167,8 @@ class Early(TcpProxy):
         return member
 
 
-def through(proxy_of, on_member, scene):
-    """Run `scene(reader, writer)` as a client that a proxy joins with a member."""
+def through(proxy_of, on_member, scenario):
+    """Run `scenario(reader, writer)` as a client connected to a member through a TCP proxy."""
 
     async def whole():
         server = await asyncio.start_server(on_member, "127.0.0.1", 0)
@@ -178,7 +178,7 @@ def through(proxy_of, on_member, scene):
         serving = asyncio.create_task(proxy.serve(listener))
         reader, writer = await asyncio.open_connection(*listener.getsockname())
         try:
-            await asyncio.wait_for(scene(reader, writer), 60)
+            await asyncio.wait_for(scenario(reader, writer), 60)
         finally:
             writer.transport.abort()
             serving.cancel()
@@ -193,14 +193,14 @@ def test_what_a_member_says_first_arrives_even_if_it_leaves_then():
         writer.write(b"hello")
         writer.close()
 
-    async def scene(reader, writer):
+    async def scenario(reader, writer):
         assert await reader.read() == b"hello"
 
-    through(Early, greet, scene)
+    through(Early, greet, scenario)
 
 
-async def send_until_it_waits(writer):
-    """Return how many bytes were taken from somebody whose peer does not read."""
+async def send_until_blocked(writer):
+    """Send to a peer that does not read until writing blocks; return the bytes sent."""
     sent = 0
     while sent < 1 << 28:
         writer.write(bytes(1 << 20))
@@ -212,31 +212,31 @@ async def send_until_it_waits(writer):
     return sent
 
 
-def test_nothing_is_kept_for_a_member_that_never_reads():
-    """Not even if its client sends before the two are joined."""
+def test_proxy_does_not_buffer_for_a_member_that_never_reads():
+    """This holds even if the client sends before the two are joined."""
 
     async def never_read(reader, writer):
         writer.transport.pause_reading()
 
-    async def scene(reader, writer):
-        assert await send_until_it_waits(writer) < 1 << 26
+    async def scenario(reader, writer):
+        assert await send_until_blocked(writer) < 1 << 26
 
-    through(Early, never_read, scene)
+    through(Early, never_read, scenario)
 
 
-def test_nothing_is_kept_for_a_client_that_never_reads():
+def test_proxy_does_not_buffer_for_a_client_that_never_reads():
     sent = []
 
     async def flood(reader, writer):
-        sent.append(await send_until_it_waits(writer))
+        sent.append(await send_until_blocked(writer))
 
-    async def scene(reader, writer):
+    async def scenario(reader, writer):
         writer.transport.pause_reading()
         while not sent:
             await asyncio.sleep(0.01)
         assert sent[0] < 1 << 26
 
-    through(Early, flood, scene)
+    through(Early, flood, scenario)
 
 
 async def hang_up(reader, writer):
@@ -249,18 +249,18 @@ async def speak_and_hang_up(reader, writer):
 
 
 @with_members(hang_up, be_silent, speak, dial_seconds=0.5)
-async def test_who_accepts_and_says_nothing_is_no_member(upstream):
+async def test_silent_endpoint_counts_as_unreachable(upstream):
     member = upstream.endpoints[2]
 
     while (connection := await connected(upstream)) is None:
-        pass  # who stands still for as long as that is none either
+        pass  # a member that stalls for that long counts as unreachable too
 
     assert not connection.lost
     assert upstream.endpoints[-1] == member
 
 
 @with_members(hang_up)
-async def test_why_there_is_no_member_is_told(upstream):
+async def test_dial_failure_is_reported_with_its_reason(upstream):
     assert await connected(upstream) is None
 
     assert "error reading server preface: EOF" in upstream.error
@@ -275,7 +275,7 @@ async def speak_http_1(reader, writer):
 
 
 @with_members(speak_http_1, speak)
-async def test_who_answers_in_http_1_is_no_member(upstream):
+async def test_http1_endpoint_counts_as_unreachable(upstream):
     member = upstream.endpoints[1]
 
     connection = await connected(upstream)
@@ -316,7 +316,7 @@ def probes(transport):
 
 
 @with_members(speak)
-async def test_a_member_whose_machine_has_gone_is_noticed(upstream):
+async def test_member_connections_use_tcp_keepalive(upstream):
     connection = await connected(upstream)
     host, _, port = upstream.endpoints[0].address.rpartition(":")
 
@@ -326,17 +326,17 @@ async def test_a_member_whose_machine_has_gone_is_noticed(upstream):
     side.transport.abort()
 
 
-def test_a_port_that_can_not_be_is_nobody():
-    async def scene():
+def test_invalid_port_counts_as_unreachable():
+    async def scenario():
         upstream = Upstream([Endpoint("127.0.0.1:99999", secure=False)], lambda *_, **__: None)
 
         assert await asyncio.wait_for(connected(upstream), 60) is None
 
-    uvloop.run(scene())
+    uvloop.run(scenario())
 
 
 class Ended:
-    """Waits for the end of a call."""
+    """A Receiver that waits for the end of a call."""
 
     def __init__(self):
         self.codes = []
@@ -348,11 +348,11 @@ class Ended:
         self.codes.append(code)
 
 
-def test_a_connection_whose_numbers_are_used_up_makes_room_for_the_next(monkeypatch):
+def test_connection_is_replaced_when_its_stream_ids_run_out(monkeypatch):
     monkeypatch.setattr(grpc_client, "STREAM_ID_MAX", 4)
 
     @with_members(speak)
-    async def scene(upstream):
+    async def scenario(upstream):
         first = await connected(upstream)
         last = Ended()
         calls = [first.call(b"/a", last) for _ in range(3)]
@@ -366,7 +366,7 @@ def test_a_connection_whose_numbers_are_used_up_makes_room_for_the_next(monkeypa
         while first._transport is not None:
             await asyncio.sleep(0.001)
 
-    scene()
+    scenario()
 
 
 @pytest.mark.parametrize(

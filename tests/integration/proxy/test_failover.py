@@ -1,4 +1,4 @@
-"""Proxies leave members that hang, find new ones, and use certificates that were replaced."""
+"""The proxies fail over from hung members, discover new ones, and reload certificates."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from trouped.supervisor.bootstrap.srv_records import SrvRecord
 @pytest.mark.long
 @pytest.mark.parametrize("actor", [None, "raft-node"], ids=["member", "raft-node"])
 def test_calls_and_watches_leave_a_member_that_hangs(actor: str | None, tmp_path: Path) -> None:
-    """The proxy is told of one member, and learns of the others by auto-sync."""
+    """The proxy is configured with one member, and discovers the others by auto-sync."""
     with Cluster(tmp_path / "c", flags=["--stuck-detection=false"]) as cluster:
         serving = cluster.leader()
         flags = (f"--endpoints={serving.endpoint}", "--endpoints-auto-sync-interval=200ms")
@@ -37,8 +37,8 @@ def test_calls_and_watches_leave_a_member_that_hangs(actor: str | None, tmp_path
             Client(proxy.endpoint) as client,
             Watches(proxy.endpoint) as watches,
         ):
-            eventually(lambda: proxy.told("set etcd endpoints by autoSync"), "it has synced")
-            synced = proxy.told("set etcd endpoints by autoSync")[0]["endpoints"]
+            eventually(lambda: proxy.logged("set etcd endpoints by autoSync"), "it has synced")
+            synced = proxy.logged("set etcd endpoints by autoSync")[0]["endpoints"]
             assert set(synced) == {member.url for member in cluster.members}
             stream = watches.stream()
             stream.watch(b"k")
@@ -51,7 +51,9 @@ def test_calls_and_watches_leave_a_member_that_hangs(actor: str | None, tmp_path
                 revision = client.put(b"k", b"1")
 
                 assert stream.events(1)[0][0] == revision
-                assert proxy.told("failing over to another member")[-1]["from"] == serving.endpoint
+                assert (
+                    proxy.logged("failing over to another member")[-1]["from"] == serving.endpoint
+                )
 
 
 @with_members(be_silent, speak, dial_seconds=3600)
@@ -88,12 +90,12 @@ def test_a_replaced_client_certificate_is_used_unless_it_names_a_user(tmp_path: 
             assert client.answer(read).ok
 
 
-def test_the_gateway_passes_over_a_member_that_takes_no_connection(
+def test_tcp_proxy_skips_a_member_that_accepts_no_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(tcp_proxy, "DIAL_TIMEOUT", 0.1)
 
-    async def scene(address: tuple[str, int]) -> None:
+    async def scenario(address: tuple[str, int]) -> None:
         proxy = tcp_proxy.TcpProxy([SrvRecord(*address)], 60, lambda *_, **__: None)
 
         assert await asyncio.wait_for(proxy._dial(), 60) is None
@@ -102,4 +104,4 @@ def test_the_gateway_passes_over_a_member_that_takes_no_connection(
     with ExitStack() as sockets:
         full = sockets.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
         sockets.enter_context(socket.create_connection(full.getsockname()))  # fills the queue
-        uvloop.run(scene(full.getsockname()))
+        uvloop.run(scenario(full.getsockname()))

@@ -1,4 +1,4 @@
-"""`trouped gateway start`: clients talk to a cluster by one address, as through etcd's."""
+"""`trouped gateway start`: clients reach a cluster through one address, as with `etcd gateway`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 
 
 def remotes(*records: tuple[int, int]) -> list[Remote]:
-    """Members m0, m1, … by priority and weight."""
+    """Return members m0, m1, … with the given priorities and weights."""
     return [Remote(SrvRecord(f"m{n}", 1, *record)) for n, record in enumerate(records)]
 
 
@@ -36,7 +36,7 @@ def picked(choice: Choice, times: int) -> list[str]:
     return [remote.record.target for remote in found if remote is not None]
 
 
-def test_members_are_taken_in_turn_but_for_those_that_are_away() -> None:
+def test_round_robin_skips_inactive_members() -> None:
     members = remotes((0, 0), (0, 0), (0, 0))
     choice = Choice(members)
 
@@ -96,16 +96,16 @@ def test_clients_go_to_members_that_can_be_reached(member: Member, tmp_path: Pat
         for _ in range(3):
             with Client(gateway.endpoint) as client:
                 assert client.put(b"k", b"v")
-        away = gateway.told("deactivated endpoint")[0]
+        away = gateway.logged("deactivated endpoint")[0]
         assert away["error"] == f"dial tcp 127.0.0.1:{other}: connect: connection refused"
         assert (away["address"], away["interval"]) == (f"127.0.0.1:{other}", "100ms")
 
         with socket.create_server(("127.0.0.1", other)):
-            eventually(lambda: bool(gateway.told("activated")), "it is taken back")
+            eventually(lambda: bool(gateway.logged("activated")), "it is taken back")
 
 
 @pytest.mark.e2e
-def test_without_a_member_a_client_is_let_go(tmp_path: Path) -> None:
+def test_client_is_disconnected_if_no_member_is_reachable(tmp_path: Path) -> None:
     with (
         Proxy(tmp_path, "gateway", f"--endpoints=127.0.0.1:{free_port()}") as gateway,
         socket.create_connection(("127.0.0.1", gateway.port), 60) as client,
@@ -114,19 +114,19 @@ def test_without_a_member_a_client_is_let_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.e2e
-def test_nobody_s_bytes_are_kept_for_him(tmp_path: Path) -> None:
-    """What a member does not read is not read from its client."""
+def test_slow_member_applies_backpressure_to_its_client(tmp_path: Path) -> None:
+    """Backpressure: while the member does not read, the proxy does not read from the client."""
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
         Proxy(tmp_path, "gateway", f"--endpoints=127.0.0.1:{server.getsockname()[1]}") as gateway,
         socket.create_connection(("127.0.0.1", gateway.port), 10) as client,
     ):
         client.sendall(b"!")
-        while (end := server.accept()[0]).recv(1) != b"!":  # the one that looked whether it serves
+        while (end := server.accept()[0]).recv(1) != b"!":  # the connection of the readiness check
             end.close()
         client.settimeout(1)
 
-        sent = send_until_it_waits(client)
+        sent = send_until_blocked(client)
 
         assert sent < 1 << 26
         read = 0
@@ -137,7 +137,7 @@ def test_nobody_s_bytes_are_kept_for_him(tmp_path: Path) -> None:
         end.close()
 
 
-def send_until_it_waits(client: socket.socket) -> int:
+def send_until_blocked(client: socket.socket) -> int:
     sent = 0
     while sent < 1 << 28:
         try:
@@ -161,7 +161,7 @@ def send_until_it_waits(client: socket.socket) -> int:
         ),
     ],
 )
-def test_what_can_not_be_is_refused_as_by_etcd(flags: str, text: str) -> None:
+def test_invalid_flags_are_refused_as_by_etcd(flags: str, text: str) -> None:
     command = [trouped_binary(), "gateway", "start", flags]
 
     refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)

@@ -1,4 +1,4 @@
-"""Clusters are found in DNS, by the records that etcd looks for and with its texts."""
+"""SRV discovery queries the same records as etcd, and reports the same errors."""
 
 from __future__ import annotations
 
@@ -58,13 +58,13 @@ def test_records_come_from_dns_the_best_first(names: Names) -> None:
 
 
 @pytest.mark.e2e
-def test_a_domain_without_records_is_told_as_go_does(names: Names) -> None:
+def test_domain_without_records_gives_gos_error(names: Names) -> None:
     assert printed(names, NOBODY) == [
         "lookup _etcd-client._tcp.nobody.test on 127.0.0.1:53: no such host"
     ]
 
 
-def test_it_is_an_error_only_if_nobody_serves_in_either_way() -> None:
+def test_lookup_fails_only_if_both_services_fail() -> None:
     def lookup(service: str, domain: str) -> list[SrvRecord]:
         if service == "etcd-client" and domain == "a":
             return [SrvRecord("m1.", 2379)]
@@ -77,7 +77,7 @@ def test_it_is_an_error_only_if_nobody_serves_in_either_way() -> None:
 
 
 @pytest.mark.e2e
-def test_a_gateway_looks_for_members_there(names: Names, tmp_path: Path) -> None:
+def test_tcp_proxy_discovers_members_from_srv_records(names: Names, tmp_path: Path) -> None:
     command = [*names.inside, "timeout", "60", sys.executable, "-m", "trouped.cli.server"]
     command += ["gateway", "start", "--discovery-srv=example.test", "--insecure-discovery"]
 

@@ -1,4 +1,4 @@
-"""Shared by the tests of edge and other test modules."""
+"""Starts a ClientServer on loopback, and waits for conditions on its event loop."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def serve(
     speak: Callable[[ClientServer], ClientProtocol] = ClientProtocol,
     **limits: float,
 ) -> tuple[ClientServer, int]:
-    """Start a server on a port of its own."""
+    """Start a server on a free port."""
     routes = HttpRoutes()
     routes.add("/health", lambda _: Response(200, b"ok"))
     server = ClientServer(loop, Service().methods, routes, Limits(**limits))  # type: ignore[arg-type]

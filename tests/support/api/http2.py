@@ -1,4 +1,4 @@
-"""Shared by the tests of http2 and other test modules."""
+"""Extracts the final GOAWAY frame from an HTTP/2 server's output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shared by the tests of verification and other test modules."""
+"""In-memory TLS handshakes, for testing which certificates are accepted."""
 
 from __future__ import annotations
 

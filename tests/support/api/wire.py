@@ -17,7 +17,7 @@ LIST = b"/test.Echo/List"
 
 
 class Clock:
-    """Seconds, moved by tests."""
+    """A fake clock, in seconds, that the test advances."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -27,7 +27,7 @@ class Clock:
 
 
 class Recorder:
-    """A stream's handler that notes what it is told, and echoes messages."""
+    """A stream handler that records its callbacks and echoes messages."""
 
     def __init__(self, call: Call) -> None:
         self.call = call
@@ -50,7 +50,7 @@ class Recorder:
 
 @dataclass
 class Service:
-    """An echo service: at once, later (calls wait in `waiting`), as a stream, as a list."""
+    """An echo service with immediate, deferred (see `waiting`) and streaming methods."""
 
     waiting: list[tuple[Call, bytes]] = field(default_factory=list)
     streams: list[Recorder] = field(default_factory=list)
@@ -105,7 +105,7 @@ class Answer:
 
 
 class Wire:
-    """A client and a server connection back to back; `exchange` moves bytes until all is still."""
+    """A client and a server connection, joined in memory; `exchange` moves bytes between them."""
 
     def __init__(
         self,
@@ -142,20 +142,20 @@ class Wire:
             down = self.server.data_to_send()
             if down and self.client.want_read:
                 self.client.receive_data(down)
-                self._see()
+                self._record_event()
             if not up and not down:
                 return
 
     def down(self) -> None:
-        """Let the client see what the server has to send, and answer nothing."""
+        """Deliver the server's output to the client, without sending anything back."""
         self.client.receive_data(self.server.data_to_send())
-        self._see()
+        self._record_event()
 
     def raw(self, data: bytes) -> None:
-        """Send bytes as they are."""
+        """Send raw bytes to the server."""
         self.server.receive(data)
 
-    def _see(self) -> None:
+    def _record_event(self) -> None:
         for event in self.client.events():
             if isinstance(event, events.ResponseReceived):
                 self.answers[event.stream_id].headers = dict(event.headers)
@@ -192,7 +192,7 @@ class Wire:
         self.client.send_data(stream_id, b"".join(map(frame, messages)), end_stream=end)
 
     def call(self, path: bytes, message: bytes, *extra: tuple[bytes, bytes]) -> Answer:
-        """Make a unary call and exchange until all is still."""
+        """Make a unary call, and exchange bytes until neither side has any left."""
         stream_id = self.open(path, *extra)
         self.send(stream_id, message, end=True)
         self.exchange()

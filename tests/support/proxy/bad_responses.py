@@ -1,4 +1,4 @@
-"""Shared by the tests of bad responses and other test modules."""
+"""Encodes raw protobuf fields, to build messages nested more deeply than the library allows."""
 
 from __future__ import annotations
 

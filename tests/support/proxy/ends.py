@@ -1,4 +1,4 @@
-"""Shared by the tests of ends and other test modules."""
+"""Fake members with scripted behaviour, for testing the failover client (`Upstream`)."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import uvloop
 from trouped.net.grpc.failover_client import Endpoint, Upstream
 
 SETTINGS = b"\0\0\0\4\0\0\0\0\0"
-"""How a server of HTTP/2 begins."""
+"""The first bytes that an HTTP/2 server sends."""
 
 
 def with_members(*behaviours, dial_seconds=30):
-    """Return a decorator that runs a scene with an upstream of members that behave so."""
+    """Return a decorator that runs a scenario with an Upstream connected to such fake members."""
 
-    def decorate(scene):
+    def decorate(scenario):
         async def whole():
             servers = [await asyncio.start_server(each, "127.0.0.1", 0) for each in behaviours]
             addresses = ["{}:{}".format(*each.sockets[0].getsockname()) for each in servers]
@@ -25,7 +25,7 @@ def with_members(*behaviours, dial_seconds=30):
                 dial_seconds=dial_seconds,
             )
             upstream.endpoints = [Endpoint(each, secure=False) for each in addresses]
-            await asyncio.wait_for(scene(upstream), 60)
+            await asyncio.wait_for(scenario(upstream), 60)
             for server in servers:
                 server.close()
 
@@ -35,7 +35,7 @@ def with_members(*behaviours, dial_seconds=30):
 
 
 async def connected(upstream):
-    """Return what somebody gets who asks for a connection."""
+    """Return the connection that the Upstream provides, or None if no member is reachable."""
     found = asyncio.get_running_loop().create_future()
     upstream.connected(found.set_result)
     return await found

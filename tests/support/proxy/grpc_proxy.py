@@ -1,4 +1,4 @@
-"""Shared by the tests of grpc proxy and other test modules."""
+"""Reads metrics from a member or a gRPC proxy."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from trouped.pytest_trouped.member import Member
 
 
 def figure(url: str, name: str) -> float:
-    """Return a metric of a page; its labels belong to the name."""
+    """Return one value from a metrics endpoint. The name includes any labels."""
     with urllib.request.urlopen(url, timeout=30) as page:
         lines = page.read().decode().splitlines()
     return next(float(line.rpartition(" ")[2]) for line in lines if line.startswith(f"{name} "))

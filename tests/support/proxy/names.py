@@ -1,7 +1,7 @@
-"""A network with nothing in it but loopback, where a name server of our own answers.
+"""A private network namespace with only loopback and a fake DNS server.
 
-Processes started in it can reach nobody else, so no question leaves it. Run as a program this is
-the name server: UDP, port 53, its records as JSON.
+Processes started in it can reach nothing else, so no query leaves it. Run as a program, this module
+is the DNS server: it serves records given as JSON on UDP port 53.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _NEW: Final = ("unshare", "--net", "--mount")
 
 
 def unavailable() -> str | None:
-    """Return why there can be no such network here, None if there can."""
+    """Return why network namespaces cannot be used here, or None if they can."""
     for program in ("unshare", "nsenter", "ip"):
         if shutil.which(program) is None:
             return f"no program {program}"
@@ -39,10 +39,10 @@ def unavailable() -> str | None:
 
 
 class Names:
-    """Such a network. `records`: `_service._tcp.domain` -> "priority weight port target"…,
-    host -> address, `….in-addr.arpa` -> names.
+    """A context manager for a network namespace with a fake DNS server.
 
-    A context manager; `inside` is what goes before a command to run it there.
+    `records` maps `_service._tcp.domain` to "priority weight port target" entries, a host to its
+    address, and `….in-addr.arpa` to names. Prefix a command with `inside` to run it there.
     """
 
     def __init__(self, folder: Path, records: dict[str, Sequence[str]]) -> None:
@@ -60,7 +60,7 @@ class Names:
         self.inside = ["nsenter", f"--target={self._server.pid}", "--net", "--mount", "--"]
 
     def program(self, path: str, folder: Path) -> str:
-        """Return a program of the same name that runs there."""
+        """Return a wrapper with the same name that runs the program in the namespace."""
         made = folder / Path(path).name
         made.write_text(f'#!/bin/sh\nexec {" ".join(self.inside)} "{path}" "$@"\n')
         made.chmod(0o755)
@@ -80,7 +80,7 @@ class Names:
 
 
 def answer(question: bytes, records: dict[str, Sequence[str]]) -> bytes:
-    """Answer a question of DNS from the records."""
+    """Return the response to a DNS query."""
     asked: Any = dns.message.from_wire(question)
     response: Any = dns.message.make_response(asked, recursion_available=True)
     name, kind = asked.question[0].name, asked.question[0].rdtype
@@ -97,7 +97,7 @@ def answer(question: bytes, records: dict[str, Sequence[str]]) -> bytes:
 
 
 def main() -> None:
-    """Answer until the end."""
+    """Serve DNS queries until the process is killed."""
     records = json.loads(sys.argv[1])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 53))

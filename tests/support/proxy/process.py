@@ -1,4 +1,4 @@
-"""A proxy as a process: `trouped gateway start`, `trouped grpc-proxy start`."""
+"""Runs `trouped gateway start` or `trouped grpc-proxy start` as a subprocess."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.pytest_trouped.member import free_port, trouped_binary
 
 ETCDCTL = os.environ.get("TROUPED_TEST_ETCDCTL") or binaries()["3.5"]
-"""Another etcdctl than 3.5 can be named."""
+"""The etcdctl binary; it can be overridden to test a version other than 3.5."""
 
 
 class Proxy:
@@ -36,12 +36,12 @@ class Proxy:
 
     @property
     def lines(self) -> list[dict[str, Any]]:
-        """What it has logged; what is no log line is left out, or not a whole one yet."""
+        """The log records written so far, without incomplete lines and other output."""
         found = self._log.read_text().rpartition("\n")[0].splitlines()
         return [json.loads(line) for line in found if line.startswith("{")]
 
-    def told(self, msg: str) -> list[dict[str, Any]]:
-        """Its lines with a message."""
+    def logged(self, msg: str) -> list[dict[str, Any]]:
+        """Return the log records with the given message."""
         return [line for line in self.lines if line["msg"] == msg]
 
     def __enter__(self) -> Self:

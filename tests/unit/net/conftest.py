@@ -1,4 +1,4 @@
-"""What tests of the server's sockets share."""
+"""Fixtures for tests that run the socket server."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import uvloop
 
 @pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop])
 def loop(request: pytest.FixtureRequest) -> Iterator[asyncio.AbstractEventLoop]:
-    """Return a loop of either kind."""
+    """Return an event loop: asyncio's or uvloop's."""
     loop: asyncio.AbstractEventLoop = request.param()
     yield loop
     loop.close()

@@ -1,4 +1,4 @@
-"""The server's edge: the loop it runs on, and what an idle connection costs."""
+"""ClientServer on different event loops: accepting clients, and the cost of idle connections."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def resident_bytes() -> int:
     return pages * resource.getpagesize()
 
 
-def test_clients_that_have_gone_before_they_are_accepted_harm_nobody(
+def test_clients_that_disconnect_before_accept_are_harmless(
     loop: asyncio.AbstractEventLoop,
 ) -> None:
     accidents: list[dict[str, object]] = []
@@ -106,7 +106,7 @@ def test_clients_that_have_gone_before_they_are_accepted_harm_nobody(
 
     server.resume_accept()
     loop.run_until_complete(until(lambda: server.rejected == 20))
-    gc.collect()  # a task that failed unseen is told when it is collected
+    gc.collect()  # an unobserved task failure is reported when the task is collected
     loop.run_until_complete(server.shutdown(0.0))
 
     assert accidents == []
@@ -133,7 +133,9 @@ def test_a_server_that_may_not_accept_leaves_clients_waiting(
     assert held_back == 2
 
 
-def test_a_client_left_to_others_is_taken_once_it_is_ours(loop: asyncio.AbstractEventLoop) -> None:
+def test_waiting_client_is_accepted_once_may_accept_allows_it(
+    loop: asyncio.AbstractEventLoop,
+) -> None:
     server, port = serve(loop)
     asked: list[int] = []
 

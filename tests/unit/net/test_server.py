@@ -1,4 +1,4 @@
-"""A real server on loopback, with grpcio, sockets and TLS-less HTTP/1.1 as its clients."""
+"""A real server on loopback, with grpcio, raw sockets and plaintext HTTP/1.1 as its clients."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PATIENCE = 10.0
 
 
 class Running:
-    """A server in a thread of its own; what touches it is run there."""
+    """A server running in its own thread. Use `do` and `until` to access it."""
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.service = Service()
@@ -131,7 +131,8 @@ def test_metadata_may_have_spaces_at_its_ends_in_the_first_call_and_in_later_one
     answers = [call(b"m", timeout=PATIENCE, metadata=each) for each in metadata]
 
     assert answers == [b"m"] * 4
-    assert running.server.accepted == 2  # the second began with the call that the first refused
+    # the second connection started with the call that the first refused
+    assert running.server.accepted == 2
 
 
 def test_many_calls_of_one_channel_are_open_at_once(running: Running) -> None:
@@ -210,7 +211,7 @@ def test_the_servers_own_timer_ends_calls_past_their_deadline(running: Running) 
         assert trailers_only in receive_until(client, trailers_only)
 
 
-def test_a_cancelled_call_is_told(running: Running) -> None:
+def test_cancelled_call_notifies_its_handler(running: Running) -> None:
     future = unary(running.channel(), LATER).future(b"", timeout=PATIENCE)
     running.until(lambda: bool(running.service.waiting))
     call = running.service.waiting[0][0]
@@ -233,7 +234,7 @@ def test_a_call_knows_its_client_and_the_encoding_of_its_messages(running: Runni
     assert call.peer.startswith("127.0.0.1:")
 
 
-def test_a_slow_reader_holds_its_stream_back_and_nobody_else(running: Running) -> None:
+def test_slow_reader_blocks_only_its_own_stream(running: Running) -> None:
     channel = running.channel()
     stream = channel.stream_stream(STREAM.decode())(iter([b"go"]), timeout=PATIENCE)
     assert next(stream) == b"go"
@@ -283,7 +284,7 @@ def test_http_1_1_is_served_on_the_same_port(running: Running) -> None:
 
 
 @pytest.mark.parametrize("first", [b"", b"PRI * HTTP/2.0\r\n", PREFACE])
-def test_a_client_that_stops_within_the_handshake_is_let_go(
+def test_client_that_stalls_in_the_handshake_is_disconnected(
     start: Callable[..., Running], first: bytes
 ) -> None:
     running = start(handshake_timeout=0.05)
@@ -291,11 +292,11 @@ def test_a_client_that_stops_within_the_handshake_is_let_go(
     with running.connect() as client:
         client.sendall(first)
 
-        receive_until(client, None)  # ends when the server closes, or this test does
+        receive_until(client, None)  # returns when the server closes the connection
     running.until(lambda: running.server.connections == 0)
 
 
-def test_who_breaks_the_tables_of_headers_is_hung_up_on(running: Running) -> None:
+def test_client_that_corrupts_the_hpack_table_is_disconnected(running: Running) -> None:
     with running.connect() as link:
         link.sendall(PREFACE + http2_frame(4, 0, 0) + http2_frame(1, 4, 1, b"\x80"))
 
@@ -306,7 +307,7 @@ def test_who_breaks_the_tables_of_headers_is_hung_up_on(running: Running) -> Non
     assert last_goaway(received)[0] == ErrorCode.COMPRESSION_ERROR
 
 
-def test_garbage_is_answered_and_let_go(running: Running) -> None:
+def test_garbage_gets_an_error_response_and_is_disconnected(running: Running) -> None:
     with running.connect() as client:
         client.sendall(b"\x17\x03\x01 this is no HTTP\r\n\r\n")
 
@@ -431,7 +432,7 @@ def test_a_shutdown_waits_no_longer_than_its_grace(running: Running) -> None:
     assert refused(future.result)[0] == "UNAVAILABLE"
 
 
-def test_a_shutdown_lets_answers_end_when_streams_have_had_their_time(running: Running) -> None:
+def test_shutdown_waits_for_unary_calls_after_the_grace_for_streams(running: Running) -> None:
     done = threading.Event()
     requests = iter(lambda: b"m" if not done.wait(PATIENCE) else b"", b"")
     watching = running.channel().stream_stream(STREAM.decode())(requests, timeout=PATIENCE)
@@ -454,7 +455,7 @@ BIG = 32 * 1024 * 1024  # more than the kernel keeps for a client that does not 
 
 
 @pytest.mark.parametrize("speaks", ["HTTP/1.1", "gRPC"])
-def test_a_shutdown_lets_answers_leave_that_are_made_and_not_yet_read(
+def test_shutdown_delivers_responses_that_the_client_has_not_read_yet(
     speaks: str, running: Running
 ) -> None:
     server = running.server
@@ -481,7 +482,7 @@ def test_a_shutdown_lets_answers_leave_that_are_made_and_not_yet_read(
     shutdown.result(PATIENCE)
 
 
-def test_an_idle_shutdown_is_quick_and_tells_clients(running: Running) -> None:
+def test_idle_shutdown_is_quick_and_notifies_clients(running: Running) -> None:
     with running.connect() as client:
         client.sendall(PREFACE + http2_frame(4, 0, 0))
         running.until(lambda: running.server.bytes_received > len(PREFACE))

@@ -1,10 +1,10 @@
-"""Options of the proxies are read as Go's pflag reads them; the texts are what etcd 3.7.1 said."""
+"""Proxy flags are parsed as by Go's pflag. The expected texts were recorded from etcd 3.7.1."""
 
 from __future__ import annotations
 
 import pytest
 
-from trouped.proxy.grpc.server import pages_url
+from trouped.proxy.grpc.server import metrics_url
 from trouped.proxy.options import (
     Option,
     OptionError,
@@ -57,7 +57,7 @@ def test_the_last_value_counts_and_lists_grow() -> None:
         ),
     ],
 )
-def test_what_can_not_be_read_is_refused_in_gos_words(arguments: str, text: str) -> None:
+def test_invalid_flags_are_refused_with_gos_messages(arguments: str, text: str) -> None:
     with pytest.raises(OptionError) as caught:
         read_options(ALL, arguments.split())
 
@@ -74,19 +74,19 @@ def test_what_can_not_be_read_is_refused_in_gos_words(arguments: str, text: str)
         ("unix:///run/pages", "unix", "/run/pages"),
     ],
 )
-def test_pages_have_a_url_in_any_spelling(text: str, scheme: str, address: str) -> None:
-    url = pages_url(text)
+def test_metrics_addr_accepts_every_url_form(text: str, scheme: str, address: str) -> None:
+    url = metrics_url(text)
 
     assert (url.scheme, url.address) == (scheme, address)
 
 
 @pytest.mark.parametrize("argument", ["-h", "--help"])
-def test_help_is_no_option(argument: str) -> None:
+def test_help_flag_requests_the_usage(argument: str) -> None:
     with pytest.raises(HelpRequested):
         read_options(ALL, [argument])
 
 
-def test_options_are_told_by_name_with_their_defaults() -> None:
+def test_usage_lists_flags_by_name_with_their_defaults() -> None:
     lines = describe(ALL, "start").splitlines()
 
     assert lines[2] == (

@@ -1,4 +1,7 @@
-"""`python -m tests.compat.differential.auth --etcd PATH --requests 10000 --seed 1`: beside etcd 3.7."""
+"""Compares trouped with etcd 3.7 on random requests with authentication.
+
+Usage: `python -m tests.compat.differential.auth --etcd PATH --requests 10000 --seed 1`.
+"""
 
 from __future__ import annotations
 
@@ -20,29 +23,33 @@ def main() -> int:
     )
     parser.add_argument("--requests", type=int, default=10_000)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--etcd", default=os.environ.get("ETCD_3_7"), help="or ETCD_3_7")
-    parser.add_argument("--ours", help="what to compare with it instead of trouped")
-    parser.add_argument("--tls", action="store_true", help="users by the names of certificates")
+    parser.add_argument(
+        "--etcd",
+        default=os.environ.get("ETCD_3_7"),
+        help="the etcd 3.7 binary (default: $ETCD_3_7)",
+    )
+    parser.add_argument("--ours", help="a binary to test instead of trouped")
+    parser.add_argument("--tls", action="store_true", help="authenticate by client certificate")
     arguments = parser.parse_args()
     if not arguments.etcd:
-        parser.error("which etcd 3.7?")
-    begun, told = time.monotonic(), Counter[str]()
+        parser.error("name an etcd 3.7 binary with --etcd or ETCD_3_7")
+    begun, outcomes = time.monotonic(), Counter[str]()
     workload = AuthWorkload(arguments.seed, by_certificate=arguments.tls)
 
     def count(step: Step, answer: str) -> None:
         workload.observe(step, answer)
         code, _, text = answer.partition(": ")
-        told[f"{step.method}: {text if code.isupper() else 'OK'}"] += 1
+        outcomes[f"{step.method}: {text if code.isupper() else 'OK'}"] += 1
 
     pair = Pair(arguments.ours, arguments.etcd, by_certificate=arguments.tls)
     found = pair.compare(drawn(workload, arguments.requests), count)
-    for kind, times in sorted(told.items()):
+    for kind, times in sorted(outcomes.items()):
         print(f"{times:7} {kind}")  # noqa: T201
-    print(f"{told.total()} requests alike, {time.monotonic() - begun:.0f} s")  # noqa: T201
+    print(f"{outcomes.total()} requests alike, {time.monotonic() - begun:.0f} s")  # noqa: T201
     if found is None:
         return 0
     print(f"the next one differs:\n{found.steps[-1]}\n{found.ours}\n{found.theirs}")  # noqa: T201
-    print(f"\nthe shortest way there:\n{pair.shortest(found)}")  # noqa: T201
+    print(f"\nshortest reproduction:\n{pair.shortest(found)}")  # noqa: T201
     return 1
 
 

@@ -1,8 +1,8 @@
-"""One request as a user, and what a server told: both are single lines of text.
+"""Sends one request as a given caller, and renders the request and its response as text lines.
 
-Who asks is `-` for nobody, `#7` for the bearer of the token that login 7 brought (on each server
-its own), `@anna` for whom a certificate calls so, or the token itself. An Authenticate names the
-login it is.
+The caller is written as `-` (anonymous), `#7` (the token that login 7 returned on that server),
+`@anna` (a client certificate with that Common Name), or a literal token. The caller of an
+Authenticate request is the number of the login that it creates.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from trouped.pytest_trouped.client import OPTIONS, Answer
 
 Certified = Callable[[str], grpc.ChannelCredentials]
 NOBODY: Final = "-"
-STRANGER: Final = "stranger"  # a certificate without a name is a user without one to etcd alone
+STRANGER: Final = "stranger"  # only etcd treats a certificate without a name as a nameless user
 TIMEOUT_SECONDS: Final = 60.0
-STREAMS_MAX: Final = 8  # watch streams left open, each of another login
-# Where only keys are asked for, 3.7 leaves their leases out as well; all before it and we don't.
+STREAMS_MAX: Final = 8  # watch streams kept open, one per login
+# etcd 3.7 omits leases from keys-only ranges; earlier versions and trouped include them.
 _LEASE: Final = re.compile(r" lease: -?\d+")
 METHODS: Final = {
     f"{service.name}/{method.name}": method
@@ -36,7 +36,8 @@ METHODS: Final = {
     for method in service.methods
 }
 
-# What changes rights. No watch is kept over it: here it ends with the right to it, in etcd not.
+# The methods that change permissions. Watches are closed after them, because trouped ends a watch
+# when its permission is revoked and etcd does not.
 RIGHTS: Final = {
     method.name
     for method in rpc_pb2.DESCRIPTOR.services_by_name["Auth"].methods
@@ -50,36 +51,36 @@ def _message(kind: Any) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A request, its method (`KV/Put`) and who sends it."""
+    """A request with its method (such as `KV/Put`) and its caller."""
 
-    who: str
+    caller: str
     method: str
     request: Message
 
     def __str__(self) -> str:
-        return f"{self.who}\t{self.method}\t{line_of(self.request)}"
+        return f"{self.caller}\t{self.method}\t{line_of(self.request)}"
 
     @classmethod
-    def of(cls, who: str, request: Message) -> Self:
-        """Return a request that one method takes; Range for its own."""
+    def of(cls, caller: str, request: Message) -> Self:
+        """Return a step for the first method with this request type, so Range for a range."""
         kind = request.DESCRIPTOR
         method = next(name for name, method in METHODS.items() if method.input_type is kind)
-        return cls(who, method, request)
+        return cls(caller, method, request)
 
     @classmethod
     def parse(cls, line: str) -> Self:
-        who, method, text = line.split("\t")
-        return cls(who, method, text_format.Parse(text, _message(METHODS[method].input_type)()))
+        caller, method, text = line.split("\t")
+        return cls(caller, method, text_format.Parse(text, _message(METHODS[method].input_type)()))
 
 
 class Player:
-    """Sends steps to one server and returns what it told, without what is of one server.
+    """Sends steps to one server, and returns its responses without server-specific fields.
 
-    `tokens` are those that logins brought, `revision` is the newest that was told.
+    `tokens` holds the token of each login. `revision` is the highest revision seen in a response.
     """
 
     def __init__(self, endpoint: str, certified: Certified | None = None) -> None:
-        """`certified` gives credentials for a name; who has a token, or nothing, is a stranger."""
+        """`certified` returns TLS credentials for a name. Callers without `@` use STRANGER."""
         self._endpoint = endpoint
         self._certified = certified
         self._channels: dict[str, grpc.Channel] = {}
@@ -91,12 +92,12 @@ class Player:
         return self
 
     def __exit__(self, *error: object) -> None:
-        self._hang_up()
+        self._close_watches()
         for channel in self._channels.values():
             channel.close()
 
-    def _channel(self, who: str) -> grpc.Channel:
-        name = who[1:] if who.startswith("@") else STRANGER
+    def _channel(self, caller: str) -> grpc.Channel:
+        name = caller[1:] if caller.startswith("@") else STRANGER
         channel = self._channels.get(name)
         if channel is None:
             if self._certified is None:
@@ -107,7 +108,7 @@ class Player:
             self._channels[name] = channel
         return channel
 
-    def _hang_up(self) -> None:
+    def _close_watches(self) -> None:
         for stream in self._watches.values():
             stream.close()
         self._watches.clear()
@@ -121,24 +122,24 @@ class Player:
         except grpc.RpcError as error:
             status: Any = error
             return f"{status.code().name}: {status.details()}"
-        told = line_of(self._own_left_out(step, response)) or "OK"
+        response_line = line_of(self._normalize(step, response)) or "OK"
         if "keys_only: true" in line_of(step.request):
-            told = _LEASE.sub("", told)
-        return told
+            response_line = _LEASE.sub("", response_line)
+        return response_line
 
-    def watch(self, who: str) -> WatchStream:
+    def watch(self, caller: str) -> WatchStream:
         """Open a watch stream that the caller closes."""
-        return WatchStream(self._channel(who), self._metadata(who))
+        return WatchStream(self._channel(caller), self._metadata(caller))
 
-    def _metadata(self, who: str) -> tuple[tuple[str, str], ...]:
-        token = self.tokens.get(who) if who.startswith("#") else who
-        nameless = token is None or who == NOBODY or who.startswith("@")
+    def _metadata(self, caller: str) -> tuple[tuple[str, str], ...]:
+        token = self.tokens.get(caller) if caller.startswith("#") else caller
+        nameless = token is None or caller == NOBODY or caller.startswith("@")
         return () if nameless else (("token", str(token)),)
 
     def _call(self, step: Step) -> Message:
         method = METHODS[step.method]
         package = method.containing_service.full_name
-        channel = self._channel(step.who)
+        channel = self._channel(step.caller)
         many = method.client_streaming, method.server_streaming
         kind = {
             (False, False): channel.unary_unary,
@@ -152,32 +153,32 @@ class Player:
             response_deserializer=output.FromString,
         )
         login = method.name == "Authenticate"
-        metadata = () if login else self._metadata(step.who)
+        metadata = () if login else self._metadata(step.caller)
         request = iter([step.request]) if method.client_streaming else step.request
         answer = call(request, timeout=TIMEOUT_SECONDS, metadata=metadata)
         if method.server_streaming:
             return _collected(method.name, answer, output())
         if login:
-            self.tokens[step.who] = answer.token
+            self.tokens[step.caller] = answer.token
         elif method.name in RIGHTS:
-            self._hang_up()
+            self._close_watches()
         self.revision = max(self.revision, answer.header.revision)
         return answer  # type: ignore[no-any-return]
 
     def _watch(self, step: Step) -> str:
-        stream = self._watches.pop(step.who, None)
+        stream = self._watches.pop(step.caller, None)
         if stream is None:
-            stream = self.watch(step.who)
-        self._watches[step.who] = stream
+            stream = self.watch(step.caller)
+        self._watches[step.caller] = stream
         if len(self._watches) > STREAMS_MAX:
             self._watches.pop(next(iter(self._watches))).close()
-        told = stream.ask(step.request, self.revision)
+        response_line = stream.ask(step.request, self.revision)
         if stream.ended:
-            del self._watches[step.who]
-        return told
+            del self._watches[step.caller]
+        return response_line
 
-    def _own_left_out(self, step: Step, message: Any) -> Message:
-        """Take out of an answer what is of one member, one moment or in no order."""
+    def _normalize(self, step: Step, message: Any) -> Message:
+        """Remove the fields that depend on the member or on time, and sort unordered ones."""
         answer = settle_ties(step.request, Answer("OK", "", message))
         if "Lease" in step.method:
             answer = without_clocks(answer)
@@ -196,7 +197,7 @@ class Player:
 
 
 def _collected(name: str, answer: Iterator[Any], whole: Any) -> Message:
-    """Return one message for a stream: all of a range, the first of others."""
+    """Reduce a response stream to one message: all parts of a range, else the first message."""
     if name == "RangeStream":
         for part in answer:
             whole.MergeFrom(part)
@@ -206,7 +207,7 @@ def _collected(name: str, answer: Iterator[Any], whole: Any) -> Message:
     return whole if name == "Snapshot" else first  # type: ignore[no-any-return]
 
 
-def revision_in(told: str) -> int:
+def revision_in(response_line: str) -> int:
     """Return the revision of the header in an answer's line, 0 if it has none."""
-    found = re.match(r"header \{ revision: (\d+)", told)
+    found = re.match(r"header \{ revision: (\d+)", response_line)
     return int(found[1]) if found else 0

@@ -28,10 +28,11 @@ _FAULTS: Final = frozenset(status.text for status in CHECKS)
 
 
 def alike(step: Step, ours: str, theirs: str) -> bool:
-    """Whether two answers to a step say the same.
+    """Whether two responses to a step are equivalent.
 
-    Of several faults of one transaction that compares whole ranges each server may name another.
-    Whether a user may read what ends before it begins depends in etcd on the shape of a tree.
+    If a transaction that compares key ranges has several errors, each server may report a different
+    one. In etcd, permission for a range that ends before it begins depends on the shape of its
+    interval tree.
     """
     if isinstance(step.request, pb.TxnRequest) and compares_ranges(step.request):
         return ours == theirs or {_text(ours), _text(theirs)} <= _FAULTS
@@ -40,8 +41,8 @@ def alike(step: Step, ours: str, theirs: str) -> bool:
     return ours == theirs
 
 
-def _text(told: str) -> str:
-    return told.partition(": ")[2]
+def _text(response: str) -> str:
+    return response.partition(": ")[2]
 
 
 @dataclass(frozen=True)
@@ -58,20 +59,20 @@ class Difference:
 
 
 class Pair:
-    """Two kinds of server that are asked the same at the same time."""
+    """Two server binaries that receive the same requests concurrently."""
 
     def __init__(self, ours: str | None, theirs: str, *, by_certificate: bool = False) -> None:
-        """`by_certificate`: they speak TLS, and a certificate's name is a user's."""
+        """With `by_certificate`, the servers use mTLS and authenticate by Common Name."""
         self._binaries = ours, theirs
         self._by_certificate = by_certificate
 
     @contextmanager
-    def _started(self, folder: Path, binary: str | None) -> Iterator[Player]:
+    def _started(self, directory: Path, binary: str | None) -> Iterator[Player]:
         if not self._by_certificate:
-            with Member(folder, binary, FLAGS) as member, Player(member.endpoint) as player:
+            with Member(directory, binary, FLAGS) as member, Player(member.endpoint) as player:
                 yield player
             return
-        secure = SecureMember(folder, binary)
+        secure = SecureMember(directory, binary)
         secure.flags = list(FLAGS)
 
         def certified(name: str) -> grpc.ChannelCredentials:
@@ -83,15 +84,15 @@ class Pair:
             yield player
 
     def compare(
-        self, steps: Iterable[Step], told: Callable[[Step, str], None] | None = None
+        self, steps: Iterable[Step], on_response: Callable[[Step, str], None] | None = None
     ) -> Difference | None:
         """Play steps on two new members up to the first difference."""
         done: list[Step] = []
         with (
-            tempfile.TemporaryDirectory() as folder,
+            tempfile.TemporaryDirectory() as directory,
             ThreadPoolExecutor(2) as threads,
-            self._started(Path(folder) / "a", self._binaries[0]) as ours,
-            self._started(Path(folder) / "b", self._binaries[1]) as theirs,
+            self._started(Path(directory) / "a", self._binaries[0]) as ours,
+            self._started(Path(directory) / "b", self._binaries[1]) as theirs,
         ):
             for step in steps:
                 done.append(step)
@@ -100,12 +101,12 @@ class Pair:
                 answer = pending.result()
                 if not alike(step, answer, expected):
                     return Difference(tuple(done), answer, expected)
-                if told is not None:
-                    told(step, expected)
+                if on_response is not None:
+                    on_response(step, expected)
         return None
 
     def shortest(self, difference: Difference, seconds: float = SHORTEN_SECONDS) -> Difference:
-        """Leave steps out for as long as some step is still answered differently."""
+        """Shrink a difference by removing steps, for as long as some response still differs."""
         deadline = time.monotonic() + seconds
         chunk = len(difference.steps) // 2
         while chunk and time.monotonic() < deadline:
@@ -122,16 +123,16 @@ class Pair:
 
 
 def drawn(workload: AuthWorkload, requests: int) -> Iterable[Step]:
-    """Draw steps one by one, so that each can depend on what was told to those before."""
+    """Generate steps lazily, so that each can depend on the earlier responses."""
     return (workload.next() for _ in range(requests))
 
 
 def differ(pair: Pair, workload: AuthWorkload, requests: int) -> Difference | None:
-    """Compare what is drawn; a difference comes with its shortest history."""
+    """Run a generated workload, and return the first difference, shrunk, or None."""
     found = pair.compare(drawn(workload, requests), workload.observe)
     return found and pair.shortest(found)
 
 
 def steps_of(lines: Sequence[str]) -> list[Step]:
-    """Read steps as they are printed."""
+    """Parse steps from their printed form."""
     return [Step.parse(line) for line in lines]

@@ -1,6 +1,6 @@
-"""What etcd 3.7.1 answered to 2,000 requests of users: a line each, request and answer.
+"""etcd 3.7.1's recorded responses to 2,000 requests with authentication, one pair per line.
 
-`pytest tests/compat/differential/auth --rewrite` asks them anew of the etcd in ETCD_3_7.
+`pytest tests/compat/differential/auth --rewrite` records them again from the etcd in ETCD_3_7.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ def recorded() -> Iterator[tuple[Step, str]]:
     """Read all requests with their answers."""
     with RECORDED.open() as lines:
         for line in lines:
-            step, _, told = line.rstrip("\n").rpartition("\t")
-            yield Step.parse(step), told
+            step, _, response = line.rstrip("\n").rpartition("\t")
+            yield Step.parse(step), response
 
 
 def record(player: Player) -> None:
-    """Ask a new server and keep what it answers."""
+    """Run the workload against a fresh server, and save its responses."""
     workload, lines = AuthWorkload(SEED), []
     for _ in range(REQUESTS):
         step = workload.next()
-        told = player.play(step)
-        workload.observe(step, told)
-        lines.append(f"{step}\t{told}\n")
+        response = player.play(step)
+        workload.observe(step, response)
+        lines.append(f"{step}\t{response}\n")
     RECORDED.parent.mkdir(exist_ok=True)
     RECORDED.write_text("".join(lines))

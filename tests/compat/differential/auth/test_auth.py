@@ -1,4 +1,4 @@
-"""Users are let in and refused as by etcd 3.7.1, in its own words."""
+"""Authentication and authorization give the same responses and errors as in etcd 3.7.1."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from trouped.pytest_trouped.member import Member
 
 ETCD: Final = os.environ.get("ETCD_3_7", "")
 REQUESTS_SLOW: Final = 10_000
-HISTORY: Final = 20  # steps shown before one that is answered otherwise
+HISTORY: Final = 20  # steps shown before the one whose response differs
 
 needs_etcd = pytest.mark.skipif(not ETCD, reason="ETCD_3_7 names no etcd 3.7")
 
 
 def first_difference(player: Player) -> str:
-    """Play what was recorded up to the first other answer; empty if there is none."""
+    """Replay the recording, and describe the first differing response; empty if there is none."""
     done: list[str] = []
-    for step, told in recorded():
+    for step, expected in recorded():
         done.append(str(step))
-        if not alike(step, answer := player.play(step), told):
+        if not alike(step, answer := player.play(step), expected):
             before = "\n".join(done[-HISTORY:])
-            return f"request {len(done)}\n{before}\n--- told\n{answer}\n--- by etcd\n{told}"
+            return f"request {len(done)}\n{before}\n--- ours\n{answer}\n--- by etcd\n{expected}"
     assert len(done) == REQUESTS
     return ""
 
@@ -60,7 +60,7 @@ def test_the_recorded_answers_are_those_of_etcd(tmp_path: Path, rewrite: bool) -
 @pytest.mark.slow
 @pytest.mark.parametrize("by_certificate", [False, True], ids=["tokens", "certificates"])
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_users_are_answered_as_by_etcd_beside_us(seed: int, by_certificate: bool) -> None:
+def test_responses_match_a_running_etcd(seed: int, by_certificate: bool) -> None:
     workload = AuthWorkload(seed, by_certificate=by_certificate)
     difference = differ(Pair(None, ETCD, by_certificate=by_certificate), workload, REQUESTS_SLOW)
 
@@ -81,7 +81,7 @@ class Sensitive(Pair):
         self._needed = needed
 
     def compare(
-        self, steps: Sequence[Step], told: Callable[[Step, str], None] | None = None
+        self, steps: Sequence[Step], on_response: Callable[[Step, str], None] | None = None
     ) -> Difference | None:
         differs = all(step in steps for step in self._needed)
         return Difference(tuple(steps), "yes", "no") if differs else None

@@ -1,4 +1,4 @@
-"""A watch stream that tells after every request all that has come until then."""
+"""A synchronous watch stream: each request returns everything that has arrived up to then."""
 
 from __future__ import annotations
 
@@ -18,15 +18,16 @@ _PROGRESS: Final = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
 
 
 def line_of(message: Any) -> str:
-    """Return a message as one line, fields unknown to us too."""
+    """Return a message as one line of text, including unknown fields."""
     return text_format.MessageToString(message, as_one_line=True, print_unknown_fields=True)
 
 
 class WatchStream:
-    """Requests go in one by one; each is followed up to the store's revision of that moment.
+    """A watch stream that, after each request, reads until it has caught up with the store.
 
-    A progress answer at a revision comes after all events up to it. Servers give none while a
-    watcher has still to catch up, so it is asked for again. `ended` says that no more will come.
+    A progress response at a revision follows all events up to that revision. Servers send none
+    while a watcher is catching up, so the progress request is repeated. `ended` means that the
+    stream is over.
     """
 
     def __init__(self, channel: grpc.Channel, metadata: tuple[tuple[str, str], ...]) -> None:
@@ -44,23 +45,23 @@ class WatchStream:
         threading.Thread(target=self._read, daemon=True).start()
 
     def ask(self, request: Any, revision: int) -> str:
-        """Send a request and return what has come when all is told up to the revision."""
+        """Send a request, and return all responses and events up to `revision` as one line."""
         kind = request.WhichOneof("request_union")
         answers = kind == "create_request" or (
             kind == "cancel_request" and request.cancel_request.watch_id in self._watchers
         )
         if kind != "progress_request":
             self._requests.put(request)
-        told = []
+        received = []
         if answers:
-            told.append(self._until_told(None))
+            received.append(self._read_until(None))
         if self._watchers and not self.ended:
-            told.append(self._until_told(revision))
+            received.append(self._read_until(revision))
         events, self._events = self._events, {}
-        told += [f"{watcher}: {' '.join(lines)}" for watcher, lines in sorted(events.items())]
-        return "; ".join(filter(None, told)) or "nothing"
+        received += [f"{watcher}: {' '.join(lines)}" for watcher, lines in sorted(events.items())]
+        return "; ".join(filter(None, received)) or "nothing"
 
-    def _until_told(self, revision: int | None) -> str:
+    def _read_until(self, revision: int | None) -> str:
         """Read up to the answer of a request, or up to progress at a revision.
 
         Returns the answer, or why there is none; events are kept.
@@ -76,12 +77,12 @@ class WatchStream:
                         self.ended = True
                         return response
                     if response.compact_revision:
-                        self._events = {}  # how far it came before is open
+                        self._events = {}  # the events delivered before this are unspecified
                         self.close()
                         return f"compacted at {response.compact_revision}"
                     if response.events:
-                        told = self._events.setdefault(response.watch_id, [])
-                        told += map(line_of, response.events)
+                        received = self._events.setdefault(response.watch_id, [])
+                        received += map(line_of, response.events)
                     elif response.created or response.canceled:
                         self._watchers ^= {response.watch_id} - {-1}
                         response.header.Clear()
@@ -102,7 +103,7 @@ class WatchStream:
             self._responses.put(f"{status.code().name}: {status.details()}")
 
     def close(self) -> None:
-        """Hang up."""
+        """Cancel the stream."""
         self.ended = True
         self._requests.put(None)
         self._call.cancel()

@@ -1,4 +1,4 @@
-"""Draws requests of ten users and of nobody: valid, refused and malformed ones."""
+"""Generates valid, forbidden and malformed requests from ten users and anonymous clients."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ ROLES: Final = tuple(f"r{n}" for n in range(1, 7))
 PASSWORDS: Final = ("one", "two")
 WRONG: Final = ("", "tow", "one ", "x" * 73)  # the last is longer than bcrypt takes
 HASH_OF_ONE: Final = b"$2b$04$....................../jXsjbv6ulYU/jRrg/deC3embPWlkqW"
-# Locks and elections, each under a lease of its own, so that nobody waits for another.
+# Locks and elections, each with its own lease, so that no request blocks on another.
 CLAIMS: Final = {b"l/1": LEASES[0], b"l/2": LEASES[1], b"m": LEASES[2]}
 REQUEST_BYTES_MAX: Final = 600
 LOGINS_KEPT: Final = 12
-PERMISSIONS_MAX: Final = 12  # of a role: Go's sort leaves more of them in no certain order
+PERMISSIONS_MAX: Final = 12  # per role: Go's sort is unstable for more elements
 Weighted = tuple[tuple[int, Callable[[], tuple[str, Message]]], ...]
 
 
@@ -43,10 +43,10 @@ def is_backwards(request: Any) -> bool:
 
 
 class AuthWorkload:
-    """Draws steps; `observe` tells it the answers, of which it needs some to go on sensibly."""
+    """Generates steps. Pass each response to `observe`, since later steps depend on them."""
 
     def __init__(self, seed: int, *, by_certificate: bool = False) -> None:
-        """`by_certificate`: most users are known by that and not by a token."""
+        """With `by_certificate`, most callers authenticate by certificate instead of token."""
         self._by_certificate = by_certificate
         self._random = Random(seed)
         self._kv = Workload(seed)
@@ -76,28 +76,28 @@ class AuthWorkload:
             user = "root" if self._enabled and root is None else self._user()
             return Step(f"#{self._logins}", "Auth/Authenticate", self._authenticate(user))
         if not self._enabled and self._chance(0.2):
-            return Step(self._who(), *self._prepare())
+            return Step(self._caller(), *self._prepare())
         weights = [weight for weight, _ in self._kinds]
         kind = self._random.choices(self._kinds, weights)[0][1]
         method, request = kind()
         while request.ByteSize() > REQUEST_BYTES_MAX or (
-            method == "KV/Txn" and is_backwards(request)  # may change something on one side alone
+            method == "KV/Txn" and is_backwards(request)  # might modify only one server
         ):
             method, request = kind()
         as_root = root is not None and self._chance(0.85 if kind == self._manage else 0.1)
-        return Step(root if as_root and root else self._who(), method, request)
+        return Step(root if as_root and root else self._caller(), method, request)
 
-    def observe(self, step: Step, told: str) -> None:
-        """Take note of an answer."""
-        self._kv.observe(revision_in(told))
+    def observe(self, step: Step, response: str) -> None:
+        """Update the model of logins and permissions from a response."""
+        self._kv.observe(revision_in(response))
         request: Any = step.request
-        failed = ": " in told.partition(" ")[0] + " "
+        failed = ": " in response.partition(" ")[0] + " "
         if step.method == "Auth/Authenticate" and not failed:
-            self._alive[step.who] = request.name
+            self._alive[step.caller] = request.name
             if len(self._alive) > LOGINS_KEPT:
                 del self._alive[next(iter(self._alive))]
-        elif told.startswith("UNAUTHENTICATED"):
-            self._alive.pop(step.who, None)
+        elif response.startswith("UNAUTHENTICATED"):
+            self._alive.pop(step.caller, None)
         elif step.method in ("Auth/AuthEnable", "Auth/AuthDisable") and not failed:
             self._enabled = step.method == "Auth/AuthEnable"
         elif step.method == "Auth/RoleGrantPermission" and not failed:
@@ -115,8 +115,8 @@ class AuthWorkload:
     def _one_of(self, values: Any) -> Any:
         return self._random.choice(tuple(values))
 
-    def _who(self) -> str:
-        """Draw who asks: a login that is or was valid, nobody, or someone with a wrong token."""
+    def _caller(self) -> str:
+        """Draw a caller: a current or expired login, an anonymous client, or an invalid token."""
         if self._by_certificate and self._chance(0.8):
             return f"@{self._user() or STRANGER}"
         kind = self._random.randrange(20)
@@ -143,7 +143,7 @@ class AuthWorkload:
         return pb.AuthenticateRequest(name=user, password=self._password())
 
     def _prepare(self) -> tuple[str, Message]:
-        """Draw a step on the way to authentication."""
+        """Draw one of the steps that enable authentication."""
         user, password = "root", str(self._one_of(PASSWORDS))
         return self._one_of(  # type: ignore[no-any-return]
             (
@@ -159,7 +159,7 @@ class AuthWorkload:
             return "KV/Range", kv.range()
         if draw < 35:
             request = kv.range()
-            if not request.sort_order:  # which etcd takes, and repeats and loses keys
+            if not request.sort_order:  # etcd accepts other targets, then repeats and loses keys
                 request.sort_target = pb.RangeRequest.KEY
             return "KV/RangeStream", request
         if draw < 62:
@@ -237,7 +237,7 @@ class AuthWorkload:
         return "Auth/RoleGrantPermission", granted
 
     def _change(self, user: str) -> pb.AuthUserChangePasswordRequest:
-        """Draw a change of password; root's stays one that can be guessed."""
+        """Draw a password change. Root always gets one of the known passwords."""
         if user == "root" or self._chance(0.7):
             password = self._one_of(PASSWORDS)
             return pb.AuthUserChangePasswordRequest(name=user, password=password)
@@ -302,7 +302,7 @@ class AuthWorkload:
         )
 
     def _maintain(self) -> tuple[str, Message]:
-        """Draw a call to Cluster or Maintenance that changes nothing if it is let in."""
+        """Draw a Cluster or Maintenance call that changes nothing even if it is authorized."""
         return self._one_of(  # type: ignore[no-any-return]
             (
                 ("Cluster/MemberList", pb.MemberListRequest()),

@@ -1,7 +1,8 @@
-"""`python -m tests.compat.differential.v2 --requests 20000 --seed 1`: the v2 API beside etcd 3.5.1's.
+"""Compares trouped's v2 API with etcd 3.5.1's on random requests.
 
-Each difference is told with the fewest requests that show it. `--etcd` names another etcd, and
-`--ours` another program than trouped.
+Usage: `python -m tests.compat.differential.v2 --requests 20000 --seed 1`. Each difference is
+printed with the fewest requests that reproduce it. `--etcd` selects another etcd binary, and
+`--ours` a binary to test instead of trouped.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Whether two servers answer alike, and the differences that are no fault of ours."""
+"""Decides whether two v2 responses are equivalent, and lists the allowed differences."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from typing import Any, Final
 from tests.compat.differential.v2.steps import TRUE, Answer, Step, key_of
 
 METHODS: Final = ("GET", "HEAD", "PUT", "POST", "DELETE", "PATCH", "OPTIONS", "TRACE")
-CLOCKS_APART: Final = 60  # seconds; only lifetimes beyond that are left to go on
-# How the body is framed is the HTTP library's affair.
+# tolerated TTL difference in seconds; longer-lived keys use far larger TTLs
+CLOCKS_APART: Final = 60
+# Headers that depend on the HTTP library, not on the API.
 FRAMING: Final = frozenset({"date", "content-length", "transfer-encoding", "connection"})
 IDENTITY: Final = frozenset({"x-etcd-cluster-id", "x-raft-index", "x-raft-term"})
 _EXPIRATION = re.compile(r'"expiration":"[^"]*"')
@@ -22,7 +23,7 @@ _ID = re.compile(r"\b[0-9a-f]{13,16}\b")
 
 
 def alike(step: Step, ours: Answer, theirs: Answer) -> bool:
-    """Whether two answers are equal but for identities, clocks and an order that is open."""
+    """Whether two responses are equal, ignoring ids, clocks and unspecified order."""
     return canonical(step, ours) == canonical(step, theirs) and all(
         abs(a - b) < CLOCKS_APART for a, b in zip(clocks(ours), clocks(theirs), strict=True)
     )
@@ -47,12 +48,12 @@ def canonical(step: Step, answer: Answer) -> tuple[int, dict[str, str], str]:
 
 
 def clocks(answer: Answer) -> list[int]:
-    """Return the lifetimes that an answer tells, in no order."""
+    """Return the TTLs in a response, sorted."""
     return sorted(int(found) for found in _TTL.findall(answer.body.decode(errors="replace")))
 
 
 def _shape(text: str) -> str:
-    """Return the names in an object of statistics, and the types of what they name."""
+    """Return the field names and value types of a statistics response, without the values."""
 
     def of(value: Any) -> Any:
         if isinstance(value, dict):
@@ -73,7 +74,7 @@ def _in_order(value: Any) -> Any:
 
 @dataclass(frozen=True)
 class Allowed:
-    """A difference that is no fault, and why."""
+    """A known, acceptable difference: its reason, and a predicate that recognizes it."""
 
     why: str
     holds: Callable[[Step, Answer, Answer], bool]
@@ -91,20 +92,22 @@ def _refuses_semicolon(step: Step, ours: Answer, theirs: Answer) -> bool:
     return ";" in step.target and b'"errorCode":210,' in ours.body
 
 
-def _tell(step: Step, ours: Answer, theirs: Answer) -> bool:
-    """Whether these are watches that have told something."""
+def _both_have_events(step: Step, ours: Answer, theirs: Answer) -> bool:
+    """Whether the step is a watch, and both servers returned an event."""
     return step.waits and all(answer.body.startswith(b'{"action"') for answer in (ours, theirs))
 
 
-def _tells_more_removals(step: Step, ours: Answer, theirs: Answer) -> bool:
-    """Whether two watches tell the same but for directories that are gone above their path."""
-    if not _tell(step, ours, theirs):
+def _reports_more_removals(step: Step, ours: Answer, theirs: Answer) -> bool:
+    """Whether two watches differ only in removals of directories above the watched key."""
+    if not _both_have_events(step, ours, theirs):
         return False
     key = key_of(step)
 
     def rest(answer: Answer) -> list[str]:
-        told = events(answer)
-        return [canonical(step, Answer(200, {}, line))[2] for line in told if not _above(line, key)]
+        reported = events(answer)
+        return [
+            canonical(step, Answer(200, {}, line))[2] for line in reported if not _above(line, key)
+        ]
 
     if step.query.get("stream") not in TRUE:  # ours has ended there
         return bool(events(ours)) and not rest(ours)
@@ -112,26 +115,26 @@ def _tells_more_removals(step: Step, ours: Answer, theirs: Answer) -> bool:
 
 
 def _above(event: bytes, key: str, end: str = "/") -> bool:
-    """Whether an event tells that a directory above a key is gone."""
-    told = json.loads(event)
-    gone = told["action"] in {"delete", "expire"} and "dir" in told["node"]
-    return gone and key.startswith(told["node"]["key"] + end)
+    """Whether an event reports the removal of a directory above a key."""
+    reported = json.loads(event)
+    gone = reported["action"] in {"delete", "expire"} and "dir" in reported["node"]
+    return gone and key.startswith(reported["node"]["key"] + end)
 
 
-def _tells_of_others(step: Step, ours: Answer, theirs: Answer) -> bool:
-    """Whether they tell a past removal of /a to who watches /ab."""
+def _reports_sibling_removal(step: Step, ours: Answer, theirs: Answer) -> bool:
+    """Whether etcd reports a past removal of /a to a watcher of /ab."""
     key = key_of(step)
     return (
         "waitIndex" in step.query
-        and _tell(step, ours, theirs)
+        and _both_have_events(step, ours, theirs)
         and _above(theirs.body, key, "")
         and not _above(theirs.body, key)
     )
 
 
-def _tells_hidden(step: Step, ours: Answer, theirs: Answer) -> bool:
-    """Whether they tell a past event that was at a hidden name, which live ones are not told."""
-    if "waitIndex" not in step.query or not _tell(step, ours, theirs):
+def _reports_hidden_key(step: Step, ours: Answer, theirs: Answer) -> bool:
+    """Whether etcd reports a past event on a hidden key, which live watchers never get."""
+    if "waitIndex" not in step.query or not _both_have_events(step, ours, theirs):
         return False
     below = json.loads(theirs.body.splitlines()[0])["node"]["key"].removeprefix(key_of(step))
     return "/_" in below
@@ -139,14 +142,17 @@ def _tells_hidden(step: Step, ours: Answer, theirs: Answer) -> bool:
 
 ALLOWED: Final[tuple[Allowed, ...]] = (
     Allowed("methods that no client has end at the HTTP parser", _refuses_method),
-    Allowed("JSON of another type is refused in other words", _names_go_types),
+    Allowed("JSON of another type is refused with another message", _names_go_types),
     Allowed("etcd takes ; for & when Go is older than 1.17", _refuses_semicolon),
     Allowed(
-        "who waits for what is in no directory hears all the same that the directory is removed",
-        _tells_more_removals,
+        "a watcher of a missing key is still notified when a directory above it is removed",
+        _reports_more_removals,
     ),
-    Allowed("etcd takes /a for a directory above /ab when it was removed before", _tells_of_others),
-    Allowed("etcd tells watches of past changes at hidden names, not of live ones", _tells_hidden),
+    Allowed(
+        "etcd takes /a for a directory above /ab when it was removed before",
+        _reports_sibling_removal,
+    ),
+    Allowed("etcd reports past changes of hidden keys, but not live ones", _reports_hidden_key),
 )
 
 
@@ -156,13 +162,13 @@ def excuse(step: Step, ours: Answer, theirs: Answer) -> str | None:
 
 
 def cannot_update_directories(answer: Answer) -> bool:
-    """Whether a server refuses what it should do: all of etcd 3.5 fail to update a directory.
+    """Whether a response shows the etcd 3.5 bug that makes every directory update fail.
 
-    Nobody else is asked then, as the stores would differ from there on.
+    The request is then not sent to trouped, because the stores would diverge.
     """
     return answer.status == 500 and b"Not a file" in answer.body
 
 
 def events(answer: Answer) -> list[bytes]:
-    """Return the lines of a stream; etcd tells the removal of just the watched path twice."""
+    """Return a stream's distinct lines; etcd reports the removal of the watched path twice."""
     return list(dict.fromkeys(answer.body.splitlines()))

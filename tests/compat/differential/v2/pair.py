@@ -21,7 +21,7 @@ from tests.compat.differential.v2.comparison import (
 from tests.compat.differential.v2.steps import TRUE, Answer, Held, Server, Step
 from tests.compat.differential.v2.workload import KEYS, SHORT_TTLS
 
-BETWEEN: Final = 40  # changes that keep an episode's watches from finding the one before
+BETWEEN: Final = 40  # filler writes that separate an episode's watches from the previous episode
 AHEAD_MAX: Final = 10
 EXPIRY_SECONDS: Final = 60.0
 _NUMBERS = re.compile(rb"\d+|(?<=\W)/[^\" ]*")
@@ -30,7 +30,7 @@ _KIND = re.compile(rb'{"(?:action":"|errorCode":)(\w+)')
 
 
 class DifferenceError(AssertionError):
-    """Two servers answered the same request differently. `kind` is the same for much the same."""
+    """Two servers answered the same request differently. Similar differences share a `kind`."""
 
     def __init__(self, step: Step, ours: Answer, theirs: Answer) -> None:
         super().__init__(f"{step}\n--- ours\n{ours}\n--- theirs\n{theirs}")
@@ -46,7 +46,7 @@ class DifferenceError(AssertionError):
 
 @dataclass
 class Outcome:
-    """What was asked, by status and what came of it, and the differences that are allowed."""
+    """The statistics of a run: requests by status and action, and allowed differences by reason."""
 
     requests: int = 0
     kinds: Counter[str] = field(default_factory=Counter)
@@ -65,7 +65,7 @@ class _Watch:
 
 
 class Pair:
-    """Ours and the one to compare with."""
+    """The server under test and the reference server, which receive the same requests."""
 
     def __init__(self, ours: Server, theirs: Server) -> None:
         self._ours, self._theirs = ours, theirs
@@ -88,7 +88,7 @@ class Pair:
             self._watches.clear()
 
     def _begin(self) -> None:
-        """Empty both stores, make their indexes equal, and bury what was before."""
+        """Empty both stores, and write filler until their indexes are equal and past old events."""
         both = (self._ours, self._theirs)
         root, here = Step("GET", f"{KEYS}/"), f"{KEYS}/between"
         names = {"/_h"}
@@ -126,8 +126,8 @@ class Pair:
 
     def _compare(self, step: Step, ours: Answer, theirs: Answer) -> None:
         self.outcome.requests += 1
-        said = _KIND.match(theirs.body)
-        self.outcome.kinds[f"{theirs.status} {said[1].decode() if said else step.method}"] += 1
+        action = _KIND.match(theirs.body)
+        self.outcome.kinds[f"{theirs.status} {action[1].decode() if action else step.method}"] += 1
         if not alike(step, ours, theirs):
             why = excuse(step, ours, theirs)
             if why is None:
@@ -135,19 +135,19 @@ class Pair:
             self.outcome.allowed[why] += 1
 
     def _expire(self) -> None:
-        """Wait until both have removed what was to live for a second at most."""
+        """Wait until both servers have expired the key whose TTL was at most one second."""
         deadline = time.monotonic() + EXPIRY_SECONDS
-        look = Step("GET", f"{KEYS}/_none")
+        probe = Step("GET", f"{KEYS}/_none")
         while time.monotonic() < deadline:
-            ours, theirs = self._ours.begin(look)(), self._theirs.begin(look)()
+            ours, theirs = self._ours.begin(probe)(), self._theirs.begin(probe)()
             if min(ours.index, theirs.index) > self._index:
                 break
             time.sleep(0.05)
-        self._compare(look, ours, theirs)
+        self._compare(probe, ours, theirs)
         self._index = theirs.index
 
     def _watch(self, step: Step) -> None:
-        """Begin to wait on both; what comes is compared at the end of the episode."""
+        """Start a watch on both servers. Its events are compared at the end of the episode."""
         ours, theirs = self._ours.hold(step), self._theirs.hold(step)
         if isinstance(ours, Held) and isinstance(theirs, Held):
             self._watches.append(_Watch(step, ours, theirs))
@@ -156,10 +156,10 @@ class Pair:
             self._compare(step, *(x.head if isinstance(x, Held) else x for x in (ours, theirs)))
 
     def _finish(self, watch: _Watch) -> None:
-        """Do what a watch must hear of, and compare what it has told since it began."""
+        """Make a change that triggers the watch, and compare all events since it started."""
         step, path = watch.step, watch.step.path.rstrip("/")
         asked = int(step.query.get("waitIndex") or 0)
-        if path == KEYS:  # hears nothing of itself
+        if path == KEYS:  # the root itself never changes
             if step.query.get("recursive") not in TRUE:
                 return
             path = f"{KEYS}/a"
@@ -190,18 +190,18 @@ def _is_short(step: Step) -> bool:
 def shortened(
     pair: Pair, steps: Sequence[Step], error: DifferenceError, tries: int = 150
 ) -> tuple[list[Step], DifferenceError]:
-    """Leave out of an episode what its difference does not need, if it comes again at all."""
+    """Shrink an episode to the steps needed for its difference, if that is reproducible."""
     left, size = list(steps), len(steps) * 2
     while size := size // 2:
-        place = 0
-        while place < len(left) and tries:
+        offset = 0
+        while offset < len(left) and tries:
             tries -= 1
-            fewer = left[:place] + left[place + size :]
+            fewer = left[:offset] + left[offset + size :]
             try:
                 pair.play(fewer)
             except DifferenceError as other:
                 if other.kind == error.kind:
                     left, error = fewer, other
                     continue
-            place += size
+            offset += size
     return left, error

@@ -1,4 +1,4 @@
-"""What is asked of a server, and what it answers, by plain HTTP."""
+"""v2 API requests and responses, and a plain HTTP client that sends them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ _INDEX = re.compile(r"@([+-]\d+)")
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A request. `@-3` in it is an index: 3 before the newest, `@+0` the newest itself."""
+    """A v2 request.
+
+    `@-3` in it stands for the store's current index minus 3, `@+0` for that index.
+    """
 
     method: str
     target: str
@@ -37,11 +40,11 @@ class Step:
 
     @property
     def waits(self) -> bool:
-        """Whether the answer may be held back."""
+        """Whether the request is a watch, whose response may be delayed."""
         return self.method == "GET" and "wait" in self.query
 
     def at(self, index: int) -> Step:
-        """Return it as it is sent when `index` is the newest."""
+        """Return the step with its relative indexes resolved against `index`."""
 
         def number(found: re.Match[str]) -> str:
             return str(max(index + int(found[1]), 0))
@@ -57,7 +60,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What came back; names of headers in lower case."""
+    """An HTTP response, with header names in lower case."""
 
     status: int
     headers: dict[str, str]
@@ -65,7 +68,7 @@ class Answer:
 
     @property
     def index(self) -> int:
-        """The server's index, 0 if it does not say."""
+        """The store's index from X-Etcd-Index, or 0 without that header."""
         return int(self.headers.get("x-etcd-index", "0"))
 
     def __str__(self) -> str:
@@ -74,7 +77,7 @@ class Answer:
 
 
 class Held:
-    """An answer whose headers are there and whose body may come later."""
+    """A response whose headers have arrived and whose body may come later."""
 
     def __init__(self, connection: HTTPConnection, response: HTTPResponse) -> None:
         self._connection, self._response = connection, response
@@ -102,13 +105,13 @@ class Held:
             return silence(error)
 
     def close(self) -> None:
-        """Give up."""
+        """Close the connection without reading the rest."""
         self._response.close()
         self._connection.close()
 
 
 class Server:
-    """A connection to a server, and one more for each answer that is waited for."""
+    """An HTTP client for one server. Each watch gets its own additional connection."""
 
     def __init__(self, endpoint: str) -> None:
         self._endpoint = endpoint
@@ -118,7 +121,7 @@ class Server:
         return HTTPConnection(self._endpoint, timeout=WAIT_SECONDS)
 
     def begin(self, step: Step) -> Callable[[], Answer]:
-        """Send a request; what is returned waits for the answer."""
+        """Send a request, and return a function that waits for its response."""
         connection = self._connection
         _send(connection, step)
 
@@ -133,7 +136,7 @@ class Server:
         return finish
 
     def hold(self, step: Step) -> Held | Answer:
-        """Send a request and wait for its headers alone; an answer that is no success is whole."""
+        """Send a request and wait only for its headers. An error response is read completely."""
         connection = self._connect()
         try:
             _send(connection, step)
@@ -153,7 +156,7 @@ class Server:
 
 
 def silence(error: Exception) -> Answer:
-    """Return what stands for no answer, or none to the end."""
+    """Return a placeholder for a missing or incomplete response."""
     return Answer(0, {}, f"{type(error).__name__} {error}".encode())
 
 

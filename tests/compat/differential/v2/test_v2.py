@@ -1,4 +1,4 @@
-"""The v2 API answers random requests as etcd 3.5.1's; and the comparison would notice if not."""
+"""The v2 API matches etcd 3.5.1 on random requests, and the comparison detects differences."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Draws requests to the v2 API, most of them sensible, from a seed."""
+"""Generates seeded random requests for the v2 API, most of them valid."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ MEMBER_BODIES: Final = (
 
 
 class Workload:
-    """An endless, reproducible row of episodes, each of which begins with an empty store."""
+    """An endless, reproducible sequence of episodes, each of which starts with an empty store."""
 
     def __init__(self, seed: int, *, expiry: float = 0.003) -> None:
         self._random = random.Random(seed)
         self._expiry = expiry
-        self._written = (f"{KEYS}/a", "1")  # the path and value of a file that may well be there
+        self._written = (f"{KEYS}/a", "1")  # the path and value of a key that probably exists
 
     def episode(self, length: int) -> list[Step]:
         """Draw the next requests."""
@@ -97,7 +97,7 @@ class Workload:
         return self._odd()
 
     def _with_extras(self, fields: dict[str, str]) -> dict[str, str]:
-        """Add now and then what does not belong there: it is checked all the same."""
+        """Sometimes add parameters that do not apply to the request; they are still validated."""
         if self._chance(0.04):
             extra = self._one_of(
                 ("recursive", "sorted", "dir", "quorum", "stream", "noValueOnSuccess", "refresh")
@@ -112,11 +112,11 @@ class Workload:
         if self._chance(0.01):
             fields.setdefault("prevValue", self._one_of(VALUES[:5]))
         if fields.get("ttl") in SHORT_TTLS:
-            fields.pop("noValueOnSuccess", None)  # the answer has to tell whether it will expire
+            fields.pop("noValueOnSuccess", None)  # the response must show whether it expires
         return fields
 
     def _conditions(self, fields: dict[str, str]) -> str:
-        """Add what a write is to compare first; return the path to write to."""
+        """Add compare-and-swap conditions to `fields`, and return the path to write to."""
         path, value = self._written
         hits = self._chance(0.5)
         if self._chance(0.15):
@@ -214,7 +214,7 @@ class Workload:
         return Step(*(step.method, step.target), "value=1") if self._chance(0.03) else step
 
     def _odd(self) -> Step:
-        """Draw other routes, other methods, members that can't be, paths that go astray."""
+        """Draw an unusual request: another route or method, an invalid member, or an odd path."""
         draw = self._random.randrange(6)
         if draw == 0:
             method, _, path = self._one_of(MEMBERS).partition(" ")

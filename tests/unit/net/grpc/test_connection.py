@@ -167,7 +167,7 @@ def test_an_error_after_messages_is_sent_as_trailers() -> None:
     answer = wire.answers[stream_id]
     assert answer.messages == [b"a"]
     assert (answer.code, answer.text) == (11, "gone")
-    assert answer.reset == 0  # the request was not at its end: no error, but no more of it
+    assert answer.reset == 0  # the request was incomplete, so it is reset with NO_ERROR
     assert answer.closed
 
 
@@ -310,7 +310,7 @@ def test_the_earliest_of_many_deadlines_wakes_the_connection() -> None:
     assert wire.server.wake_at == wire.clock.now + 4
 
 
-def test_a_timeout_of_nothing_is_over_at_once() -> None:
+def test_zero_timeout_expires_immediately() -> None:
     wire = Wire()
 
     answer = wire.call(LATER, b"", (b"grpc-timeout", b"0n"))
@@ -327,7 +327,7 @@ def test_a_malformed_timeout_is_refused(timeout: bytes) -> None:
     assert answer.text == f"malformed grpc-timeout: {timeout.decode()}"
 
 
-def test_a_deadline_tells_a_stream_once() -> None:
+def test_deadline_notifies_a_stream_handler_once() -> None:
     wire = Wire()
     stream_id = wire.open(STREAM, (b"grpc-timeout", b"1S"))
     wire.exchange()
@@ -358,7 +358,7 @@ def test_streams_that_require_a_leader_end_without_one() -> None:
     assert len(wire.service.waiting) == 1
 
 
-def test_a_server_stream_that_requires_a_leader_is_told() -> None:
+def test_server_stream_that_requires_a_leader_is_notified() -> None:
     told: list[str] = []
 
     def open_stream(call: Call, message: bytes) -> None:
@@ -524,13 +524,13 @@ def test_on_dirty_is_called_once_until_the_bytes_are_taken() -> None:
 
 
 def kept() -> int:
-    """Count what a connection is made of."""
+    """Count the live objects of the types that make up a connection."""
     return sum(isinstance(o, Call | GrpcConnection | Recorder) for o in gc.get_objects())
 
 
 @pytest.mark.long
 @pytest.mark.thorough
-def test_a_finished_call_is_not_kept_in_circles() -> None:
+def test_finished_call_leaves_no_reference_cycle() -> None:
     gc.collect()
     gc.disable()
     try:
@@ -549,7 +549,7 @@ def test_a_finished_call_is_not_kept_in_circles() -> None:
 
 
 @pytest.mark.thorough
-def test_a_lost_connection_is_not_kept_in_circles() -> None:
+def test_lost_connection_leaves_no_reference_cycle() -> None:
     gc.collect()
     gc.disable()
     try:

@@ -1,4 +1,4 @@
-"""Which calls count as expired: those whose time was over, whoever noticed first."""
+"""A call counts as expired if its deadline passed, whether the client or the server noticed."""
 
 from __future__ import annotations
 

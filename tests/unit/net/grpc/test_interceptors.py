@@ -1,4 +1,4 @@
-"""What is refused before a handler runs, decided by headers and by what the member is."""
+"""The interceptor rejects calls based on their headers and the member's status."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PUT, RANGE = b"/etcdserverpb.KV/Put", b"/etcdserverpb.KV/Range"
 
 @dataclass
 class Member:
-    """What a member knows of itself."""
+    """A fake member status."""
 
     leader: int = 7
     is_learner: bool = False
@@ -39,7 +39,7 @@ def test_a_call_that_wants_a_leader_is_refused_at_once_without_one() -> None:
     assert asked(Member(), hasleader=b"true") is None
 
 
-def test_a_client_version_that_is_no_text_is_refused() -> None:
+def test_client_version_that_is_not_utf8_is_refused() -> None:
     assert asked(Member(), client_api_version=b"\xff\xfe") == INVALID_CLIENT_API_VERSION
     assert asked(Member(), client_api_version="3.5 é".encode()) is None
     assert asked(Member(), client_api_version=b"3.5") is None
@@ -57,7 +57,7 @@ def test_a_client_version_that_is_no_text_is_refused() -> None:
         (b"/etcdserverpb.Cluster/MemberList", False),
     ],
 )
-def test_a_learner_answers_little(path: bytes, *, allowed: bool) -> None:
+def test_learner_serves_only_the_allowed_methods(path: bytes, *, allowed: bool) -> None:
     refused = asked(Member(is_learner=True), path)
 
     assert refused == (None if allowed else NOT_SUPPORTED_FOR_LEARNER)

@@ -1,4 +1,4 @@
-"""A request whose head is known is the same as if the parser had read it."""
+"""A request served from the header cache is identical to a parsed one."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ REQUESTS = (
 
 
 class Everything(HttpRoutes):
-    """Takes any request and answers none."""
+    """A router that accepts any request and never responds."""
 
     def handle(self, request: Request) -> None:
         pass
 
 
 class Listener(Http1Connection):
-    """Tells what came of the bytes it was given."""
+    """A connection that exposes the requests it has parsed."""
 
     def requests(self) -> list[tuple[object, ...]]:
         waiting = [self._current, *self._pending] if self._current else self._pending
         return [
-            (r.method, r.path, r.query_string, r.headers, r.body, r.keep_alive, r.is_old)
+            (r.method, r.path, r.query_string, r.headers, r.body, r.keep_alive, r.is_http10)
             for r in waiting
         ]
 
 
-def told(data: list[bytes], heads: HeaderCache) -> tuple[list[tuple[object, ...]], bool]:
+def parsed(data: list[bytes], heads: HeaderCache) -> tuple[list[tuple[object, ...]], bool]:
     listener = Listener(Everything(heads=heads), Limits(), lambda: 0.0)
     for piece in data:
         listener.receive(piece)
@@ -50,13 +50,13 @@ def told(data: list[bytes], heads: HeaderCache) -> tuple[list[tuple[object, ...]
 
 
 @pytest.mark.parametrize(("line", "headers", "body"), REQUESTS)
-def test_a_known_head_says_what_the_parser_would(line: bytes, headers: bytes, body: bytes) -> None:
+def test_cached_headers_match_the_parsed_ones(line: bytes, headers: bytes, body: bytes) -> None:
     heads = HeaderCache()
     data = b"%b\r\n%b\r\n%b" % (line, headers, body)
     for other_line, other_headers, other_body in REQUESTS:
-        told([b"%b\r\n%b\r\n%b" % (other_line, other_headers, other_body)], heads)
+        parsed([b"%b\r\n%b\r\n%b" % (other_line, other_headers, other_body)], heads)
 
-    whole, pieces = told([data], heads), told([data[:9], data[9:]], HeaderCache())
+    whole, pieces = parsed([data], heads), parsed([data[:9], data[9:]], HeaderCache())
 
     assert whole == pieces
     assert len(whole[0]) == 1
@@ -72,22 +72,22 @@ def test_a_known_head_says_what_the_parser_would(line: bytes, headers: bytes, bo
         b"PUT /a b HTTP/1.1\r\n%b\r\nvalue=1" % FORM,
     ],
 )
-def test_what_is_not_one_whole_request_is_for_the_parser(data: bytes) -> None:
+def test_input_that_is_not_exactly_one_request_is_parsed(data: bytes) -> None:
     heads = HeaderCache()
-    told([b"PUT /a HTTP/1.1\r\n%b\r\nvalue=1" % FORM], heads)
+    parsed([b"PUT /a HTTP/1.1\r\n%b\r\nvalue=1" % FORM], heads)
 
     assert heads.find(data, Limits()) is None
 
 
-def test_requests_in_a_row_are_all_read_whoever_reads_them() -> None:
+def test_consecutive_requests_are_all_read_with_or_without_the_cache() -> None:
     one = b"PUT /a HTTP/1.1\r\n%b\r\nvalue=1" % FORM
 
-    requests, _ = told([one, one, one[:20], one[20:], one, one + one], HeaderCache())
+    requests, _ = parsed([one, one, one[:20], one[20:], one, one + one], HeaderCache())
 
     assert [body for *_, body, _, _ in requests] == [b"value=1"] * 6
 
 
-def test_a_few_heads_are_known_at_a_time() -> None:
+def test_cache_size_is_bounded() -> None:
     heads = HeaderCache()
 
     for number in range(HEADS_MAX + 1):

@@ -1,4 +1,4 @@
-"""Requests that only Go's servers take, and bytes of which nothing may be lost on the way."""
+"""The header sanitizer accepts what Go's servers accept, and loses no bytes."""
 
 from __future__ import annotations
 
@@ -78,10 +78,9 @@ def answered(wire: Wire) -> list[bytes]:
 
 @pytest.mark.parametrize("authority", [*ODD, None])
 @pytest.mark.parametrize("size", [1, 7, 1 << 20])
-def test_a_client_is_served_whatever_it_calls_the_server(
-    authority: bytes | None, size: int
-) -> None:
-    encoder = Encoder()  # one for all calls: the second refers to what the first had in its table
+def test_any_authority_is_accepted(authority: bytes | None, size: int) -> None:
+    # One HPACK encoder for all calls, so the second refers to the first one's table entries.
+    encoder = Encoder()
     wire = Wire()
     calls = [
         call(encoder.encode(fields(authority)), stream_id, cut=cut, padding=padding)
@@ -126,11 +125,11 @@ def frames(data: bytes) -> list[tuple[int, int, bytes]]:
     return found
 
 
-def test_a_later_call_with_such_metadata_is_sent_to_another_connection_that_looks_at_it() -> None:
-    """A client repeats by itself what a GOAWAY or a refused stream says was not processed."""
+def test_later_call_with_such_metadata_is_retried_on_a_sanitized_connection() -> None:
+    """Clients transparently retry a call that GOAWAY or REFUSED_STREAM marks as unprocessed."""
     encoder = Encoder()
-    caution = SanitizerState()
-    wire = Wire(caution=caution)
+    sanitizer_state = SanitizerState()
+    wire = Wire(sanitizer_state=sanitizer_state)
     wire.raw(call(encoder.encode(fields(b"a")), 3) + call(encoder.encode(fields(b"a")), 5))
     assert answered(wire) == [b"3", b"5"]
     spaced = [*fields(b"a"), (b"x", b" y")]
@@ -144,12 +143,12 @@ def test_a_later_call_with_such_metadata_is_sent_to_another_connection_that_look
     assert (0, 9, frame(b"9")) in sent
     assert answered(wire) == []
     assert wire.server.closed
-    other, encoder = Wire(caution=caution), Encoder()
+    other, encoder = Wire(sanitizer_state=sanitizer_state), Encoder()
     other.raw(call(encoder.encode(fields(b"a")), 3) + call(encoder.encode(spaced), 5))
     assert answered(other) == [b"3", b"5"]
 
 
-def test_what_no_server_takes_is_reset_once_it_has_been_looked_at() -> None:
+def test_invalid_headers_are_reset_after_inspection() -> None:
     wire = Wire()
 
     wire.raw(call(Encoder().encode([*fields(b"a"), (b"X", b"y")]), 3))
@@ -158,15 +157,15 @@ def test_what_no_server_takes_is_reset_once_it_has_been_looked_at() -> None:
     assert not wire.server.closed
 
 
-def test_new_connections_are_looked_at_for_some_time() -> None:
-    caution = SanitizerState()
-    usual = caution.requests(100.0)
+def test_new_connections_are_inspected_longer_after_a_rejection() -> None:
+    sanitizer_state = SanitizerState()
+    usual = sanitizer_state.requests(100.0)
 
-    caution.refused(100.0)
+    sanitizer_state.refused(100.0)
 
     assert usual == 1
-    assert caution.requests(100.0 + CAUTION_SECONDS - 1) == CAUTION_REQUESTS
-    assert caution.requests(100.0 + CAUTION_SECONDS) == 1
+    assert sanitizer_state.requests(100.0 + CAUTION_SECONDS - 1) == CAUTION_REQUESTS
+    assert sanitizer_state.requests(100.0 + CAUTION_SECONDS) == 1
 
 
 def test_trailers_get_no_authority() -> None:
@@ -217,7 +216,7 @@ def test_long_headers_are_cut_into_frames_again() -> None:
     ids=["block", "padding", "priority", "between", "stream", "continuations", "size"],
 )
 @pytest.mark.parametrize("authority", [b"a", b"a/"])
-def test_what_is_broken_ends_the_connection(authority: bytes, broken: bytes) -> None:
+def test_malformed_frames_end_the_connection(authority: bytes, broken: bytes) -> None:
     wire = Wire()
     wire.raw(call(Encoder().encode(fields(authority)), 1))
     assert answered(wire) == [b"1"]
@@ -230,7 +229,7 @@ def test_what_is_broken_ends_the_connection(authority: bytes, broken: bytes) -> 
 
 
 @pytest.mark.parametrize("first", [b"a/", b"a"])
-def test_any_bytes_end_alike_however_they_are_cut(first: bytes) -> None:
+def test_result_does_not_depend_on_how_the_input_is_split(first: bytes) -> None:
     chance = random.Random(7)
     encoder = Encoder()
     good = SETTINGS + b"".join(call(encoder.encode(fields(first)), n) for n in (1, 3))

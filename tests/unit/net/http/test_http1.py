@@ -37,7 +37,7 @@ class Site:
         return self.connection.data_to_send()
 
     def rest(self) -> bytes:
-        """Take what comes in the turns of the loop that follow."""
+        """Return the output of the following event-loop iterations."""
         answers = b""
         while self.connection.dirty:
             answers += self.connection.data_to_send()
@@ -107,7 +107,7 @@ def test_the_longest_prefix_wins() -> None:
     assert status_of(site.get("/livez")) == 404
 
 
-def test_a_request_tells_its_query_headers_and_peer() -> None:
+def test_request_exposes_its_query_headers_and_peer() -> None:
     site = Site()
     site.get("/later?exclude=NOSPACE&exclude=CORRUPT&verbose&serializable=true", "X-Y: 1", "x-y: 2")
 
@@ -158,8 +158,8 @@ def test_a_thousand_pipelined_requests_are_no_recursion() -> None:
     assert (first + site.rest()).count(b"200 OK") == 2000
 
 
-def test_a_request_is_not_handed_on_while_another_is_answered() -> None:
-    """Who answers may be in the middle of a view; there is one at a time."""
+def test_request_is_not_dispatched_while_another_is_being_answered() -> None:
+    """The responding handler may hold the database's read view, and only one can be open."""
     site = Site()
     site.send(b"GET /later HTTP/1.1\r\nHost: x\r\n\r\n" * 2)
 
@@ -198,9 +198,7 @@ def test_absolute_and_escaped_targets_are_understood(target: str, path: str) -> 
         ("//evil.example/..//..", "/", None),
     ],
 )
-def test_who_asks_for_a_path_in_other_words_is_told_the_right_ones(
-    target: str, location: str, body: bytes | None
-) -> None:
+def test_unnormalized_path_is_redirected(target: str, location: str, body: bytes | None) -> None:
     answer = Site().get(target)
 
     assert status_of(answer) == 307
@@ -208,7 +206,7 @@ def test_who_asks_for_a_path_in_other_words_is_told_the_right_ones(
     assert body in (None, body_of(answer))
 
 
-def test_a_post_is_redirected_without_a_page() -> None:
+def test_post_is_redirected_without_a_body() -> None:
     answer = Site().get("//echo", "Content-Length: 0", method="POST")
 
     assert (status_of(answer), body_of(answer)) == (307, b"")
@@ -226,7 +224,7 @@ def test_a_post_is_redirected_without_a_page() -> None:
         (b"HTTP/1.0\r\n", None),
     ],
 )
-def test_a_request_says_which_host_it_is_for(head: bytes, reason: bytes | None) -> None:
+def test_host_header_is_validated(head: bytes, reason: bytes | None) -> None:
     answer = Site().send(b"GET /health " + head + b"\r\n")
 
     if reason is None:
@@ -248,7 +246,7 @@ def test_a_request_says_which_host_it_is_for(head: bytes, reason: bytes | None) 
         ("", False),
     ],
 )
-def test_gzip_is_for_who_names_it(codings: str, takes: bool) -> None:
+def test_gzip_is_used_only_if_the_client_accepts_it(codings: str, takes: bool) -> None:
     site = Site()
 
     site.get("/later", f"Accept-Encoding: {codings}")
@@ -260,7 +258,7 @@ def test_an_absolute_target_without_a_path_is_the_root() -> None:
     assert status_of(Site().get("http://h")) == 404
 
 
-def test_what_follows_a_request_that_ends_the_connection_is_passed_over() -> None:
+def test_input_after_connection_close_is_ignored() -> None:
     site = Site()
 
     head = b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
@@ -270,7 +268,7 @@ def test_what_follows_a_request_that_ends_the_connection_is_passed_over() -> Non
     assert site.connection.closed
 
 
-def test_a_client_that_sends_no_more_is_answered() -> None:
+def test_half_closed_client_is_answered() -> None:
     site = Site()
     idle = Site().connection.ended()
     site.send(b"GET /later HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -284,7 +282,7 @@ def test_a_client_that_sends_no_more_is_answered() -> None:
     assert site.connection.closed
 
 
-def test_a_client_that_sends_no_more_while_its_answer_leaves_is_let_go_after_it() -> None:
+def test_half_close_during_a_response_closes_after_it() -> None:
     for path, begins in (("/health", False), ("/later", True)):
         site = Site()
         site.connection.receive(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
@@ -310,7 +308,7 @@ def test_a_stream_ends_with_its_client() -> None:
     ("host", "status"),
     [("good.example:2379", 200), ("good.example", 200), ("[::1]:2379", 200), ("evil", 421)],
 )
-def test_only_names_that_are_allowed_are_answered(host: str, status: int) -> None:
+def test_host_whitelist_is_enforced(host: str, status: int) -> None:
     site = Site()
     site.routes.hosts = frozenset(("good.example", "::1"))
 
@@ -331,7 +329,7 @@ def test_only_names_that_are_allowed_are_answered(host: str, status: int) -> Non
         (("http://a",), "*", ""),
     ],
 )
-def test_browsers_are_told_whose_pages_may_call(
+def test_cors_headers_follow_the_allowed_origins(
     origins: tuple[str, ...], origin: str, allowed: str
 ) -> None:
     site = Site()
@@ -344,7 +342,7 @@ def test_browsers_are_told_whose_pages_may_call(
     assert found == ([b"Access-Control-Allow-Origin: " + allowed.encode()] if allowed else [])
 
 
-def test_a_browser_may_ask_about_any_path_but_not_see_the_actors() -> None:
+def test_cors_applies_to_every_path_except_debug_actors() -> None:
     site = Site()
     assert status_of(site.send(b"OPTIONS /health HTTP/1.1\r\nHost: h\r\n\r\n")) == 405
     site.routes.origins = frozenset("*")
@@ -407,7 +405,7 @@ def test_a_client_of_http_1_0_gets_no_chunks() -> None:
     assert site.connection.closed
 
 
-def test_a_client_of_http_1_0_is_told_that_its_connection_is_kept() -> None:
+def test_http_1_0_client_gets_a_keep_alive_header() -> None:
     site = Site()
     for _ in range(2):
         answer = site.send(b"GET /health HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n")
@@ -453,7 +451,7 @@ def test_an_upgrade_to_h2c_is_ignored() -> None:
 
 
 def test_a_tunnel_is_not_offered() -> None:
-    """Whatever follows is the tunnel's; to the parser each try to read it is an upgrade again."""
+    """The parser treats all later input as tunnel data, and reports an upgrade on every read."""
     site = Site()
 
     answer = site.send(
@@ -487,7 +485,7 @@ def test_a_client_that_waits_for_100_continue_gets_it() -> None:
         b"GET /health HTTP/1.1\r\nHost: x\r\nbad header\r\n\r\n",
     ],
 )
-def test_what_is_no_http_gets_400_and_the_end(data: bytes) -> None:
+def test_malformed_request_gets_400_and_is_disconnected(data: bytes) -> None:
     site = Site()
 
     answer = site.send(data)
@@ -529,7 +527,7 @@ def test_every_header_counts_also_one_that_is_repeated(behind: bytes) -> None:
     assert (status_of(few), status_of(many)) == (200, 431)
 
 
-def test_what_comes_behind_a_body_is_no_header() -> None:
+def test_trailers_are_not_treated_as_headers() -> None:
     site = Site()
     chunks = b"Transfer-Encoding: chunked\r\n\r\n0\r\nAuthorization: t\r\nHost: y\r\n\r\n"
 
@@ -558,7 +556,7 @@ def test_many_small_requests_are_not_one_large_head() -> None:
     assert answers.count(b"200 OK") == 1000
 
 
-def test_the_last_part_of_a_body_is_no_head() -> None:
+def test_end_of_a_body_does_not_count_towards_the_header_limit() -> None:
     site = Site(Limits(http1_header_bytes_max=1000))
     site.send(b"POST /echo HTTP/1.1\r\nHost: x\r\nContent-Length: 3000\r\n\r\n")
 
@@ -628,7 +626,7 @@ def test_a_drain_answers_what_is_open_and_ends() -> None:
     assert site.connection.closed
 
 
-def test_a_drain_tells_an_answer_without_an_end_to_end() -> None:
+def test_drain_notifies_an_endless_response() -> None:
     site = Site()
     site.get("/later")
     stream = site.waiting[0]
@@ -642,7 +640,7 @@ def test_a_drain_tells_an_answer_without_an_end_to_end() -> None:
     assert stream.closed
 
 
-def test_a_lost_client_is_told_once_and_answers_are_ignored() -> None:
+def test_disconnect_notifies_the_handler_once_and_responses_are_ignored() -> None:
     site = Site()
     closed: list[str] = []
     site.get("/later")

@@ -1,4 +1,4 @@
-"""HTTP/2: keep-alive, floods and the two steps of a graceful end."""
+"""HTTP/2 keepalive, flood protection and the two-step graceful shutdown."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ENHANCE_YOUR_CALM = 11
 
 
 def flood(wire: Wire, data: bytes, times: int) -> int:
-    """Send `data` again and again until the server has enough; return how often."""
+    """Send `data` repeatedly until the server disconnects; return how many times."""
     for sent in range(times):
         wire.raw(data)
         if wire.server.closed:
@@ -88,7 +88,7 @@ def header_block() -> bytes:
     return block
 
 
-def test_a_client_that_sends_nothing_after_the_preface_is_let_go() -> None:
+def test_client_that_is_silent_after_the_preface_is_disconnected() -> None:
     clock = Clock()
     connection = GrpcConnection({}, Limits(handshake_timeout=5), clock)
     connection.receive(PREFACE)
@@ -142,7 +142,7 @@ def test_a_keepalive_that_is_due_is_sent_however_sums_are_rounded() -> None:
         assert connection.wake_at > due
 
 
-def test_a_keepalive_that_is_due_ends_a_connection_whose_peer_has_said_goodbye() -> None:
+def test_due_keepalive_closes_a_connection_after_the_clients_goaway() -> None:
     wire = Wire(limits=Limits(keepalive_interval=10))
     wire.raw(http2_frame(7, 0, 0, bytes(8)))
 
@@ -288,8 +288,8 @@ def flood_with_resets(wire: Wire, path: bytes, one_of: int) -> int:
     return stream_id
 
 
-def test_who_floods_with_resets_is_told_of_every_call_that_was_carried_out() -> None:
-    """A client makes the calls above the last one named again: a put would be there twice."""
+def test_goaway_after_a_reset_flood_covers_every_dispatched_call() -> None:
+    """A client retries the calls above the GOAWAY's last stream, so a put would be duplicated."""
     wire = Wire(limits=Limits(resets=(20, 1)))
 
     stream_id = flood_with_resets(wire, LATER, one_of=1)
@@ -299,7 +299,7 @@ def test_who_floods_with_resets_is_told_of_every_call_that_was_carried_out() -> 
     assert wire.server.closed
 
 
-def test_who_floods_with_resets_is_told_of_them_also_among_answers() -> None:
+def test_goaway_after_a_reset_flood_is_also_correct_among_responses() -> None:
     wire = Wire(limits=Limits(resets=(20, 1)))
 
     stream_id = flood_with_resets(wire, ECHO, one_of=2)
@@ -310,7 +310,7 @@ def test_who_floods_with_resets_is_told_of_them_also_among_answers() -> None:
     assert wire.answers[stream_id - 2].messages == [b"put"]
 
 
-def test_what_came_before_garbage_in_one_read_is_named_as_carried_out() -> None:
+def test_goaway_covers_calls_read_together_with_garbage() -> None:
     wire = Wire()
     stream_id = wire.open(LATER)
     wire.send(stream_id, b"put", end=True)
@@ -339,7 +339,7 @@ def test_a_settings_flood_in_one_read_ends_the_connection() -> None:
 def test_a_ping_flood_ends_the_connection() -> None:
     wire = Wire()
 
-    wire.call(ECHO, b"")  # an answer forgives one ping, not all that follow
+    wire.call(ECHO, b"")  # a response excuses one ping, not all that follow
 
     assert flood(wire, http2_frame(6, 0, 0, b"12345678"), 1000) < 10
 
@@ -415,7 +415,7 @@ def test_garbage_ends_the_connection_with_a_goaway(data: bytes) -> None:
     assert last_goaway(wire.server.data_to_send())[0] != 0
     assert not wire.server.data_to_send()
     assert wire.server.closed
-    wire.raw(data)  # what still arrives is not looked at
+    wire.raw(data)  # later input is ignored
     assert not wire.server.data_to_send()
 
 
@@ -490,7 +490,7 @@ def test_a_drain_does_not_wait_for_a_client_that_is_silent() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_any_damage_to_a_clients_bytes_ends_in_order(seed: int) -> None:
+def test_corrupted_input_ends_the_connection_cleanly(seed: int) -> None:
     chance = random.Random(seed)
     for _ in range(20):
         wire = Wire()

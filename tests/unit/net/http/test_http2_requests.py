@@ -113,7 +113,7 @@ def test_a_stream_waits_for_a_client_that_does_not_read() -> None:
 
 
 @pytest.mark.parametrize("how", ["reset", "lost"])
-def test_a_handler_is_told_when_its_client_has_gone(how: str) -> None:
+def test_handler_is_notified_when_its_client_disconnects(how: str) -> None:
     site = Site()
     stream_id = site.begin(b"GET", b"/later", body=b"")
     site.exchange()

@@ -1,4 +1,4 @@
-"""Large requests on one connection wait for their turn instead of being refused."""
+"""Large requests on one connection are queued by flow control instead of being refused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Files of certificates: what is wrong with them in etcd's words, and their replacement."""
+"""Loading certificate files: etcd's error messages for bad files, and reloading on change."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from trouped.net.tls.certificates import (
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """Return an authority that has issued `server`, `other` and `alice`."""
+    """Return a CA that has issued the certificates `server`, `other` and `alice`."""
     authority = Authority(tmp_path_factory.mktemp("certificates"))
     for name in ("server", "other", "alice"):
         authority.issue(name)
@@ -76,7 +76,7 @@ def test_wrong_files_are_refused_as_by_etcd(
 
 
 class Weak(ssl.SSLError):
-    """What OpenSSL says of a certificate signed with SHA-1, which can't be made here."""
+    """OpenSSL's error for a certificate signed with SHA-1, which cannot be generated here."""
 
     reason = "CA_MD_TOO_WEAK"
 
@@ -104,7 +104,7 @@ def with_password(path: Path) -> bytes:
     )
 
 
-def test_an_authority_is_enough_to_want_certificates(authority: Authority) -> None:
+def test_ca_file_alone_requires_client_certificates(authority: Authority) -> None:
     server = Pair(authority.folder / "server.crt", authority.folder / "server.key")
 
     plain = make_context(TlsSettings(str(server.cert), str(server.key)))
@@ -146,65 +146,65 @@ def test_versions_and_ciphers_are_those_of_the_flags(authority: Authority) -> No
 
 
 class Replaced:
-    """Certificates in use whose files a test replaces."""
+    """Loaded certificates whose files the test replaces."""
 
     def __init__(self, folder: Path, **more: str) -> None:
         self.authority = Authority(folder)
         self.authority.issue("first", into="server")
-        self.told: list[tuple[str, str]] = []
+        self.reports: list[tuple[str, str]] = []
         folder = self.authority.folder
         self.cert, self.key = folder / "server.crt", folder / "server.key"
         settings = TlsSettings(str(self.cert), str(self.key), **more)  # type: ignore[arg-type]
-        self.certificates = Certificates(settings, lambda *told: self.told.append(told))
+        self.certificates = Certificates(settings, lambda *reports: self.reports.append(reports))
 
-    def look(self) -> ssl.SSLContext | None:
+    def current_context(self) -> ssl.SSLContext | None:
         return self.certificates.context
 
 
 def test_replaced_files_are_read_again_and_others_are_not(tmp_path: Path) -> None:
     replaced = Replaced(tmp_path)
 
-    first = replaced.look()
-    assert replaced.look() is first
+    first = replaced.current_context()
+    assert replaced.current_context() is first
     replaced.authority.issue("second", into="server")
-    second = replaced.look()
+    second = replaced.current_context()
 
     assert second is not None
     assert second is not first
-    assert replaced.told == [("certificates were replaced", "")]
+    assert replaced.reports == [("certificates were replaced", "")]
 
 
 @pytest.mark.parametrize("spoil", [lambda p: p.write_text("no key"), os.unlink])
-def test_what_cannot_be_used_changes_nothing_and_is_told_once(
+def test_unusable_files_change_nothing_and_are_reported_once(
     tmp_path: Path, spoil: Callable[[Path], object]
 ) -> None:
     replaced = Replaced(tmp_path)
-    first = replaced.look()
+    first = replaced.current_context()
 
     spoil(replaced.key)
 
-    assert replaced.look() is first
-    assert replaced.look() is first
-    ((msg, error),) = replaced.told
+    assert replaced.current_context() is first
+    assert replaced.current_context() is first
+    ((msg, error),) = replaced.reports
     assert msg == "certificates can't be used, keeping those read before"
     assert "key" in error
     replaced.authority.issue("second", into="server")
-    assert replaced.look() is not first
+    assert replaced.current_context() is not first
 
 
-def test_without_files_that_can_be_used_there_is_nothing_to_shake_hands_with(
+def test_there_is_no_context_without_usable_files(
     tmp_path: Path,
 ) -> None:
     replaced = Replaced(tmp_path)
     replaced.cert.unlink()
 
-    assert replaced.look() is None
+    assert replaced.current_context() is None
 
-    assert [msg for msg, _ in replaced.told] == ["certificates can't be used"]
+    assert [msg for msg, _ in replaced.reports] == ["certificates can't be used"]
 
 
-def meet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Any, Any]:
-    """Shake hands in memory; return both sides."""
+def handshake_in_memory(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Any, Any]:
+    """Perform a TLS handshake in memory, and return both sides."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = (
         client.wrap_bio(to_client, to_server, server_hostname="localhost"),
@@ -216,18 +216,18 @@ def meet(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Any, Any]:
     return sides
 
 
-def test_an_authority_below_another_is_trusted_without_it(tmp_path: Path) -> None:
+def test_intermediate_ca_is_trusted_without_its_root(tmp_path: Path) -> None:
     middle = Authority(tmp_path, "middle", above=Authority(tmp_path))
     names = ("good", "revoked", "expired")
     pairs = {name: middle.issue(name, days=-1 if name == "expired" else 30) for name in names}
     files = {name: (str(pair.cert), str(pair.key)) for name, pair in pairs.items()}
     revoked = str(middle.revoke(tmp_path / "crl", pairs["revoked"]))
     settings = TlsSettings(*files["good"], str(middle.path), client_crl_file=revoked)
-    server = Certificates(settings, lambda *told: None)
+    server = Certificates(settings, lambda *reports: None)
 
     def refusal(client: ssl.SSLContext) -> str:
         assert server.context is not None
-        return server.refusal(meet(server.context, client)[1])
+        return server.refusal(handshake_in_memory(server.context, client)[1])
 
     def client(name: str) -> ssl.SSLContext:
         cert, key = files[name]
@@ -239,11 +239,11 @@ def test_an_authority_below_another_is_trusted_without_it(tmp_path: Path) -> Non
     with pytest.raises(ssl.SSLCertVerificationError, match="expired"):
         refusal(client("expired"))
     with pytest.raises(ssl.SSLCertVerificationError, match="unable to get local issuer"):
-        meet(make_context(TlsSettings(*files["good"])), make_client_context("h2"))
+        handshake_in_memory(make_context(TlsSettings(*files["good"])), make_client_context("h2"))
 
 
 @pytest.mark.parametrize("pem", [True, False])
-def test_a_revocation_list_is_its_numbers(tmp_path: Path, pem: bool) -> None:
+def test_revocation_list_is_read_as_serial_numbers(tmp_path: Path, pem: bool) -> None:
     authority = Authority(tmp_path)
     alice, bob = authority.issue("alice"), authority.issue("bob")
 

@@ -1,4 +1,4 @@
-"""What `openssl s_client` is told of the authorities that a member trusts."""
+"""The list of trusted CAs that a server sends, as seen by `openssl s_client`."""
 
 import shutil
 import socket
@@ -19,7 +19,7 @@ NOBODY = "No client certificate CA names sent"
 
 
 def shown(folder, version="-tls1_3"):
-    """Let a client in by one of two authorities; return what it has seen."""
+    """Connect with a certificate from one of two CAs, and return the client's output."""
     first, second = Authority(folder, "first"), Authority(folder, "second")
     server, client = first.issue("server"), second.issue("client")
     trusted = folder / "zwei Behörden.pem"
@@ -40,17 +40,17 @@ def shown(folder, version="-tls1_3"):
 
 
 @pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
-def test_all_trusted_authorities_are_named(tmp_path, version):
+def test_all_trusted_cas_are_advertised(tmp_path, version):
     assert "CA names\nCN=authority first\nCN=authority second\n" in shown(tmp_path, version)
 
 
-def test_of_more_than_a_handshake_holds_none_is_named(tmp_path, monkeypatch):
+def test_no_ca_is_advertised_if_the_list_is_too_long(tmp_path, monkeypatch):
     monkeypatch.setattr(client_ca_list, "NAMES_BYTES_MAX", 30)
 
     assert NOBODY in shown(tmp_path)
 
 
-def test_clients_get_in_where_none_can_be_named(tmp_path, monkeypatch):
+def test_clients_are_accepted_if_no_ca_can_be_advertised(tmp_path, monkeypatch):
     monkeypatch.setattr(client_ca_list, "openssl", lambda: None)
 
     assert NOBODY in shown(tmp_path)

@@ -1,4 +1,4 @@
-"""TLS between sockets and connections, on loopback: who gets in, who does not, and what waits."""
+"""Server-side TLS on loopback: which clients are accepted, and how handshakes are scheduled."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ GET = b"GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 
 
 class Site:
-    """A server that speaks TLS, and what it said of those it did not let in."""
+    """A TLS server that records why it rejected clients."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, authority: Authority) -> None:
         self.loop = loop
@@ -55,7 +55,7 @@ class Site:
         return context
 
     async def get(self, context: ssl.SSLContext | None, request: bytes = GET) -> bytes:
-        """Return the answer to a request; empty where the server hangs up."""
+        """Return the response to a request; empty if the server disconnects."""
         name = "localhost" if context is not None else None
         try:
             reader, writer = await asyncio.open_connection(
@@ -84,7 +84,7 @@ def site(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> Iterator[Site]:
     assert site.server.connections == 0
 
 
-def test_pages_come_by_http1_and_calls_by_http2(site: Site) -> None:
+def test_http1_requests_and_grpc_calls_are_served(site: Site) -> None:
     site.start()
     roots = site.authority.path.read_bytes()
 
@@ -130,7 +130,7 @@ REFUSED: dict[str, tuple[Callable[[Site], Pair | None], str]] = {
 }
 
 
-def test_who_lacks_the_right_certificate_is_refused_and_others_are_served(site: Site) -> None:
+def test_client_without_a_valid_certificate_is_refused_and_others_are_served(site: Site) -> None:
     revoked = site.authority.folder / "revoked.crl"
     pairs = {name: make(site) for name, (make, _) in REFUSED.items()}
     mallory = pairs["revoked"]
@@ -175,7 +175,7 @@ def test_a_client_is_known_by_its_certificate_if_asked_for(
     assert names == [name]
 
 
-def test_what_is_written_after_a_goodbye_is_dropped(site: Site) -> None:
+def test_writes_after_close_notify_are_dropped(site: Site) -> None:
     site.start()
 
     async def connect() -> bytes:
@@ -197,7 +197,7 @@ def test_what_is_written_after_a_goodbye_is_dropped(site: Site) -> None:
     assert site.run(connect()) == b"before"
 
 
-def test_plaintext_is_for_ports_that_have_it(site: Site) -> None:
+def test_plaintext_is_served_only_where_enabled(site: Site) -> None:
     site.start()
     refused = site.run(site.get(None))
     site.run(site.server.shutdown(0.0))
@@ -211,7 +211,7 @@ def test_plaintext_is_for_ports_that_have_it(site: Site) -> None:
     assert secure.endswith(b"ok")
 
 
-def test_a_handshake_that_never_ends_is_cut_off_and_holds_little(site: Site) -> None:
+def test_stalled_handshake_times_out_and_buffers_little(site: Site) -> None:
     site.start(handshake_timeout=0.3)
     record = b"\x16\x03\x01\x40\x00" + b"\x01\x00\xff\xff" + bytes(0x4000 - 4)
 
@@ -226,10 +226,10 @@ def test_a_handshake_that_never_ends_is_cut_off_and_holds_little(site: Site) -> 
 
         assert site.run(talk()) == 1
 
-    assert site.refused == ["tls: the handshake was not ended in time"]
+    assert site.refused == ["tls: the handshake did not complete in time"]
 
 
-def test_a_crowd_shakes_hands_one_by_one_and_others_have_a_turn_between() -> None:
+def test_burst_of_handshakes_yields_to_other_work() -> None:
     now = [0.0]
     done: list[int] = []
     turns: list[Callable[[], None]] = []
@@ -240,7 +240,7 @@ def test_a_crowd_shakes_hands_one_by_one_and_others_have_a_turn_between() -> Non
             self.number = number
             self.seconds = seconds
 
-        def shake_hands(self) -> None:
+        def advance_handshake(self) -> None:
             now[0] += self.seconds
             done.append(self.number)
 
