@@ -17,7 +17,7 @@ from trouped.kv.errors import Code
 from trouped.net.grpc import client as grpc_client
 from trouped.net.grpc.failover_client import Endpoint, Upstream
 from trouped.proxy.grpc import keepalive
-from trouped.proxy.grpc.http import Pages
+from trouped.proxy.grpc.http import HttpEndpoints
 from trouped.proxy.grpc.keepalive import SharedStream
 from trouped.proxy.grpc.watch_upstream import Source
 from trouped.proxy.tcp_proxy import TcpProxy
@@ -125,7 +125,9 @@ def test_metrics_from_a_member_that_does_not_speak_http_are_an_error():
         upstream = Upstream([Endpoint(f"{host}:{port}", secure=False)], print)
         answered = asyncio.get_running_loop().create_future()
 
-        Pages(upstream, None, lambda: None)._metrics(SimpleNamespace(reply=answered.set_result))
+        HttpEndpoints(upstream, None, lambda: None)._metrics(
+            SimpleNamespace(reply=answered.set_result)
+        )
 
         assert (await asyncio.wait_for(answered, 60)).status == 500
         server.close()
