@@ -348,13 +348,13 @@ class Call:
         else:
             self.closed = True
             self.method.handled[code] += 1
-        self._notify_cancelled()
+        self._tell()
 
     def cut_off(self, status: Status) -> None:
         """End the call with an etcd error from outside its handler, and notify the handler."""
         if not self.closed:
             self.fail(status)
-            self._notify_cancelled()
+            self._tell()
 
     def abort(self) -> None:
         """End the call after an unexpected exception, even if its response has started."""
@@ -375,7 +375,7 @@ class Call:
         except Exception as error:  # noqa: BLE001
             fail_request(self, error)
 
-    def _notify_cancelled(self) -> None:
+    def _tell(self) -> None:
         self.cancelled = True
         try:
             if self.handler is not None:
@@ -397,7 +397,7 @@ class Call:
             return
         self.finish(code, text)
         if self.handler is not None:
-            self._notify_cancelled()
+            self._tell()
 
 
 def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> None:
