@@ -36,9 +36,9 @@ def test_client_certificate_of_the_health_check(pair: Pair) -> None:
 
 
 def test_ca_file_of_srv_discovery(pair: Pair) -> None:
-    endpoints._check_authority(str(pair.cert))
+    endpoints._check_ca_file(str(pair.cert))
     with pytest.raises(StartError, match="no certificate can be read"):
-        endpoints._check_authority(str(pair.key))
+        endpoints._check_ca_file(str(pair.key))
 
 
 def test_client_certificate_of_the_grpc_proxy(pair: Pair) -> None:
