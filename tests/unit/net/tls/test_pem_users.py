@@ -24,7 +24,7 @@ def pair(tmp_path: Path) -> Pair:
 
 
 def test_jwt_keys(pair: Pair) -> None:
-    signs, verifies = jwt_tokens._keys("ES256", pair.key.read_bytes(), pair.cert.read_bytes())
+    signs, verifies = jwt_tokens._load_keys("ES256", pair.key.read_bytes(), pair.cert.read_bytes())
 
     assert signs.public_key() == verifies
 
