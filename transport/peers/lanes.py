@@ -37,9 +37,9 @@ class Lane(IntEnum):
 class Channel:
     """The limits of one of the three connections to a peer.
 
-    `patience` multiplies the connection's liveness timeouts. A liveness check queues behind the
-    data in the same stream, so a connection for bulk data needs more time. Slow checks are harmless
-    there: when the control connection closes, the other two are redialled anyway.
+    `patience` multiplies the connection's liveness timeouts. A liveness check queues
+    behind the data in the same stream, so a connection for bulk data needs more time. Slow checks
+    are harmless there: when the control connection closes, the other two are redialled anyway.
     """
 
     name: str

@@ -162,8 +162,8 @@ class Peers:
         """Keep a link to each of these members except this one, and close all other links.
 
         A member whose URLs have changed is redialled. `removed` maps the ids of former members to
-        their URLs. `index` is the Raft log index at which this membership was read. `strangers` get
-        links too; they have announced themselves, but the database does not list them yet.
+        their URLs. `index` is the Raft log index at which this membership was read.
+        `strangers` get links too: they are announced, but not yet listed in the database.
         """
         now = time.monotonic()
         wanted = {member.id: member for member in members}

@@ -11,7 +11,7 @@ import zmq
 
 
 class PollLoop:
-    """Implements zeromq.connection.Poll with a ZeroMQ poller. The caller calls `turn` in a loop."""
+    """Implements zeromq.connection.Poll with a ZeroMQ poller. Call `turn` in a loop."""
 
     def __init__(self) -> None:
         self._poller = zmq.Poller()
