@@ -44,20 +44,20 @@ from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.codec import decode_peer, read_peer
 from trouped.actors.raft_node.applied import AppliedProgress
 from trouped.actors.raft_node.apply_queue import ApplyQueue
-from trouped.actors.raft_node.batching.client_activity import CONTEXT, Clients
+from trouped.actors.raft_node.batching.client_activity import CONTEXT, ClientActivity
 from trouped.actors.raft_node.batching.rounds import RequestBatcher
-from trouped.actors.raft_node.conf_changes import ChangesTaken
+from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.core import make_core
 from trouped.actors.raft_node.elections import Elections, Leave
 from trouped.actors.raft_node.leadership import Leadership
-from trouped.actors.raft_node.log import Fsyncs, RaftLog
+from trouped.actors.raft_node.log import RaftLog, SyncHistogram
 from trouped.actors.raft_node.log_writer import LogWriter
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.ready import ReadyProcessor
 from trouped.actors.raft_node.recovery import Recovered, recover
-from trouped.actors.raft_node.reject_log import Refusals
+from trouped.actors.raft_node.reject_log import RejectLog
 from trouped.actors.raft_node.roles import describe
-from trouped.actors.raft_node.snapshot_sends import Transfers
+from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.speculation import Speculation
 from trouped.actors.runtime.base import Actor, handles, run
@@ -99,8 +99,8 @@ class RaftNode(Actor):
         self._applier = ApplierState(self.shm)
         self._transport = TransportState(self.shm)
         self._peers = PeerStatus(self.shm)
-        self._clients = Clients(self.shm)
-        self._reject_log = Refusals(self.log, self.count)
+        self._clients = ClientActivity(self.shm)
+        self._reject_log = RejectLog(self.log, self.count)
         self._random = random.SystemRandom()
         self._transport_is_new = False
         self._sole_voter = SoleVoter(self._shared)
@@ -137,7 +137,9 @@ class RaftNode(Actor):
         self.metric(RaftMetric.SNAPSHOT_INDEX, self._log.snapshot_index)
         self._elections = Elections(
             self._node,
-            licence_seconds=self._leadership.role_status.take_licence(self._leadership.term),
+            force_window_seconds=self._leadership.role_status.take_force_window(
+                self._leadership.term
+            ),
             fast_forward=config.initial_election_tick_advance,
             heartbeat_interval=self._tick_length,
             election_timeout=self._election_timeout,
@@ -162,7 +164,7 @@ class RaftNode(Actor):
             max_wals=config.max_wals,
             out_of_space=LogSpace(self._shared, self.note_progress, self.log),
             watch=watch,
-            syncs=Fsyncs(self.shm, self.name, self.observer),
+            syncs=SyncHistogram(self.shm, self.name, self.observer),
             writes=Histogram(self.shm, self.name, RaftMetric.WAL_WRITE),
             syncing=publish_sync_start,
         )
@@ -174,10 +176,10 @@ class RaftNode(Actor):
         )
         apply_queue.may_apply = recovered.applied_index
         self._sender = sender = PeerSender(self, node, self._tick_length)
-        self._snapshot_sends = Transfers(node, self._send_snapshot, self.log)
+        self._snapshot_sends = SnapshotSends(node, self._send_snapshot, self.log)
         self._leadership = Leadership(self, node, self._tick_length, self._election_timeout)
         self._speculation = Speculation(self, node, apply_queue, sole_voter)
-        conf_change_filter = ChangesTaken(node, self.context, self._peers)
+        conf_change_filter = ConfChangeFilter(node, self.context, self._peers)
         self._batcher = RequestBatcher(
             node, sender.outbox, self._step, apply_queue.remind, CpuWait(), conf_change_filter
         )
@@ -278,7 +280,7 @@ class RaftNode(Actor):
         for sender, payload in zip(message.senders, message.payloads, strict=True):
             received = read_peer(sender, self._id, payload)
             if received is None:
-                self._reject_log.note(sender, "no message of raft, or not its own")
+                self._reject_log.note(sender, "not a Raft message, or wrong sender or receiver")
                 continue
             if isinstance(received, MsgProp | MsgReadIndex):
                 self._batcher.forwarded(received, time.monotonic())
@@ -297,10 +299,10 @@ class RaftNode(Actor):
     def peer_places(self, message: PeerPlaces) -> None:
         """Update the addresses at which peers can be dialled directly."""
         # Imported late, because a single-member cluster never needs it.
-        from trouped.actors.raft_node.peer_connections import Direct
+        from trouped.actors.raft_node.peer_connections import PeerConnections
 
         if self._sender.connections is None:
-            self._sender.connections = Direct(
+            self._sender.connections = PeerConnections(
                 self,
                 self.actor_inbox,
                 self.shm,
@@ -311,7 +313,7 @@ class RaftNode(Actor):
             )
         columns = (message.members, message.hosts, message.addresses, message.ports)
         addresses = map(Place, *columns, message.are_secure)
-        self._sender.connections.set_places(addresses, time.monotonic())
+        self._sender.connections.set_addresses(addresses, time.monotonic())
 
     def may_be_direct(self) -> bool:
         """Return False while a fault is injected that only the transport can simulate."""
@@ -347,7 +349,7 @@ class RaftNode(Actor):
     @handles(SnapshotStatus)
     def snapshot_status(self, message: SnapshotStatus) -> None:
         """Handle the end of a snapshot transfer: replication resumes, or Raft probes the peer."""
-        self._snapshot_sends.over(message, time.monotonic())
+        self._snapshot_sends.finished(message, time.monotonic())
 
     @handles(SnapshotReceived)
     def snapshot_received(self, message: SnapshotReceived) -> None:
@@ -361,7 +363,7 @@ class RaftNode(Actor):
     def tick(self, message: Tick) -> None:
         """Run timers, and tick Raft once per heartbeat interval. Missed ticks are not made up."""
         now = message.now
-        self._apply_queue.tell_late(now, self._applier.applied_index)
+        self._apply_queue.notify_late(now, self._applier.applied_index)
         campaign_at = self._elections.tick(now)
         if now >= self._next_tick and not self._admission.granted():
             self._next_tick = now + ADMISSION_SECONDS
@@ -380,12 +382,12 @@ class RaftNode(Actor):
         self._node.tick()
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)
-        self._clients.look(now)
+        self._clients.poll(now)
         if not self._node.is_leader and self._clients.ask_due(now):
             self._node.read_index(CONTEXT)
         self._log.prepare()
-        self._snapshot_sends.look(now)
-        self._reject_log.tell(now)
+        self._snapshot_sends.tick(now)
+        self._reject_log.flush(now)
         if self._sender.connections is not None:
             self._sender.connections.tick(now)
 
@@ -428,7 +430,7 @@ class RaftNode(Actor):
             self._sender.flush()  # first, because the leader is waiting for these responses
         self._send_committed_entries()
         self._sender.flush()
-        if not log.settled and log.tell_when_synced(wanted=self._writer.is_sync_awaited()):
+        if not log.settled and log.wake_when_synced(wanted=self._writer.is_sync_awaited()):
             self.actor_inbox.wake_at(time.monotonic())
         self._speculation.end_flush()
 
@@ -456,7 +458,7 @@ class RaftNode(Actor):
         self.actor_inbox.wake_at(again)
 
     def _send_committed_entries(self) -> None:
-        if self._apply_queue.rests:
+        if self._apply_queue.is_drained:
             return
         now = time.monotonic()
         urgent = self._node.is_leader or bool(self._log.conf_indexes) or self._clients.present(now)

@@ -13,7 +13,7 @@ from trouped.actors.peering.admission import Admission
 from trouped.actors.raft_node.log import RaftLog
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.recovery import Recovered
-from trouped.actors.raft_node.snapshot_sends import Transfers
+from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierState
@@ -36,7 +36,7 @@ class AppliedProgress:
         node: RawNode,
         log: RaftLog,
         sender: PeerSender,
-        snapshot_sends: Transfers,
+        snapshot_sends: SnapshotSends,
         sole_voter: SoleVoter,
         admission: Admission,
     ) -> None:

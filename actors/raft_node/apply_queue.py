@@ -1,8 +1,10 @@
-"""What the raft node gives its applier: entries, pulled, from wherever the applier stands.
+"""Sends Raft log entries to the applier, with flow control, starting at its applied index.
 
-Invariants: entries are sent in order, each once per stream unless it was taken back; those beyond
-what may be applied only by their leader, while they are made durable, and are taken back when it
-leads no more; bytes outstanding stay below APPLY_BYTES_MAX and one batch.
+Invariants:
+- Entries are sent in order, each once per stream, unless it was taken back.
+- Only a leader sends entries that are not committed and durable yet (speculation.py). It takes them
+  back when it loses leadership.
+- The bytes in flight never exceed APPLY_BYTES_MAX by more than one batch.
 """
 
 from __future__ import annotations
@@ -20,14 +22,14 @@ from trouped.raft.state import Entry
 from trouped.raft.storage import MemoryStorage
 
 APPLY_BYTES_MAX: Final = 16 << 20
-TELL_SECONDS: Final = 0.02  # a sync that took too long for it was told of at once
+NOTIFY_SECONDS: Final = 0.02  # delay of the CommittedTo for an applier that polls
 UNHURRIED_SECONDS: Final = 0.02
-UNHURRIED_SECONDS_MAX: Final = 0.1  # while more is committed all the time
+UNHURRIED_SECONDS_MAX: Final = 0.1  # the limit while commits keep arriving
 UNHURRIED_ENTRIES_MAX: Final = 1000
 
 
 class ApplyQueue:
-    """See the module docstring."""
+    """Tracks which entries the applier may apply, has been sent, and has applied."""
 
     def __init__(
         self,
@@ -35,7 +37,7 @@ class ApplyQueue:
         send: Callable[[object, int], bool],
         is_open: Callable[[], bool],
     ) -> None:
-        """`send(message, items)` sends to the applier; `is_open()` tells if its stream is."""
+        """`send(message, items)` sends to the applier; `is_open()` checks the stream to it."""
         self._storage = storage
         self._send = send
         self._is_open = is_open
@@ -45,42 +47,42 @@ class ApplyQueue:
         self.outstanding_bytes = 0
         self._outstanding: deque[tuple[int, int]] = deque()
         self._responses: deque[tuple[int, MsgStorageApplyResp]] = deque()
-        self._told = 0
-        self._tell_at: float | None = None
+        self._notified_index = 0
+        self._notify_at: float | None = None
         self._pulled_at = self._grown_at = self._due = 0.0
         self._grown_to = 0
 
     @property
     def idle(self) -> bool:
-        """Whether the applier has nothing to do."""
+        """Whether the applier has applied everything that it was sent."""
         return not self._outstanding
 
     @property
-    def rests(self) -> bool:
-        """Whether `pull` has nothing to do."""
+    def is_drained(self) -> bool:
+        """Whether `pull` has nothing to send."""
         return self.may_apply <= self.sent_index >= self._storage.first_index() - 1
 
     def start(self, have: int) -> None:
-        """A stream opens: the applier has everything up to `have`."""
+        """Start a new stream to an applier that has applied everything up to `have`."""
         self._outstanding.clear()
         self.outstanding_bytes = 0
-        self.sent_index = self._told = have
+        self.sent_index = self._notified_index = have
 
     def _install(self) -> None:
-        """The log begins behind the applier: have it switch to the snapshot's file."""
+        """Make the applier install the snapshot, because the entries it needs are compacted."""
         metadata = self._storage.snapshot().metadata
         self.may_apply = max(self.may_apply, metadata.index)
         self.start(metadata.index)
         self._send(InstallSnapshot(metadata.index, metadata.term), 0)
 
-    def allow(self, order: MsgStorageApply) -> None:
-        """More is committed and durable; the order is answered when it is applied."""
-        self.may_apply = max(self.may_apply, order.entries[-1].index)
-        (response,) = order.responses
-        self._responses.append((order.entries[-1].index, response))
+    def allow(self, request: MsgStorageApply) -> None:
+        """Allow committed, durable entries to be sent. `applied` later returns the response."""
+        self.may_apply = max(self.may_apply, request.entries[-1].index)
+        (response,) = request.responses
+        self._responses.append((request.entries[-1].index, response))
 
     def applied(self, index: int) -> list[MsgStorageApplyResp]:
-        """The database holds everything up to `index`: return the answers that are due."""
+        """Record the applied index, and return the responses that the Raft core is now owed."""
         while self._outstanding and self._outstanding[0][0] <= index:
             self.outstanding_bytes -= self._outstanding.popleft()[1]
         due = []
@@ -89,9 +91,10 @@ class ApplyQueue:
         return due
 
     def pull(self, now: float, *, hurry: bool) -> float:
-        """Send what may be applied, as far as the applier's credit goes.
+        """Send committed entries, up to the flow-control limit. Return when to call again.
 
-        Where nobody waits for it (`hurry`), many batches may go as one; returns when to call again.
+        Without `hurry` no client is waiting, so entries are delayed briefly and sent in larger
+        batches.
         """
         if not self._is_open():
             return inf
@@ -114,59 +117,66 @@ class ApplyQueue:
         return inf
 
     def send_entries(self, entries: Sequence[Entry], *, contested: bool = False) -> None:
-        """Send entries that follow those sent before."""
+        """Send the next entries. `contested` means that another leader may still replace them."""
         terms, kinds, datas = columns(entries)
         size = sum(map(len, datas))
         apply = Apply(self.may_apply, entries[0].index, terms, kinds, datas, contested)
         sent = self._send(apply, len(entries))
         assert sent, "the edge to the applier is full, though its bytes are bounded"
         self.sent_index = entries[-1].index
-        self._told = min(self.may_apply, self.sent_index)
+        self._notified_index = min(self.may_apply, self.sent_index)
         self._outstanding.append((self.sent_index, size))
         self.outstanding_bytes += size
 
-    # --- what was sent ahead of its commit -------------------------------------------------------
+    # --- speculatively sent entries --------------------------------------------------------------
 
     def take_back(self) -> None:
-        """Another leader may replace what is not committed yet."""
+        """Make the applier discard uncommitted entries, which another leader may replace."""
         outstanding, may_apply = self._outstanding, self.may_apply
         if not outstanding or outstanding[-1][0] <= may_apply:
             return
         while outstanding and outstanding[-1][0] > may_apply:
             self.outstanding_bytes -= outstanding.pop()[1]
-        self.sent_index, self._told, self._tell_at = may_apply, min(self._told, may_apply), None
+        self.sent_index, self._notified_index, self._notify_at = (
+            may_apply,
+            min(self._notified_index, may_apply),
+            None,
+        )
         self._send(TakeBack(may_apply), 0)
 
-    def tell_committed(self, *, watched: bool) -> float | None:
-        """Tell the applier that what it holds is durable; return when to call `tell_late`.
+    def notify_committed(self, *, polled: bool) -> float | None:
+        """Notify the applier that entries it holds are committed.
 
-        `watched` says that the applier looks at the board for it, so that a message is sent only
-        if that was in vain.
+        Return when to call `notify_late`.
+
+        `polled` means that the applier polls the commit index in shared memory. The message is then
+        postponed, and is sent only if the applier has missed the commit.
         """
-        if self._told >= min(self.may_apply, self.sent_index):
+        if self._notified_index >= min(self.may_apply, self.sent_index):
             return None
-        if watched:
-            if self._tell_at is None:
-                self._tell_at = time.monotonic() + TELL_SECONDS
-            return self._tell_at
-        self._tell(self._told)
+        if polled:
+            if self._notify_at is None:
+                self._notify_at = time.monotonic() + NOTIFY_SECONDS
+            return self._notify_at
+        self._notify(self._notified_index)
         return None
 
-    def tell_late(self, now: float, applied: int) -> None:
-        """Tell what the applier has not seen by itself."""
-        if self._tell_at is not None and now >= self._tell_at:
-            self._tell(applied)
+    def notify_late(self, now: float, applied: int) -> None:
+        """Send the postponed CommittedTo, if the applier has not seen the commit by polling."""
+        if self._notify_at is not None and now >= self._notify_at:
+            self._notify(applied)
 
     def remind(self) -> None:
-        """Somebody asks again for what the applier was sent: a message lost on the way is a gap.
+        """Send a CommittedTo, so that the applier can detect a lost Apply message.
 
-        Only what comes after the last message shows a gap, and nothing else may come.
+        Called when a gateway retries a proposal that the applier was already sent. The applier
+        notices a gap in its stream only when a later message arrives, and there may be no other.
         """
         if self._outstanding:
             self._send(CommittedTo(min(self.may_apply, self.sent_index)), 0)
 
-    def _tell(self, applied: int) -> None:
-        self._tell_at = None
-        self._told = min(self.may_apply, self.sent_index)
-        if applied < self._told:
-            self._send(CommittedTo(self._told), 0)
+    def _notify(self, applied: int) -> None:
+        self._notify_at = None
+        self._notified_index = min(self.may_apply, self.sent_index)
+        if applied < self._notified_index:
+            self._send(CommittedTo(self._notified_index), 0)

@@ -1,12 +1,12 @@
-"""Which changes of the members a leader takes.
+"""Decides which membership changes the leader appends to the Raft log.
 
-Raft appends one change at a time, when all before it are applied. So what the leader's database
-says then is what the change will meet: what was checked against other members is left out here, and
-so is a copy of a request that was carried out. Whoever asked finds out from the database
-(member_changes.py). Changes that no client asked for (a cluster's first members) are raft's own
-affair.
+Raft appends one change at a time, and only after all earlier ones are applied. The leader's
+database therefore shows the exact membership that a change will be applied to. The leader drops a
+change that was validated against a different membership, and a retry of one that is already
+applied. The requesting gateway learns the outcome from its database (member_changes.py). Changes
+that no client requested, such as adding the initial members, are not checked.
 
-A leader does not remove itself: it hands leadership over, and the next one is asked again.
+A leader never removes itself. It transfers leadership, and the gateway retries with the new leader.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from trouped.storage.read.reader import Reader
 from trouped.transport.local.context import ActorContext
 
 
-class ChangesTaken:
-    """See the module docstring. Knows no clock."""
+class ConfChangeFilter:
+    """A predicate that validates a proposed membership change against the leader's database."""
 
     def __init__(self, node: RawNode, context: ActorContext, peers: PeerStatus) -> None:
         self._node = node
@@ -32,7 +32,7 @@ class ChangesTaken:
         self._peers = peers
 
     def __call__(self, entry: Entry) -> bool:
-        """Tell of a change that is proposed whether it may be appended now."""
+        """Return whether a proposed membership change may be appended now."""
         change = decode_member_change(decode(entry.type, entry.data).context)
         if change is None or not change.request:
             return True

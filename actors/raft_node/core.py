@@ -1,4 +1,4 @@
-"""The raft core of a member, as its raft node wants it: asynchronous, with pre-votes, bounded."""
+"""Configures the Raft core: asynchronous storage writes, CheckQuorum and flow-control limits."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trouped.raft.storage import MemoryStorage
 
 MSG_BYTES_MAX: Final = 512 << 10
 INFLIGHT_MAX: Final = 512
-INFLIGHT_BYTES_MAX: Final = 8 << 20  # a member that catches up holds up nobody's heartbeats
+INFLIGHT_BYTES_MAX: Final = 8 << 20  # so that catching up a follower does not delay heartbeats
 
 
 def make_core(
@@ -24,9 +24,9 @@ def make_core(
     pre_vote: bool,
     rng: Callable[[int], int],
 ) -> RawNode:
-    """Return a core over a log of which everything up to `applied_index` is applied.
+    """Return a Raft core for a log that is applied up to `applied_index`.
 
-    A tick is a heartbeat interval; `rng(n)` draws from 0 to n - 1.
+    One tick is one heartbeat interval. `rng(n)` returns a random integer from 0 to n - 1.
     """
     return RawNode(
         Config(
@@ -37,7 +37,7 @@ def make_core(
             applied=applied_index,
             async_storage_writes=True,
             max_size_per_msg=MSG_BYTES_MAX,
-            max_committed_size_per_ready=NO_LIMIT,  # the applier pulls what it can take (apply_queue.py)
+            max_committed_size_per_ready=NO_LIMIT,  # apply_queue.py does the flow control
             max_inflight_msgs=INFLIGHT_MAX,
             max_inflight_bytes=INFLIGHT_BYTES_MAX,
             check_quorum=True,

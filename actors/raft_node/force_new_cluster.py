@@ -1,8 +1,8 @@
-"""--force-new-cluster: what is left of a cluster that has lost its quorum for good goes on alone.
+"""--force-new-cluster: turns a survivor of a permanent quorum loss into a single-member cluster.
 
-Before any actor starts, the removal of all other members is written into the log, as committed.
-Entries that the log has are kept: some may never have been acknowledged, but what was is among them
-as far as this member has it.
+Before any actor starts, the removal of all other members is written to the Raft log as committed.
+All existing entries are kept. Some of them may never have been acknowledged, but they include every
+acknowledged write that reached this member.
 """
 
 from __future__ import annotations
@@ -22,16 +22,17 @@ from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 
 
 class NotAMemberError(Exception):
-    """By its own data this member is in no cluster: it was removed, or has not joined yet."""
+    """The member's own data shows that it was removed from its cluster, or has not joined yet."""
 
     def __init__(self, member_id: int) -> None:
         super().__init__(f"member {member_id:x} is not in the cluster that its data tells of")
 
 
 def go_on_alone(log: Path, database: Path) -> list[int]:
-    """Take all other members out of the cluster; return their ids. Nobody else may use the log.
+    """Remove all other members from the cluster, and return their ids.
 
-    Raises NotAMemberError, and what opening the log and the database does; nothing is written then.
+    No other process may have the Raft log open. Raises NotAMemberError, or any error from opening
+    the Raft log or the database; nothing has been written in that case.
     """
     applied_index, conf_state = 0, ConfState()
     if exists(database):
@@ -41,12 +42,12 @@ def go_on_alone(log: Path, database: Path) -> list[int]:
         reader.close()
     wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES))
     try:
-        if replay.snapshot.index > applied_index:  # its file waits to be installed
+        if replay.snapshot.index > applied_index:  # the snapshot is not installed yet
             applied_index, conf_state = replay.snapshot.index, replay.snapshot.conf_state
         own, _ = msgpack.unpackb(replay.metadata)
         later = wal.entries(applied_index + 1, wal.last_index + 1)
         voters, learners = members_after(conf_state, later)
-        if own not in voters | learners:  # without the others nobody would be left
+        if own not in voters | learners:  # removing the others would leave no member
             raise NotAMemberError(own)
         state = wal.hard_state
         changes = changes_to(own, voters, learners)
@@ -64,7 +65,7 @@ def go_on_alone(log: Path, database: Path) -> list[int]:
 
 
 def members_after(conf_state: ConfState, entries: Sequence[Entry]) -> tuple[set[int], set[int]]:
-    """Return the voters and learners there are once all entries have been applied."""
+    """Return the voters and the learners that result from applying all entries."""
     voters = {*conf_state.voters, *conf_state.voters_outgoing}
     learners = {*conf_state.learners, *conf_state.learners_next} - voters
     for entry in entries:
@@ -83,7 +84,7 @@ def members_after(conf_state: ConfState, entries: Sequence[Entry]) -> tuple[set[
 
 
 def changes_to(own: int, voters: set[int], learners: set[int]) -> list[MemberChange]:
-    """Return the changes after which a member is the only one, and votes."""
+    """Return the changes that leave member `own` as the only member, and a voter."""
     promotion = [MemberChange("promote", Member(own))] if own in learners else []
     others = sorted((voters | learners) - {own})
     return promotion + [MemberChange("remove", Member(other)) for other in others]

@@ -1,4 +1,4 @@
-"""Who a member is, by its log alone: for whoever needs that before any actor runs."""
+"""Reads a member's ids from its Raft log, for code that needs them before any actor runs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 
 
 def identity(log: Path) -> tuple[int, int]:
-    """Return (member id, cluster id). Nobody else may use the log; raises what opening it does."""
+    """Return (member id, cluster id). No other process may have the Raft log open.
+
+    Raises any error from opening the Raft log.
+    """
     wal, replay = Wal.open(log, default_files(), segment_bytes=scaled(SEGMENT_BYTES))
     wal.close()
     member, cluster = msgpack.unpackb(replay.metadata)

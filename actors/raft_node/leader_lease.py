@@ -1,10 +1,13 @@
-"""The time-limited leadership grant under which lessor and compactor may act.
+"""The leader lease: a time-limited Grant that allows the lessor and the compactor to act.
 
-The deadline is absolute on CLOCK_BOOTTIME: the moment a read index of our own was asked for that a
-quorum confirmed, plus one election timeout less a heartbeat. Who confirms has heard of us since
-then, by a heartbeat or an answer to a read of its own (raft/read_only.py), and votes for nobody
-else for that long: it counts ticks, the first of which may follow at once. A grant that lies in a
-frozen actor's mailbox has run out when it wakes.
+The leader renews it with a ReadIndex round. The lease lasts from the start of a confirmed round for
+one election timeout minus one heartbeat interval. Every follower that confirmed the round has heard
+from the leader since that start, through a heartbeat or a ReadIndex response (raft/read_only.py),
+and will not vote for another member for that long. The heartbeat interval is subtracted because
+followers count ticks, and the first tick may come at once.
+
+The deadline is an absolute time on CLOCK_BOOTTIME, so a Grant in the mailbox of a frozen actor has
+expired by the time the actor resumes.
 """
 
 from __future__ import annotations
@@ -17,10 +20,10 @@ GRANT_CONTEXT = b"grant"
 
 
 class LeaderLease:
-    """Asks for a round every third of an election timeout and makes a grant of its answer."""
+    """Schedules three renewals per election timeout, and makes a Grant of each success."""
 
     def __init__(self, election_timeout: float, heartbeat: float) -> None:
-        """`election_timeout` and `heartbeat` in seconds."""
+        """`election_timeout` and `heartbeat` are in seconds."""
         self._length_ns = int((election_timeout - heartbeat) * NANOSECONDS)
         self._pause = election_timeout / 3
         self._next = 0.0
@@ -28,11 +31,11 @@ class LeaderLease:
         self._counter = 0
 
     def due(self, now: float) -> bool:
-        """Whether a new round is to be asked for; `now` is CLOCK_MONOTONIC in seconds."""
+        """Return whether a renewal is due. `now` is CLOCK_MONOTONIC in seconds."""
         return now >= self._next
 
     def ask(self, now: float) -> bytes:
-        """Return the context of a new round, sent now. Rounds never answered are forgotten."""
+        """Start a renewal, and return its ReadIndex context. Old unanswered ones are forgotten."""
         self._next = now + self._pause
         self._counter += 1
         if len(self._asked) > 10:
@@ -42,13 +45,13 @@ class LeaderLease:
         return context
 
     def answered(self, context: bytes, term: int, first_index: int) -> Grant | None:
-        """Return the grant that a quorum's answer to a round gives; None if it is none of ours."""
+        """Return the Grant for a confirmed ReadIndex round, or None if it was not a renewal."""
         asked = self._asked.pop(context, None)
         if asked is None:
             return None
         return Grant(term, first_index, asked + self._length_ns)
 
     def ended(self, term: int) -> Grant:
-        """Return what a member that does not lead tells: no grant."""
+        """Forget all renewals, and return the empty Grant that a non-leader sends."""
         self._asked.clear()
         return Grant(term, 0, 0)

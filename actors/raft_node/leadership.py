@@ -45,7 +45,7 @@ class Leadership:
         """Write the new leader and this member's role to shared memory."""
         if leader:
             self._actor.count(RaftMetric.LEADER_CHANGES)
-        self.role_status.tell(self._node)
+        self.role_status.publish(self._node)
 
     def announce_leader(self, leader: int) -> None:
         """Start or end the leader lease, and notify gateways, which then propose again."""

@@ -1,12 +1,12 @@
-"""The raft node's log: on disk, and the recent part in memory.
+"""The Raft log: all of it on disk, and its recent entries in memory.
 
-Orderings:
-1. What is stored is written (write(2)) before this returns: a killed process never lacks what it
-   has sent. It is durable after `sync` or when the sync thread says so; whatever depends on that
-   waits in `pending`, and leaves in the order it came.
-2. A snapshot's record is synced before anything that tells of the snapshot leaves.
-3. The log is cut only behind a durable checkpoint of the database, and not what a follower needs
-   that is being sent a snapshot, or has just installed one (snapshot_sends.py).
+Ordering guarantees:
+1. Entries have been passed to write(2) when `write` returns, so a killed process never lacks an
+   entry that it has sent. They are durable after `sync`, or once the sync thread reports it.
+   Responses that depend on durability wait in a queue, and are released in order.
+2. A snapshot's record is synced before any message that refers to the snapshot is sent.
+3. The Raft log is compacted only up to a durable checkpoint of the database. Entries are kept for a
+   follower that is being sent a snapshot, or has just installed one (snapshot_sends.py).
 """
 
 from __future__ import annotations
@@ -39,22 +39,25 @@ PREPARE_SLICES: Final = 4
 SPACE_RETRY_SECONDS: Final = 0.05
 
 
-class Fsyncs(Histogram):
-    """How long syncs took; the recorder has those that were long enough to be waited for."""
+class SyncHistogram(Histogram):
+    """A histogram of sync durations that also adds slow syncs to the flight recorder."""
 
     def __init__(self, shm: SharedTable, name: str, observer: Observer) -> None:
         super().__init__(shm, name, RaftMetric.FSYNC)
         self._observer = observer
 
     def observe(self, nanoseconds: int) -> None:
-        """Count one sync that has ended just now, on whichever thread."""
+        """Record a sync that has just ended, whichever thread ran it."""
         super().observe(nanoseconds)
         if nanoseconds >= NOTED_NS:
             self._observer.note(SYNC_TAG, time.monotonic_ns() - nanoseconds, nanoseconds)
 
 
 class RaftLog:
-    """See the module docstring. One thread uses it, the raft node's; others sync and prepare."""
+    """Writes, syncs and compacts the Raft log.
+
+    Only the raft node's thread calls it. Helper threads sync and preallocate segments.
+    """
 
     def __init__(
         self,
@@ -69,11 +72,11 @@ class RaftLog:
         writes: Histogram,
         syncing: Callable[[int], None] = lambda since_ns: None,
     ) -> None:
-        """`out_of_space(text)` is called for every try on a full disk, with "" when it is over.
+        """`out_of_space(text)` is called after each attempt on a full disk, and with "" on success.
 
-        `watch(descriptor)` is called with what becomes readable when `synced` has news,
-        `syncing(since)` with CLOCK_MONOTONIC in ns when the thread begins a sync, 0 after the last.
-        `syncs` and `writes` count what the disk takes for a batch.
+        `watch(descriptor)` receives a descriptor that becomes readable when `synced` should be
+        called. `syncing(since)` receives the start of each background sync (CLOCK_MONOTONIC in ns),
+        and 0 after the last. `syncs` and `writes` record the disk's latency per batch.
         """
         self.wal = recovered.wal
         self.storage = recovered.storage
@@ -82,7 +85,7 @@ class RaftLog:
         self._covered_requests = 0
         self.sync_ns = 0
         self.conf_indexes: deque[int] = deque()
-        """Configuration changes in the log that are not applied."""
+        """The indexes of the configuration changes that have not been applied yet."""
         self._configurations = [(recovered.applied_index, recovered.conf_state)]
         self._snapshot_count = snapshot_count
         self._catchup = catchup
@@ -108,9 +111,10 @@ class RaftLog:
     # --- writing ----------------------------------------------------------------------------------
 
     def write(self, entries: Sequence[Entry], hard_state: HardState | None, *, now: bool) -> None:
-        """Write entries and the hard state as one record. A commit index alone waits for the next.
+        """Write entries and the hard state as one record. Blocks while the disk is full.
 
-        `now` says that entries, term or vote are among it. Waits for space on a full disk.
+        `now` must be true if there are entries, or if the term or vote changed. Otherwise only the
+        commit index changed, and it is written with the next record.
         """
         if hard_state is not None:
             self._unwritten = hard_state
@@ -135,10 +139,10 @@ class RaftLog:
             self._note_appended(entries)
 
     def _forget_from(self, index: int) -> None:
-        """Entries from an index on are void: a new leader has others."""
+        """Stop accounting for the entries from `index` on, which a new leader is replacing."""
         last = self.storage.last_index()
-        void = self.storage.entries(max(index, self.storage.first_index()), last + 1, NO_LIMIT)
-        self.memory_bytes -= sum(len(entry.data) for entry in void)
+        replaced = self.storage.entries(max(index, self.storage.first_index()), last + 1, NO_LIMIT)
+        self.memory_bytes -= sum(len(entry.data) for entry in replaced)
         while self.conf_indexes and self.conf_indexes[-1] >= index:
             self.conf_indexes.pop()
 
@@ -149,7 +153,7 @@ class RaftLog:
                 self.conf_indexes.append(entry.index)
 
     def install(self, snapshot: Snapshot) -> None:
-        """Record a snapshot whose file is complete and durable; the log goes on after it."""
+        """Record a snapshot whose file is complete and durable. The Raft log continues after it."""
         metadata = snapshot.metadata
         failpoints.hit("raftBeforeSaveSnap")
         while True:
@@ -170,8 +174,8 @@ class RaftLog:
         self._configurations = [(metadata.index, metadata.conf_state)]
 
     def prepare(self) -> None:
-        """Have some of the next segment made ready on a thread: no put and no heartbeat waits."""
-        if self.wal.prepared or not self.wal.in_use:  # a member that nobody uses needs one segment
+        """Preallocate part of the next segment on a thread, so that no write or heartbeat waits."""
+        if self.wal.prepared or not self.wal.in_use:  # an idle member needs only one segment
             return
         if self._preparer is None:
             self._preparer = SyncThread(self._prepare_some, "log-prepare")
@@ -180,7 +184,7 @@ class RaftLog:
             self._preparing = self._preparer.submit()
 
     def _prepare_some(self) -> None:
-        with suppress(WalSpaceError):  # the append that needs the space says so
+        with suppress(WalSpaceError):  # the append that needs the space will report it
             for _ in range(PREPARE_SLICES):
                 if self.wal.prepare_slice(PREPARE_BYTES):
                     return
@@ -189,11 +193,11 @@ class RaftLog:
 
     @property
     def settled(self) -> bool:
-        """Whether nothing waits for a sync."""
+        """Whether no response is waiting for a background sync."""
         return not self._pending
 
     def sync(self) -> None:
-        """Sync here and now."""
+        """Sync on the calling thread."""
         failpoints.hit("walBeforeSync")
         started = time.monotonic_ns()
         self.wal.sync()
@@ -202,8 +206,8 @@ class RaftLog:
         failpoints.hit("walAfterSync")
         failpoints.hit("raftAfterSave")
 
-    def sync_behind(self, responses: Sequence[AfterAppend]) -> None:
-        """Sync on the other thread; `responses` come out of `durable` after that."""
+    def sync_in_background(self, responses: Sequence[AfterAppend]) -> None:
+        """Sync on the sync thread. `synced` returns the `responses` once that has finished."""
         failpoints.hit("walBeforeSync")
         if self.syncer is None:
             self.syncer = SyncThread(self.wal.sync, "log-sync")
@@ -214,56 +218,58 @@ class RaftLog:
 
     @property
     def has_synced(self) -> bool:
-        """Whether `synced` has news, told or not."""
+        """Whether `synced` has responses to return, even if the thread sent no wake-up."""
         pending = self._pending
         return bool(pending) and self.syncer is not None and self.syncer.done >= pending[0][0]
 
-    def tell_when_synced(self, *, wanted: bool) -> bool:
-        """Say whether somebody waits for the sync under way; True if it is over by now."""
+    def wake_when_synced(self, *, wanted: bool) -> bool:
+        """Set whether the sync thread wakes the raft node. Return True if a wake-up was missed."""
         if self.syncer is None or self.syncer.wakes is wanted:
             return False
         self.syncer.wakes = wanted
         return wanted and self.has_synced
 
-    def wait_in_line(self, responses: Sequence[AfterAppend]) -> None:
-        """Let `responses` come out behind everything that waits already."""
+    def queue_responses(self, responses: Sequence[AfterAppend]) -> None:
+        """Queue `responses` behind those that already wait for a sync, without a new sync."""
         self._pending.append((self._pending[-1][0], responses))
 
     def synced(self) -> list[AfterAppend]:
-        """Return what may leave now that the sync thread has finished something."""
-        assert self.syncer is not None, "nobody syncs"
+        """Return, in order, the responses whose background sync has finished."""
+        assert self.syncer is not None, "no background sync was started"
         done, self.sync_ns = self.syncer.outcome()
         self._syncs.observe(self.sync_ns)
         failpoints.hit("walAfterSync")
         failpoints.hit("raftAfterSave")
-        leaving: list[AfterAppend] = []
+        released: list[AfterAppend] = []
         while self._pending and self._pending[0][0] <= done:
-            leaving += self._pending.popleft()[1]
+            released += self._pending.popleft()[1]
         self._syncing(time.monotonic_ns() if self._pending else 0)
-        return leaving
+        return released
 
     def commits_change(self, hard_state: HardState | None) -> bool:
-        """Tell whether this makes a change of the members final: that has to be durable.
+        """Return whether `hard_state` commits a membership change, in which case it must be synced.
 
-        Who is left after a removal may not lead without knowing of it, and nobody could tell.
+        After a removal, the remaining member may be unable to become leader unless it knows of that
+        commit, and no other member would be left to inform it.
         """
         changes = self.conf_indexes
         return hard_state is not None and bool(changes) and hard_state.commit >= changes[0]
 
-    # --- cutting ----------------------------------------------------------------------------------
+    # --- compaction -------------------------------------------------------------------------------
 
     def conf_applied(self, index: int, conf_state: ConfState) -> None:
-        """Note the configuration in force from an applied index on."""
+        """Record the configuration that is in effect from an applied index on."""
         self._configurations.append((index, conf_state))
 
     def cover(
         self, durable: Durable, requests: int, kept_from: Callable[[int], float] = lambda _: inf
     ) -> bool:
-        """Record that the database holds an index durably, and let go of needless log.
+        """Record that the database is durable up to an index, and compact the Raft log.
 
-        `requests` is how many were applied here, ever, whoever proposed them. Does nothing before
-        snapshot-count more of them (or much memory); True if it did something. `kept_from(bytes)`
-        tells behind which index the log is still needed by others, see snapshot_sends.py.
+        Does nothing, and returns False, until --snapshot-count more requests have been applied or
+        the entries use too much memory. `requests` is the total number of requests that this member
+        has applied. `kept_from(bytes)` returns the index after which followers still need the
+        entries (snapshot_sends.py).
         """
         full = self.memory_bytes > MEMORY_BYTES_MAX
         index = durable.applied_index
@@ -271,12 +277,12 @@ class RaftLog:
             return False
         if requests - self._covered_requests < self._snapshot_count and not full:
             return False
-        place = bisect_right(self._configurations, index, key=lambda known: known[0]) - 1
-        self._configurations = self._configurations[place:]
+        position = bisect_right(self._configurations, index, key=lambda known: known[0]) - 1
+        self._configurations = self._configurations[position:]
         conf_state = self._configurations[0][1]
         try:
             metadata = SnapshotMetadata(index, self.storage.term(index), conf_state)
-            # A slow disk syncs the record with the next entries: heartbeats would wait for it.
+            # On a slow disk, sync the record with the next entries, so heartbeats do not wait.
             self.wal.save_snapshot(metadata, now=self.sync_ns < FAST_SYNC_NS)
         except WalSpaceError:
             return False
@@ -290,14 +296,14 @@ class RaftLog:
         return True
 
     def _before_tail(self, index: int) -> int:
-        """Return what must go, up to `index` at most, so that TAIL_BYTES are left in memory."""
+        """Return the index, at most `index`, to compact to so that TAIL_BYTES remain in memory."""
         first = self.storage.first_index()
-        place, excess = first - 1, self.memory_bytes - TAIL_BYTES
+        position, excess = first - 1, self.memory_bytes - TAIL_BYTES
         for entry in self.storage.entries(first, index + 1, NO_LIMIT):
             if excess <= 0:
                 break
-            place, excess = entry.index, excess - len(entry.data)
-        return place
+            position, excess = entry.index, excess - len(entry.data)
+        return position
 
     def _compact(self, keep_from: int) -> None:
         first = self.storage.first_index()
@@ -305,12 +311,12 @@ class RaftLog:
             for entry in self.storage.entries(first, keep_from + 1, NO_LIMIT):
                 self.memory_bytes -= len(entry.data)
             self.storage.compact(keep_from)
-        with suppress(WalSpaceError):  # a released segment gets another name, which may need room
+        with suppress(WalSpaceError):  # releasing renames a segment, which may need free space
             self.wal.release(self.storage.first_index() - 1, self._max_wals)
         failpoints.hit("raftAfterWALRelease")
 
     def close(self) -> None:
-        """End the threads and close the files."""
+        """Stop the threads and close the files."""
         for thread in (self.syncer, self._preparer):
             if thread is not None:
                 thread.close()

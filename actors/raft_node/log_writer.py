@@ -83,7 +83,7 @@ class LogWriter:
         if self._log.settled:
             self.release(append.responses)
         else:
-            self._log.wait_in_line(append.responses)
+            self._log.queue_responses(append.responses)
 
     def _sync_in_background(self, append: MsgStorageAppend) -> None:
         """Start the sync on the sync thread. `sync_finished` releases the responses."""
@@ -92,7 +92,7 @@ class LogWriter:
             self._sender.flush()
         self._speculation.send_if_single_client(append.entries)
         # Last, because until now the thread could only have waited for the GIL.
-        self._log.sync_behind(append.responses)
+        self._log.sync_in_background(append.responses)
 
     def _sync_inline(self, append: MsgStorageAppend) -> None:
         """Sync on the actor's own thread, and then release the responses."""

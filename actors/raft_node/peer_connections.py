@@ -1,11 +1,12 @@
-"""The raft node's own connections with other raft nodes; see transport/peers/tcp/connection.py.
+"""Direct TCP connections between raft nodes, which save Raft messages a hop through the transport.
 
-The transport says who can be dialled, and hands over who has dialled this member. All else happens
-here, so a transport that is killed or frozen costs nobody a heartbeat.
+The transport supplies the peers' addresses, and hands over the connections that peers have dialled.
+Everything else happens here, so a killed or frozen transport does not interrupt heartbeats. The
+wire protocol is in transport/peers/tcp/connection.py.
 
-Where there is no connection, messages go by the transport; and so do all while links or edges are
-broken on purpose, for the transport carries that out. To the actor, its recorder and its taps what
-comes in looks as if the transport had brought it.
+Messages go through the transport if there is no direct connection. They also do while network
+faults are injected, because the transport simulates those. To the actor, the flight recorder and
+taps, incoming messages appear to come from the transport.
 """
 
 from __future__ import annotations
@@ -37,14 +38,14 @@ LANES: Final = (Lane.CONTROL, Lane.APPEND)
 PAUSE_SECONDS_MIN: Final = 0.1
 PAUSE_SECONDS_MAX: Final = 2.0
 LASTING_SECONDS: Final = 1.0
-"""Who is lost sooner is dialled again later and later."""
-STRANGERS_MAX: Final = 64
-"""Connections whose first frame has not come yet."""
+"""A connection that fails sooner than this is redialled with exponential backoff."""
+UNIDENTIFIED_MAX: Final = 64
+"""The limit on inbound connections whose first frame has not arrived yet."""
 PER_MEMBER_MAX: Final = 8
 MALFORMED: Final = "malformed: not a frame of a raft node, or out of its order"
-_END: Final = int(zmq.POLLIN)
-_ROOM_OR_END: Final = int(zmq.POLLIN | zmq.POLLOUT)
-# Plain numbers where every message comes by, as in transport/local/streams.py.
+_CLOSED: Final = int(zmq.POLLIN)
+_WRITABLE_OR_CLOSED: Final = int(zmq.POLLIN | zmq.POLLOUT)
+# Plain ints, which are faster than enum members on the per-message path.
 _ROW: Final = len(DirectMetric)
 _SENT: Final = int(DirectMetric.SENT)
 _SENT_ITEMS: Final = int(DirectMetric.SENT_ITEMS)
@@ -55,8 +56,8 @@ _HANDLED_ITEMS: Final = int(DirectMetric.HANDLED_ITEMS)
 
 
 @slotted
-class _Way:
-    """What goes to one member on one lane. Times are CLOCK_MONOTONIC in seconds."""
+class _LaneState:
+    """The outbound connection to one peer on one lane, and its backoff, in monotonic seconds."""
 
     outbound: Outbound | None = None
     is_dialling: bool = False
@@ -65,25 +66,25 @@ class _Way:
 
 
 class Owner(Protocol):
-    """The raft node."""
+    """The callbacks that the connections need from the raft node."""
 
     log: Logger
 
     def may_be_direct(self) -> bool:
-        """Whether no fault is set that only the transport can carry out."""
+        """Return False while a fault is injected that only the transport can simulate."""
 
     def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
-        """Handle what has come."""
+        """Handle payloads received from a peer."""
 
     def broken(self, member: int) -> None:
-        """Something for a member was lost."""
+        """Report that messages for a peer were lost."""
 
     def knows(self, member: int) -> bool:
-        """Whether somebody is a member."""
+        """Return whether an id belongs to a member of the cluster."""
 
 
-class Direct:
-    """See the module docstring. One thread uses it: the actor's."""
+class PeerConnections:
+    """Dials, accepts and uses the direct connections. Only the actor's thread calls it."""
 
     def __init__(
         self,
@@ -103,48 +104,50 @@ class Direct:
         self._first = shm.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT
         self._shared = RaftStateWriter(shm)
         self._slots: dict[int, int] = {}
-        self._places: tuple[Place, ...] = ()
-        self._ways: dict[int, list[_Way]] = {}
-        self._guests: list[Inbound] = []
+        self._addresses: tuple[Place, ...] = ()
+        self._lanes: dict[int, list[_LaneState]] = {}
+        self._inbound: list[Inbound] = []
         self._handshakes = Handshakes(identity, run_dir, timing, security)
-        self._poll.watch(self._handshakes.descriptor, self._take_made)
-        self._poll.watch(self._handshakes.inbox, self._handed)
-        for slot in range(PEER_SLOTS):  # as the incarnation before has left them
-            word = self._first + slot * len(DirectMetric)
-            self._shm_slots[word + DirectMetric.OUTBOUND] = 0
-            self._shm_slots[word + DirectMetric.INBOUND] = 0
+        self._poll.watch(self._handshakes.descriptor, self._handshakes_finished)
+        self._poll.watch(self._handshakes.inbox, self._accept_handed_over)
+        for slot in range(PEER_SLOTS):  # clear the counts left by the previous incarnation
+            cell = self._first + slot * len(DirectMetric)
+            self._shm_slots[cell + DirectMetric.OUTBOUND] = 0
+            self._shm_slots[cell + DirectMetric.INBOUND] = 0
 
     # ---- sending ----
 
     def reaches(self, member: int) -> bool:
-        """Whether nothing for a member needs the transport."""
-        ways = self._ways.get(member)
-        return ways is not None and all(way.outbound is not None for way in ways)
+        """Return whether a peer has a direct connection on every lane."""
+        states = self._lanes.get(member)
+        return states is not None and all(state.outbound is not None for state in states)
 
-    def send(self, order: PeerMessages) -> tuple[PeerMessages, PeerMessages]:
-        """Send what can go from here; return that, and the rest."""
+    def send(self, outgoing: PeerMessages) -> tuple[PeerMessages, PeerMessages]:
+        """Send the messages that have a direct connection. Return (sent, not sent)."""
         if not self._owner.may_be_direct():
-            self.hang_up()
-            return PeerMessages([], [], []), order
-        if len(order.to) == 1:  # mostly, where little goes on
+            self.close_all()
+            return PeerMessages([], [], []), outgoing
+        if len(outgoing.to) == 1:  # the usual case under light load
             nothing = PeerMessages([], [], [])
-            is_sent = self._speak(order.to[0], order.lanes[0], order.payloads)
-            return (order, nothing) if is_sent else (nothing, order)
+            is_sent = self._send_to(outgoing.to[0], outgoing.lanes[0], outgoing.payloads)
+            return (outgoing, nothing) if is_sent else (nothing, outgoing)
         sent, rest = PeerMessages([], [], []), PeerMessages([], [], [])
         batches: dict[tuple[int, int], list[bytes]] = {}
-        for member, lane, payload in zip(order.to, order.lanes, order.payloads, strict=True):
+        for member, lane, payload in zip(
+            outgoing.to, outgoing.lanes, outgoing.payloads, strict=True
+        ):
             batches.setdefault((member, lane), []).append(payload)
         for (member, lane), payloads in batches.items():
-            part = sent if self._speak(member, lane, payloads) else rest
+            part = sent if self._send_to(member, lane, payloads) else rest
             part.to.extend([member] * len(payloads))
             part.lanes.extend([lane] * len(payloads))
             part.payloads.extend(payloads)
         return sent, rest
 
-    def _speak(self, member: int, lane: int, payloads: Sequence[bytes]) -> bool:
-        """Send something; False if there is no connection, or it was over."""
-        ways = self._ways.get(member)
-        outbound = ways[lane].outbound if ways is not None else None
+    def _send_to(self, member: int, lane: int, payloads: Sequence[bytes]) -> bool:
+        """Send payloads to a peer. Return False if there is no connection, or it has failed."""
+        states = self._lanes.get(member)
+        outbound = states[lane].outbound if states is not None else None
         if outbound is None:
             return False
         was_full = outbound.is_full
@@ -153,15 +156,15 @@ class Direct:
         except OSError:
             self._lose(member, outbound)
             return False
-        words, slot = self._shm_slots, self._slot(member)
-        words[slot + _SENT_BYTES] += size
-        words[slot + _SENT] += 1
-        words[slot + _SENT_ITEMS] += len(payloads)
+        cells, slot = self._shm_slots, self._slot(member)
+        cells[slot + _SENT_BYTES] += size
+        cells[slot + _SENT] += 1
+        cells[slot + _SENT_ITEMS] += len(payloads)
         if dropped:
             self._count(member, 0, dropped)
         if outbound.is_full and not was_full:
             self._poll.unwatch(outbound.socket.fileno())
-            self._watch(member, outbound, _ROOM_OR_END)
+            self._watch(member, outbound, _WRITABLE_OR_CLOSED)
         return True
 
     def _count(self, member: int, size: int, dropped: int) -> None:
@@ -176,7 +179,7 @@ class Direct:
         self._poll.watch(outbound.socket.fileno(), ready, events)
 
     def _outbound_ready(self, member: int, outbound: Outbound) -> None:
-        """There is room again, or the other side has hung up."""
+        """Handle an outbound socket that is writable again, or that the peer has closed."""
         was_full = outbound.is_full
         try:
             if outbound.is_over():
@@ -188,167 +191,173 @@ class Direct:
             return
         if was_full and not outbound.is_full:
             self._poll.unwatch(outbound.socket.fileno())
-            self._watch(member, outbound, _END)
+            self._watch(member, outbound, _CLOSED)
 
     def _lose(self, member: int, outbound: Outbound) -> None:
-        """A connection is over: what was on its way may be lost.
+        """Close a failed outbound connection. Messages in flight on it may be lost.
 
-        With that of heartbeats the other ends, which takes longer to find out: it may be busy.
+        If it carried the heartbeats, the append lane is closed too. That lane would take longer to
+        detect the failure, because it may be busy.
         """
         self._close(outbound)
-        ways = self._ways[member]
-        way = ways[outbound.lane]
-        way.outbound = None
-        way.next_try = time.monotonic() + way.pause
-        way.pause = min(2 * way.pause, PAUSE_SECONDS_MAX)
+        states = self._lanes[member]
+        state = states[outbound.lane]
+        state.outbound = None
+        state.next_try = time.monotonic() + state.pause
+        state.pause = min(2 * state.pause, PAUSE_SECONDS_MAX)
         self._shm_slots[self._slot(member) + DirectMetric.FAILURES] += 1
-        self._count_ends(member)
+        self._count_connections(member)
         self._owner.broken(member)
-        other = ways[Lane.APPEND].outbound
+        other = states[Lane.APPEND].outbound
         if outbound.lane == Lane.CONTROL and other is not None:
             self._lose(member, other)
 
     # ---- dialling ----
 
-    def set_places(self, places: Iterable[Place], now: float) -> None:
-        """Dial these members from now on, where there is no connection."""
-        self._places = tuple(places)
+    def set_addresses(self, addresses: Iterable[Place], now: float) -> None:
+        """Set the peer addresses, and dial those that have no connection."""
+        self._addresses = tuple(addresses)
         self.tick(now)
 
     def tick(self, now: float) -> None:
-        """Dial who can be dialled, drop what has waited too long. For every heartbeat interval."""
+        """Dial missing connections and drop expired messages.
+
+        Called once per heartbeat interval.
+        """
         self._handshakes.refusals.write(self._owner.log)
         if not self._owner.may_be_direct():
-            self.hang_up()
+            self.close_all()
             return
-        self._hang_up(lambda member: not self._owner.knows(member))
-        for member, ways in self._ways.items():
-            for way in ways:
-                if way.outbound is None:
+        self._close_matching(lambda member: not self._owner.knows(member))
+        for member, states in self._lanes.items():
+            for state in states:
+                if state.outbound is None:
                     continue
-                if now >= way.next_try:
-                    way.pause = PAUSE_SECONDS_MIN
-                if way.outbound.is_full:
-                    self._count(member, 0, way.outbound.expire(now))
-        for place in self._places:
+                if now >= state.next_try:
+                    state.pause = PAUSE_SECONDS_MIN
+                if state.outbound.is_full:
+                    self._count(member, 0, state.outbound.expire(now))
+        for place in self._addresses:
             if self._owner.knows(place.member):
-                ways = self._ways.setdefault(place.member, [_Way() for _ in LANES])
-                for lane, way in zip(LANES, ways, strict=True):
-                    if way.outbound is None and not way.is_dialling and now >= way.next_try:
-                        way.is_dialling = True
+                states = self._lanes.setdefault(place.member, [_LaneState() for _ in LANES])
+                for lane, state in zip(LANES, states, strict=True):
+                    if state.outbound is None and not state.is_dialling and now >= state.next_try:
+                        state.is_dialling = True
                         self._handshakes.dial(place, lane)
 
-    def _take_made(self) -> None:
+    def _handshakes_finished(self) -> None:
         for made in self._handshakes.made():
             if isinstance(made, Dialled):
-                self._begin(made)
+                self._use_dialled(made)
             else:
                 self._admit(made)
 
-    def _begin(self, made: Dialled) -> None:
-        """Use a connection to somebody, if it was made."""
+    def _use_dialled(self, made: Dialled) -> None:
+        """Start using a dialled connection, or back off if dialling failed."""
         member, now = made.place.member, time.monotonic()
-        way, outbound = self._ways[member][made.lane], made.outbound
-        way.is_dialling = False
+        state, outbound = self._lanes[member][made.lane], made.outbound
+        state.is_dialling = False
         if outbound is None:
-            way.next_try = now + way.pause
-            way.pause = min(2 * way.pause, PAUSE_SECONDS_MAX)
+            state.next_try = now + state.pause
+            state.pause = min(2 * state.pause, PAUSE_SECONDS_MAX)
         elif not (self._owner.may_be_direct() and self._owner.knows(member)):
             outbound.socket.close()
         else:
-            way.next_try = now + LASTING_SECONDS
-            way.outbound = outbound
-            self._count_ends(member)
-            self._watch(member, outbound, _END)
+            state.next_try = now + LASTING_SECONDS
+            state.outbound = outbound
+            self._count_connections(member)
+            self._watch(member, outbound, _CLOSED)
 
     # ---- receiving ----
 
-    def _handed(self) -> None:
-        """Take who has dialled this member from the transport."""
-        for guest in self._handshakes.handed(takes=self._owner.may_be_direct()):
-            self._admit(guest)
+    def _accept_handed_over(self) -> None:
+        """Accept the inbound connections that the transport has handed over."""
+        for inbound in self._handshakes.handed(takes=self._owner.may_be_direct()):
+            self._admit(inbound)
 
-    def _admit(self, guest: Inbound) -> None:
-        strangers = [each for each in self._guests if not each.sender]
-        if len(strangers) >= STRANGERS_MAX:
-            self._forget(strangers[0])
-        self._guests.append(guest)
-        self._poll.watch(guest.socket.fileno(), partial(self._inbound_ready, guest))
+    def _admit(self, inbound: Inbound) -> None:
+        unidentified = [each for each in self._inbound if not each.sender]
+        if len(unidentified) >= UNIDENTIFIED_MAX:
+            self._forget(unidentified[0])
+        self._inbound.append(inbound)
+        self._poll.watch(inbound.socket.fileno(), partial(self._inbound_ready, inbound))
 
     def _is_for_us(self, cluster_id: int, sender: int, receiver: int) -> bool:
         return (cluster_id, receiver) == self._identity and self._owner.knows(sender)
 
-    def _inbound_ready(self, guest: Inbound) -> None:
+    def _inbound_ready(self, inbound: Inbound) -> None:
         if not self._owner.may_be_direct():
-            self.hang_up()
-            if guest in self._guests:  # it has not said yet who it is
-                self._forget(guest)
+            self.close_all()
+            if inbound in self._inbound:  # it has not identified itself yet
+                self._forget(inbound)
             return
-        is_new = not guest.sender
-        payloads, size, goes_on = guest.read(self._is_for_us)
-        sender = guest.sender
+        is_new = not inbound.sender
+        payloads, size, is_open = inbound.read(self._is_for_us)
+        sender = inbound.sender
         if sender:
-            words, slot = self._shm_slots, self._slot(sender)
-            words[slot + _RECEIVED_BYTES] += size
+            cells, slot = self._shm_slots, self._slot(sender)
+            cells[slot + _RECEIVED_BYTES] += size
             self._shared.set_heard((slot - self._first) // _ROW, sender, time.monotonic_ns())
-            words[slot + _HANDLED] += 1
-            words[slot + _HANDLED_ITEMS] += len(payloads)
+            cells[slot + _HANDLED] += 1
+            cells[slot + _HANDLED_ITEMS] += len(payloads)
             if is_new:
-                self._count_ends(sender)
-                of_sender = [each for each in self._guests if each.sender == sender]
+                self._count_connections(sender)
+                of_sender = [each for each in self._inbound if each.sender == sender]
                 if len(of_sender) > PER_MEMBER_MAX:
                     self._forget(of_sender[0])
-        if not goes_on:
-            if guest.is_malformed:
-                self._handshakes.refusals.note(GUEST_REFUSED, MALFORMED, *remote_of(guest.socket))
-            self._forget(guest)
+        if not is_open:
+            if inbound.is_malformed:
+                self._handshakes.refusals.note(GUEST_REFUSED, MALFORMED, *remote_of(inbound.socket))
+            self._forget(inbound)
         if payloads:
-            self._owner.received(sender, guest.lane, payloads, size)
+            self._owner.received(sender, inbound.lane, payloads, size)
 
-    def _forget(self, guest: Inbound) -> None:
-        self._guests.remove(guest)
-        self._close(guest)
-        if guest.sender:
-            self._count_ends(guest.sender)
+    def _forget(self, inbound: Inbound) -> None:
+        self._inbound.remove(inbound)
+        self._close(inbound)
+        if inbound.sender:
+            self._count_connections(inbound.sender)
 
-    # ---- both ----
+    # ---- both directions ----
 
-    def _count_ends(self, member: int) -> None:
+    def _count_connections(self, member: int) -> None:
         slot = self._slot(member)
-        up = [way for way in self._ways.get(member, ()) if way.outbound is not None]
+        up = [state for state in self._lanes.get(member, ()) if state.outbound is not None]
         self._shm_slots[slot + DirectMetric.OUTBOUND] = len(up)
-        guests = [guest for guest in self._guests if guest.sender == member]
-        self._shm_slots[slot + DirectMetric.INBOUND] = len(guests)
+        connections = [inbound for inbound in self._inbound if inbound.sender == member]
+        self._shm_slots[slot + DirectMetric.INBOUND] = len(connections)
 
     def _close(self, end: Outbound | Inbound) -> None:
         self._poll.unwatch(end.socket.fileno())
         end.socket.close()
 
     def _slot(self, member: int) -> int:
-        """Return the first word of a member's figures; a former member's are given up for it."""
+        """Return the first slot of a peer's counters. May reuse the row of a former member."""
         found = self._slots.get(member)
         if found is None:
-            size, words = len(DirectMetric), self._shm_slots
+            size, cells = len(DirectMetric), self._shm_slots
             slots = range(self._first, self._first + PEER_SLOTS * size, size)
-            found = next((slot for slot in slots if words[slot] == member), 0)
+            found = next((slot for slot in slots if cells[slot] == member), 0)
             if not found:
-                free = (slot for slot in slots if not self._owner.knows(words[slot]))
+                free = (slot for slot in slots if not self._owner.knows(cells[slot]))
                 found = next(free, slots[-1])
-                self._slots.pop(words[found], None)
-                for word in range(found, found + size):
-                    words[word] = 0
-                words[found] = member
+                self._slots.pop(cells[found], None)
+                for cell in range(found, found + size):
+                    cells[cell] = 0
+                cells[found] = member
             self._slots[member] = found
         return found
 
-    def hang_up(self) -> None:
-        """End all connections; they are made anew when they may be."""
-        self._hang_up(lambda _: True)
+    def close_all(self) -> None:
+        """Close all connections. They are dialled again once that is allowed."""
+        self._close_matching(lambda _: True)
 
-    def _hang_up(self, is_meant: Callable[[int], bool]) -> None:
-        for guest in [guest for guest in self._guests if guest.sender and is_meant(guest.sender)]:
-            self._forget(guest)
-        for member, ways in self._ways.items():
-            for way in ways:
-                if way.outbound is not None and is_meant(member):
-                    self._lose(member, way.outbound)
+    def _close_matching(self, matches: Callable[[int], bool]) -> None:
+        for inbound in [
+            inbound for inbound in self._inbound if inbound.sender and matches(inbound.sender)
+        ]:
+            self._forget(inbound)
+        for member, states in self._lanes.items():
+            for state in states:
+                if state.outbound is not None and matches(member):
+                    self._lose(member, state.outbound)

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 from trouped.actors.messages import PeerMessages, PeersChanged
 from trouped.actors.raft_node.batching.outbox import Outbox
-from trouped.actors.raft_node.batching.preferred_quorum import Quorum
+from trouped.actors.raft_node.batching.preferred_quorum import PreferredQuorum
 from trouped.actors.runtime.base import Actor
 from trouped.raft.raw_node import RawNode
 
 if TYPE_CHECKING:
-    from trouped.actors.raft_node.peer_connections import Direct
+    from trouped.actors.raft_node.peer_connections import PeerConnections
 
 
 class PeerSender:
@@ -21,8 +21,8 @@ class PeerSender:
     def __init__(self, actor: Actor, node: RawNode, heartbeat_seconds: float) -> None:
         self._actor = actor
         self._node = node
-        self.outbox = Outbox(self._send, Quorum(node, node.raft.id), heartbeat_seconds)
-        self.connections: Direct | None = None
+        self.outbox = Outbox(self._send, PreferredQuorum(node, node.raft.id), heartbeat_seconds)
+        self.connections: PeerConnections | None = None
         """The direct connections. None until the transport has sent the peers' addresses."""
 
     def flush(self) -> None:

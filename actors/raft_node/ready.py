@@ -10,11 +10,11 @@ from __future__ import annotations
 from trouped.actors.messages import ReadStates
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.batching.outbox import Outbox
-from trouped.actors.raft_node.batching.reads import ReadsAsked
+from trouped.actors.raft_node.batching.reads import PendingReads
 from trouped.actors.raft_node.leadership import Leadership
 from trouped.actors.raft_node.log import RaftLog
 from trouped.actors.raft_node.log_writer import LogWriter
-from trouped.actors.raft_node.snapshot_sends import Transfers
+from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.layout import RaftMetric
@@ -34,8 +34,8 @@ class ReadyProcessor:
         writer: LogWriter,
         apply_queue: ApplyQueue,
         outbox: Outbox,
-        snapshot_sends: Transfers,
-        reads: ReadsAsked,
+        snapshot_sends: SnapshotSends,
+        reads: PendingReads,
         leadership: Leadership,
         sole_voter: SoleVoter,
     ) -> None:

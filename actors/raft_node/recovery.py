@@ -1,12 +1,12 @@
-"""What a raft node starts from: its log, and what the database says it has applied.
+"""Opens or creates the Raft log at startup, and checks it against the database.
 
 Rules:
-1. A new member writes its initial configuration into a new log as committed entries of term 1, the
-   same on every member that was given the same flags.
-2. The applied index, its term and its configuration come from the database; they may be ahead of
-   what HardState says is committed, never ahead of the log.
-3. A log that begins after the database ends needs the file of the snapshot it begins with; without
-   it the member refuses to start.
+1. A new member writes its initial configuration to a new Raft log, as committed entries of term 1.
+   These entries are identical on all members that were given the same flags.
+2. The applied index, its term and its configuration come from the database. They may be ahead of
+   the HardState's commit index, but never ahead of the Raft log's last entry.
+3. If the Raft log begins after the database's applied index, the file of the snapshot that it
+   begins with must exist. Otherwise the member refuses to start.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
 
 NEW: Final = "new"
-"""Folder in that of the log in which a new one is made."""
+"""The subdirectory in which a new Raft log is built before it is moved into place."""
 SPACE_SECONDS: Final = 0.1
-"""Between tries to start on a full disk: the applier frees its ballast, or somebody else does."""
+"""The pause between attempts to start on a full disk, until the ballast or other space is freed."""
 
 
 @slotted
 class Recovered:
-    """Everything a raft node needs to start. Indexes are raft log indexes."""
+    """The state from which a raft node starts: its ids, Raft log and applied index."""
 
     member_id: int
     cluster_id: int
@@ -56,14 +56,14 @@ class Recovered:
     snapshot: SnapshotMetadata
     conf_state: ConfState
     is_first: bool = False
-    """Whether there was no election here yet: it may be the member's first start."""
+    """Whether this member has seen no election yet, so that this may be its first start."""
 
 
 def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered:
-    """Open the member's log; on a first start make it from the flags, or from an invitation.
+    """Open the Raft log. On a first start, create it from the flags or the join information.
 
-    `resume_at` is what the last incarnation's log said, see Wal.open(); 0 if there was none.
-    Raises MemberRemovedError.
+    `resume_at` is the position that the previous incarnation published (see Wal.open), or 0. Raises
+    MemberRemovedError.
     """
     directory = log_directory(context)
     files = default_files()
@@ -71,7 +71,7 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
     database = context.data_dir / "member" / "db"
     if is_new:
         _check_unused(database, directory)
-        _begin(context, directory, files)
+        _create_first_log(context, directory, files)
     elif (directory / NEW).exists():
         _finish(directory, files)
 
@@ -117,7 +117,7 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
 
 
 def _check_unused(database: Path, directory: Path) -> None:
-    """Refuse to begin a log for a database that has one: it is elsewhere, or lost."""
+    """Refuse to create a Raft log for a used database: its Raft log is elsewhere, or lost."""
     applied_index, _ = _applied(database, member_id=0)
     if applied_index:
         raise LogMismatchError(
@@ -127,7 +127,7 @@ def _check_unused(database: Path, directory: Path) -> None:
 
 
 def _check_snapshot(database: Path, replay: Replay, first_index: int, applied_index: int) -> None:
-    """Want the file of a snapshot that was recorded and not yet switched to: the applier will."""
+    """Require the file of a snapshot that was recorded, but not yet installed by the applier."""
     if not (database / snapshot_name(replay.snapshot.term, replay.snapshot.index)).exists():
         raise LogMismatchError(
             f"the log begins at index {first_index}, "
@@ -135,20 +135,21 @@ def _check_snapshot(database: Path, replay: Replay, first_index: int, applied_in
         )
 
 
-def _begin(context: ActorContext, directory: Path, files: Files) -> None:
-    """Make the log of a member that has none."""
+def _create_first_log(context: ActorContext, directory: Path, files: Files) -> None:
+    """Create the Raft log of a member that is joining or bootstrapping a cluster."""
     if context.config.initial_cluster_state == "existing":
-        invitation = read_invitation(context.data_dir)
-        _create(directory, (invitation.member_id, invitation.cluster_id), [], files)
+        join_info = read_invitation(context.data_dir)
+        _create(directory, (join_info.member_id, join_info.cluster_id), [], files)
     else:
         forget_invitation(context.data_dir)
-        _found(directory, context.config, files)
+        _bootstrap(directory, context.config, files)
 
 
-def _found(directory: Path, config: ActorConfig, files: Files) -> None:
-    """Make the log of a new cluster's member: it begins with the configuration.
+def _bootstrap(directory: Path, config: ActorConfig, files: Files) -> None:
+    """Create the Raft log of an initial member. It begins with one entry per member.
 
-    The same for all: those found in DNS know each other's names only later.
+    The entries must be identical everywhere. With DNS discovery they omit the names, because
+    members learn each other's names only later.
     """
     token = config.initial_cluster_token
     members = {
@@ -169,16 +170,16 @@ def _found(directory: Path, config: ActorConfig, files: Files) -> None:
 def _create(
     directory: Path, identity: tuple[int, int], entries: Sequence[Entry], files: Files
 ) -> None:
-    """Make the log in a folder that may be there already, and be a mount point.
+    """Create a Raft log atomically, in a directory that may exist and may be a mount point.
 
-    It is made whole in a folder of its own inside; then its one file gets its place. `identity` is
-    member and cluster id; who joins has no entries, and its log no term yet.
+    The Raft log is built in a subdirectory, and its one segment is then renamed into place.
+    `identity` is (member id, cluster id). A joining member has no entries and no term yet.
     """
     directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not directory.exists():
         files.make_directory(directory)
     partial = directory / NEW
-    if partial.exists():  # left by a start that was cut short
+    if partial.exists():  # left by an interrupted start
         _remove(partial, files)
     wal = Wal.create(partial, msgpack.packb(identity), files, segment_bytes=scaled(SEGMENT_BYTES))
     if entries:
@@ -191,9 +192,9 @@ def _create(
 
 
 def _finish(directory: Path, files: Files) -> None:
-    """Make the names of a new log durable; the folder that it was made in goes last.
+    """Make the directory entries of a new Raft log durable, and then remove the subdirectory.
 
-    As long as that is there, whoever made the log may have been killed before they were.
+    While the subdirectory exists, the creating process may have been killed before these syncs.
     """
     files.sync_directory(directory)
     sync_ancestors(directory, files)
@@ -201,14 +202,14 @@ def _finish(directory: Path, files: Files) -> None:
 
 
 def _remove(directory: Path, files: Files) -> None:
-    """Remove a folder of files, which a power loss may have brought back."""
+    """Remove a directory and its files, which may have reappeared after a power loss."""
     for name in files.list(directory):
         files.unlink(directory / name)
     files.remove_directory(directory)
 
 
 def _applied(directory: Path, member_id: int) -> tuple[int, ConfState]:
-    """Return the database's index and configuration. Raises MemberRemovedError if it says so."""
+    """Return the database's applied index and configuration. May raise MemberRemovedError."""
     if not exists(directory):
         return 0, ConfState()
     reader = Reader(directory)

@@ -1,4 +1,4 @@
-"""What other members sent and raft did not take: told in the log once a second at most."""
+"""Logs the peer messages that the raft node rejected, in at most one line per second."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from typing import Final
 from trouped.actors.shared.layout import RaftMetric
 from trouped.transport.local.log import Logger
 
-TELL_SECONDS: Final = 1.0
+LOG_INTERVAL_SECONDS: Final = 1.0
 
 
-class Refusals:
-    """Gathers refusals between two lines."""
+class RejectLog:
+    """Counts rejected peer messages, and logs a rate-limited summary of them."""
 
     def __init__(self, log: Logger, count: Callable[[int], object]) -> None:
-        """`count(word)` adds one to a metric of the raft node."""
+        """`count(metric)` increments a metric of the raft node."""
         self._log = log
         self._add = count
         self._count = self._total = 0
@@ -23,16 +23,16 @@ class Refusals:
         self._next = 0.0
 
     def note(self, sender: int, why: str) -> None:
-        """A message of a member was refused."""
+        """Record that a message from a peer was rejected, and why."""
         self._count += 1
         self._add(RaftMetric.PEER_MESSAGES_REFUSED)
         self._last = f"member {sender:x}: {why}"
 
-    def tell(self, now: float) -> None:
-        """Write a line if there is news and the last one is old enough."""
+    def flush(self, now: float) -> None:
+        """Log a summary if there are new rejections and the rate limit allows it."""
         if not self._count or now < self._next:
             return
-        self._next = now + TELL_SECONDS
+        self._next = now + LOG_INTERVAL_SECONDS
         self._total += self._count
         self._log.warning(
             "refused messages of other members",

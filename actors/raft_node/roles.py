@@ -1,13 +1,13 @@
-"""What the raft node's board words say of its role, and the licence they leave to a successor.
+"""Publishes the member's Raft role in shared memory, and lets a restarted leader resume quickly.
 
-A raft node that comes back after it led a moment ago may campaign with force, once: it
-wrote everything it sent, so nobody's log is longer than its own. The conditions: its block says
-that it led term T, the log's term is still T, and the last stamp is younger than two election
-timeouts. Taking the licence uses it up.
+A raft node that restarts just after it was the leader may force one campaign. It wrote every entry
+before sending it, so no peer's Raft log is longer than its own. Three conditions must hold: shared
+memory shows that it led term T, the Raft log's term is still T, and the last timestamp is less than
+two election timeouts old.
 
-It deposes nobody. There was no leader of term T but itself, and the campaign is for T+1: whoever
-leads by then has that term or a later one, and who voted for it refuses. So the limit is no matter
-of safety: after two timeouts the others have elected somebody, or it can't reach them.
+This deposes no other leader. Term T had no other leader, and the campaign is for T+1. Any leader
+elected meanwhile has that term or a later one, and its voters refuse. The time limit is therefore
+not needed for safety: after two timeouts, the peers have elected a new leader or are unreachable.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.raw_node import RawNode
 from trouped.transport.local.log import Logger
 
-LICENCE_TIMEOUTS: Final = 2
-LATE_HEARTBEATS: Final = 2  # etcd counts one as failed that is later than that
+FORCE_WINDOW_TIMEOUTS: Final = 2
+LATE_HEARTBEATS: Final = 2  # etcd counts a heartbeat as failed if it is later than this
 
 
 class RoleStatus:
-    """Writes the words of one raft node."""
+    """Writes the leader's id, this member's role and a liveness timestamp to shared memory."""
 
     def __init__(
         self,
@@ -37,29 +37,29 @@ class RoleStatus:
         heartbeat: float,
         election_timeout: float,
     ) -> None:
-        """`heartbeat` and `election_timeout` in seconds."""
+        """`heartbeat` and `election_timeout` are in seconds."""
         self._shared = shared
         self._count = count
         self._log = log
         self._leader = 0
         self._stamped = 0
         self._late_ns = int(LATE_HEARTBEATS * heartbeat * 1e9)
-        self._licence_ns = int(LICENCE_TIMEOUTS * election_timeout * 1e9)
+        self._force_window_ns = int(FORCE_WINDOW_TIMEOUTS * election_timeout * 1e9)
 
-    def take_licence(self, term: int) -> float:
-        """Return for how many seconds it may campaign with force in the successor of `term`.
+    def take_force_window(self, term: int) -> float:
+        """Return for how many seconds a campaign for `term` + 1 may be forced; 0.0 if it may not.
 
-        0.0 is no licence; more is returned once.
+        Clears the previous incarnation's role, so only the first call can return more than 0.0.
         """
         led_term, led_at = self._shared.led_term, self._shared.led_at
         self._shared.led_term = 0
         self._shared.is_leader = 0
         self._shared.leader = 0
-        left_ns = led_at + self._licence_ns - boottime_ns()
+        left_ns = led_at + self._force_window_ns - boottime_ns()
         return left_ns / 1e9 if led_term == term > 0 and left_ns > 0 else 0.0
 
     def stamp(self, node: RawNode) -> None:
-        """Say that the leader lives; called on every tick, which sends heartbeats."""
+        """Record that the leader is alive, and count late heartbeats. Called on every Raft tick."""
         if not node.is_leader:
             self._stamped = 0
             return
@@ -69,8 +69,8 @@ class RoleStatus:
         self._stamped = now
         self._shared.led_at = now
 
-    def tell(self, node: RawNode) -> None:
-        """Tell who leads, and whether this member does."""
+    def publish(self, node: RawNode) -> None:
+        """Publish which member is the leader, and whether it is this one."""
         leads = node.is_leader
         self._log_leader(node.raft.id, node.raft.lead, node.raft.term)
         self._shared.leader = node.raft.lead
@@ -79,7 +79,7 @@ class RoleStatus:
         self.stamp(node)
 
     def _log_leader(self, member: int, leader: int, term: int) -> None:
-        """In etcd's words, which tools wait for."""
+        """Log a change of leader with etcd's messages, which tools wait for."""
         before, self._leader = self._leader, leader
         if leader == before:
             return
@@ -93,9 +93,9 @@ class RoleStatus:
 
 
 def describe(node: RawNode, member_id: int) -> dict[str, Any]:
-    """Return for people: id, term, leader, role and, on a leader, the progress of the others.
+    """Return the id, term, leader, role and, on a leader, each follower's progress, for display.
 
-    `status` is etcd-io/raft's own form of it.
+    The `status` key holds the same information in etcd-io/raft's format.
     """
     status = node.status()
     return {

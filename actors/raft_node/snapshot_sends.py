@@ -1,12 +1,11 @@
-"""Snapshots on their way to followers, and the log that is kept for them.
+"""Tracks the snapshots being sent to followers, and retains the Raft log entries they will need.
 
-Who has installed a snapshot needs the entries after it, all that were appended while it was made,
-sent and verified. They are kept until it has them, or for KEPT_SECONDS after the transfer (etcd's
-releaseDelayAfterSnapshot): else a follower of a leader under load would be sent one snapshot after
-the other. But they are not worth more memory than KEPT_BYTES_MAX.
+After installing a snapshot, a follower needs every entry that was appended while the snapshot was
+created, sent and verified. The leader retains these until the follower has them, or for
+KEPT_SECONDS after the transfer (etcd's releaseDelayAfterSnapshot). Otherwise a busy leader would
+send one snapshot after another. Retention stops if the entries use more memory than KEPT_BYTES_MAX.
 
-A transfer that has failed, as the snapshotter says, is told to raft, which orders another one, only
-after RETRY_SECONDS.
+A failed transfer is reported to Raft only after RETRY_SECONDS, because Raft then starts another.
 """
 
 from __future__ import annotations
@@ -29,9 +28,9 @@ RETRY_SECONDS: Final = 1.0
 
 @slotted
 class _Kept:
-    """The log behind `index` is kept for a member; after its transfer until it has `goal`.
+    """Retains the entries after `index` for a follower, until it has reached `goal` or time is up.
 
-    An index of inf keeps nothing: that had become too much.
+    An `index` of inf retains nothing: the memory limit was exceeded.
     """
 
     index: float
@@ -39,26 +38,29 @@ class _Kept:
     until: float = inf
 
 
-class Transfers:
-    """Those a leader has ordered. Knows no clock."""
+class SnapshotSends:
+    """The leader's snapshot transfers, and the Raft log entries retained for each of them."""
 
     def __init__(self, node: RawNode, send: Callable[[SendSnapshot], bool], log: Logger) -> None:
-        """`send(order)` tells the snapshotter, False if there is none now."""
+        """`send(request)` sends to the snapshotter, and returns False if it is not connected."""
         self._node = node
         self._send = send
         self._log = log
         self._kept: dict[int, _Kept] = {}
-        self._failed: dict[int, float] = {}  # when to tell raft
+        self._failed: dict[int, float] = {}  # when to report each failure to Raft
 
     def begin(self, snapshot: MsgSnap) -> None:
-        """Have a snapshot sent. The file may be newer than the message, never older."""
+        """Ask the snapshotter to send a snapshot.
+
+        Its file may be newer than MsgSnap, never older.
+        """
         self._failed.pop(snapshot.to, None)
         self._kept[snapshot.to] = _Kept(snapshot.snapshot.metadata.index)
         if not self._send(SendSnapshot(snapshot.to, encode_peer(snapshot))):
             self._fail(snapshot.to)
 
-    def over(self, status: SnapshotStatus, now: float) -> None:
-        """A transfer has ended: the member goes on from there, or raft is to probe it again."""
+    def finished(self, status: SnapshotStatus, now: float) -> None:
+        """Handle the end of a transfer: resume replication, or schedule the report of a failure."""
         kept = self._kept.get(status.to)
         if not status.ok:
             self._kept.pop(status.to, None)
@@ -71,7 +73,7 @@ class Transfers:
         self._node.report_snapshot(status.to, True)
 
     def restart(self) -> None:
-        """Those under way are over: a new snapshotter does not know of them."""
+        """Fail all transfers in flight, because a restarted snapshotter has lost them."""
         for member in [member for member, kept in self._kept.items() if kept.until == inf]:
             self._fail(member)
 
@@ -79,8 +81,11 @@ class Transfers:
         del self._kept[member]
         self._node.report_snapshot(member, False)
 
-    def look(self, now: float) -> None:
-        """Tell raft what is due, and keep nothing for who has it. To be called at each tick."""
+    def tick(self, now: float) -> None:
+        """Report due failures to Raft, and release entries no longer needed.
+
+        Called on each tick.
+        """
         for member in [member for member, due in self._failed.items() if now >= due]:
             del self._failed[member]
             self._node.report_snapshot(member, False)
@@ -95,14 +100,15 @@ class Transfers:
                 kept.index = max(kept.index, progress.match)
 
     def kept_from(self, memory_bytes: int) -> float:
-        """Return the index behind which nothing may be cut; inf if all may.
+        """Return the highest index to which the Raft log may be compacted; inf if unrestricted.
 
-        `memory_bytes` is what the log takes: if that is too much, nothing is kept any more.
+        `memory_bytes` is the size of the entries in memory. Above KEPT_BYTES_MAX, retention is
+        abandoned.
         """
         needed = {member: kept for member, kept in self._kept.items() if kept.index < inf}
         if needed and memory_bytes > KEPT_BYTES_MAX:
             self._log.warning(
-                "the log is no longer kept for snapshots under way: too much was written meanwhile",
+                "stopped retaining Raft log entries for in-flight snapshots: limit exceeded",
                 **{"remote-peer-ids": [f"{member:x}" for member in needed]},
             )
             for kept in needed.values():

@@ -71,7 +71,7 @@ class Speculation:
     def announce_commit(self, sync_ns: int) -> None:
         """Notify the applier of committed entries that it holds, unless it is polling for them."""
         few = self._sole_voter.active and self.requests <= WATCHED_REQUESTS_MAX
-        wake = self._apply_queue.tell_committed(watched=few and sync_ns < POLLED_SYNC_NS)
+        wake = self._apply_queue.notify_committed(polled=few and sync_ns < POLLED_SYNC_NS)
         if wake is not None:
             self._actor.actor_inbox.wake_at(wake)
 

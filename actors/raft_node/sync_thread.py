@@ -1,9 +1,10 @@
-"""A thread that syncs the log, so that a slow disk holds up no heartbeat (AsyncStorageWrites).
+"""A thread that syncs the Raft log, so that a slow disk does not delay heartbeats.
 
-Another of the same kind prepares the log's next segment: there a sync is all that `sync` does. The
-raft node appends and submits; the thread makes one fdatasync for everything appended before
-it began, and wakes the raft node through an eventfd if that waits for it. An error of the disk is
-raised where the raft node looks for the outcome: on its own thread.
+The raft node appends, and then submits a sync. The thread makes one fdatasync for everything that
+was appended before it started, and wakes the raft node through an eventfd if asked to. A disk error
+is raised on the raft node's own thread, when it calls `outcome`.
+
+A second instance preallocates the next segment: its `sync` function does that work instead.
 """
 
 from __future__ import annotations
@@ -22,10 +23,10 @@ _END: Final = 0
 
 
 class SyncThread:
-    """Calls `sync` for submissions, in order, many at a time.
+    """Calls `sync` on a background thread, once for all submissions that are waiting.
 
-    Invariants: `done` never exceeds what was submitted before the sync that made it so began;
-    after an error nothing is synced any more.
+    Invariants: `done` covers only submissions that were made before the finished sync began. After
+    an error, nothing more is synced.
     """
 
     def __init__(self, sync: Callable[[], None], name: str) -> None:
@@ -35,32 +36,32 @@ class SyncThread:
         self.done = 0
         """The last submission that is durable."""
         self.wakes = True
-        """Whether `descriptor` tells of a success too. Who sets it looks at `done` after that."""
+        """Whether a success signals `descriptor` too. After setting it, check `done` for a race."""
         self._took_ns = 0
-        self._signalled = self._seen = 0  # to read an empty descriptor costs an exception
+        self._signalled = self._seen = 0  # avoids the exception from reading an empty eventfd
         self._error: WalDiskError | None = None
         self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        """Readable when `outcome` has something new to tell."""
+        """An eventfd that is readable when `outcome` has a new result."""
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def submit(self) -> int:
-        """Have everything appended so far synced; return the submission's number, from 1."""
+        """Request a sync of everything appended so far. Return the submission's number, from 1."""
         self._submitted += 1
         self._submissions.put(self._submitted)
         return self._submitted
 
     def outcome(self) -> tuple[int, int]:
-        """Return (last submission that is durable, ns the last sync took); raises its error."""
+        """Return (last durable submission, ns of the last sync), or raise the sync's error."""
         if self._seen < self._signalled:
-            with suppress(BlockingIOError):  # it is about to be written
+            with suppress(BlockingIOError):  # the thread is about to write it
                 self._seen += os.eventfd_read(self.descriptor)
         if self._error is not None:
             raise self._error
         return self.done, self._took_ns
 
     def close(self) -> None:
-        """End the thread; a sync under way is waited for."""
+        """Stop the thread, after waiting for a sync in flight."""
         self._submissions.put(_END)
         self._thread.join()
         os.close(self.descriptor)

@@ -24,7 +24,7 @@ from tests.sim.node import SimLogWriter
 from tests.sim.process import MACHINE
 from trouped.actors.gateway.kv.reads import Reads
 from trouped.actors.raft_node.apply_queue import ApplyQueue
-from trouped.actors.raft_node.conf_changes import ChangesTaken
+from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.kv.batch import Batch
 from trouped.kv.session import Sessions
@@ -66,8 +66,8 @@ def acknowledgements_before_fsync() -> list[Change]:
         MACHINE.process.actor._writer.release(responses)
         original(self, ())
 
-    original = trouped.actors.raft_node.log.RaftLog.sync_behind
-    return [(trouped.actors.raft_node.log.RaftLog, "sync_behind", hasty)]
+    original = trouped.actors.raft_node.log.RaftLog.sync_in_background
+    return [(trouped.actors.raft_node.log.RaftLog, "sync_in_background", hasty)]
 
 
 def reads_without_a_round() -> list[Change]:
@@ -264,7 +264,7 @@ def read_ids_begin_anew() -> list[Change]:
 
 def changes_of_members_are_not_looked_up() -> list[Change]:
     """A leader appends whatever change of the members a client asks for."""
-    return [(ChangesTaken, "__call__", lambda self, entry: True)]
+    return [(ConfChangeFilter, "__call__", lambda self, entry: True)]
 
 
 def what_was_replaced_is_kept() -> list[Change]:

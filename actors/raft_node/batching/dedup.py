@@ -1,18 +1,20 @@
-"""Proposals that the leader's log holds already: it drops them.
+"""Lets the leader drop a retried proposal that is already in its Raft log.
 
-A gateway proposes what is unanswered again when a raft node, transport or leader is new, or after
-half a second: often the first copy is in the log and merely not applied yet. That costs the log,
-the links and the applier a second copy. Exactly once does not depend on this: the applier looks
-*every* entry up (kv/session.py), and a copy that was dropped is asked for again until it is
-answered, so that a first copy which is never committed does no harm.
+A gateway proposes unanswered batches again after half a second, and whenever the raft node, the
+transport or the leader changes. Often the first copy is in the Raft log and merely not applied yet.
+Dropping the second saves work for the disk, the network and the applier.
+
+Exactly-once execution does not depend on this module, because the applier checks every entry for
+duplicates (kv/session.py). A gateway retries until it is answered, so no harm is done if the first
+copy never commits.
 
 Invariants:
-- A name that is known is that of an entry above the applied index of this leadership's log: within
-  a term a leader only appends, and with another term everything is learnt anew.
-- What has no name is never dropped.
+- Every known batch name belongs to an entry above the applied index in the current term's Raft log.
+  A leader only appends within a term, and the names are rebuilt in a new term.
+- A batch without a name is never dropped.
 
-The copy would also have shown the applier that the message before it was lost. Whoever drops it
-sends the applier something in its place (Feed.remind).
+The dropped copy would also have revealed to the applier that an earlier message was lost. The
+caller therefore sends the applier another message instead (ApplyQueue.remind).
 """
 
 from __future__ import annotations
@@ -27,47 +29,47 @@ from trouped.raft.state import Entry, EntryType
 
 
 class ProposalDeduplicator:
-    """See the module docstring. Knows no clock; for a member that leads."""
+    """The names of the batches in the leader's Raft log that have not been applied yet."""
 
-    __slots__ = ("_names", "_noted", "_order", "_term", "dropped")
+    __slots__ = ("_names", "_order", "_scanned_index", "_term", "dropped")
 
     def __init__(self) -> None:
         self.dropped = 0
-        """Copies left out, ever."""
+        """The total number of duplicates dropped."""
         self._term = 0
-        self._noted = 0  # the log has been looked at up to this index
+        self._scanned_index = 0  # the Raft log has been scanned up to this index
         self._names: dict[bytes, int] = {}
-        self._order: deque[tuple[int, bytes]] = deque()  # the same by index, ascending
+        self._order: deque[tuple[int, bytes]] = deque()  # the same names, by ascending index
 
     def __len__(self) -> int:
         return len(self._names)
 
-    def look(self, raft: Raft) -> None:
-        """Learn what has been appended; forget what has been applied."""
+    def refresh(self, raft: Raft) -> None:
+        """Add the names of newly appended entries, and forget those of applied entries."""
         log, names, order = raft.log, self._names, self._order
         if raft.term != self._term:
-            self._term, self._noted = raft.term, 0
+            self._term, self._scanned_index = raft.term, 0
             names.clear()
             order.clear()
         applied, last = log.applied, log.last_index()
-        for entry in log.entries(max(self._noted, applied) + 1, NO_LIMIT):
+        for entry in log.entries(max(self._scanned_index, applied) + 1, NO_LIMIT):
             name = _name(entry)
             if name is not None:
                 names[name] = entry.index
                 order.append((entry.index, name))
-        self._noted = last
+        self._scanned_index = last
         while order and order[0][0] <= applied:
             index, name = order.popleft()
-            if names[name] == index:  # else there is a later copy
+            if names[name] == index:  # otherwise a later copy exists
                 del names[name]
 
-    def left_out(self, batches: Sequence[bytes]) -> list[bytes]:
-        """Return batches without copies of what is in the log, or of each other."""
+    def without_duplicates(self, batches: Sequence[bytes]) -> list[bytes]:
+        """Return the batches without duplicates of the Raft log's entries or of each other."""
         seen: set[bytes] = set()
         return [batch for batch in batches if not self._is_copy(batch_name(batch), seen)]
 
-    def left_out_of(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
-        """The same for what another member passes on; changes of the configuration stay."""
+    def entries_without_duplicates(self, entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
+        """Return forwarded entries without duplicates. Configuration changes are always kept."""
         seen: set[bytes] = set()
         return tuple([entry for entry in entries if not self._is_copy(_name(entry), seen)])
 

@@ -1,7 +1,7 @@
-"""Whom a leader asks first: as many members as make a quorum with it.
+"""Chooses the followers that the leader contacts first: just enough to form a quorum.
 
-Nothing waits for the others, so what is theirs may leave a little later, together with what comes
-next. Who did not answer in time is asked first no more.
+The other followers are spare. No commit waits for them, so their messages may be delayed and merged
+(delay_policy.py). If a preferred follower does not answer in time, a spare one replaces it.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from trouped.raft.raw_node import RawNode
 from trouped.raft.tracker import TrackerConfig
 
 
-class Quorum:
-    """See the module docstring. Knows no clock."""
+class PreferredQuorum:
+    """The leader's order of preference among the other voters."""
 
     def __init__(self, node: RawNode, member_id: int) -> None:
         self._node = node
@@ -28,16 +28,16 @@ class Quorum:
 
     @property
     def confirmed(self) -> int:
-        """How many rounds of reads a quorum has confirmed, in this term."""
+        """The number of ReadIndex rounds that a quorum has confirmed in this term."""
         return self._node.raft.read_only.confirmed
 
     def follows(self, member: int) -> bool:
-        """Whether a member is known to have all that is sent next, so that nothing is a probe."""
+        """Return whether a peer is in the replicate state, so that a MsgApp is not a probe."""
         progress = self._node.raft.tracker.progress.get(member)
         return self._node.is_leader and progress is not None and progress.state is REPLICATE
 
     def is_spare(self, member: int) -> bool:
-        """Whether a quorum should come together without this member."""
+        """Return whether a quorum is expected without this peer. Never in a joint configuration."""
         config = self._node.raft.tracker.config
         if config.voters_outgoing:
             return False
@@ -49,7 +49,7 @@ class Quorum:
         return member not in self._order[: self._needed]
 
     def missed(self, member: int) -> None:
-        """A spare member was needed: it is asked first from now on."""
+        """Move a spare peer to the front, because it turned out to be needed for a quorum."""
         if member in self._order:
             self._order.remove(member)
             self._order.insert(0, member)

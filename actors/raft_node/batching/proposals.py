@@ -1,4 +1,4 @@
-"""Batches that wait to be proposed: until the end of the turn, or while nobody leads."""
+"""Queues proposed batches until the next Flush, or for as long as there is no leader."""
 
 from __future__ import annotations
 
@@ -12,41 +12,42 @@ PORTION_BYTES_MAX: Final = 4 << 20
 
 
 class Proposer(Protocol):
-    """What is asked of raft.raw_node.RawNode."""
+    """The part of raft.raw_node.RawNode that this module uses."""
 
     def propose(self, datas: list[bytes], /) -> None:
-        """Append one entry for each, all or none. Raises ProposalDroppedError."""
+        """Append one entry per item, either all or none. Raises ProposalDroppedError."""
 
 
 class Proposals:
-    """Batches in the order they came.
+    """A queue of batches that wait to be proposed, in order of arrival.
 
-    They are proposed in portions: a follower forwards each as one message, and a transport drops
-    what is longer than a frame.
+    They are proposed in portions of limited size, because a follower forwards each portion as one
+    message, and the transport drops a message that does not fit in a frame.
     """
 
     def __init__(self) -> None:
         self._batches: list[bytes] = []
         self.size = 0
-        """Bytes of all batches."""
+        """The total size of the queued batches, in bytes."""
 
     def __len__(self) -> int:
         return len(self._batches)
 
     def add(self, batch: bytes, *, urgent: bool = False) -> None:
-        """Take one batch; an urgent one goes before all others."""
+        """Queue one batch. An urgent batch goes to the front."""
         self._batches.insert(0 if urgent else len(self._batches), batch)
         self.size += len(batch)
 
-    def leave_out(self, copies: ProposalDeduplicator) -> None:
-        """Forget what the leader's log holds already."""
-        self._batches = copies.left_out(self._batches)
+    def drop_duplicates(self, copies: ProposalDeduplicator) -> None:
+        """Remove the batches that are already in the leader's Raft log."""
+        self._batches = copies.without_duplicates(self._batches)
         self.size = sum(map(len, self._batches))
 
     def propose(self, proposer: Proposer) -> int:
-        """Propose all; what can't be proposed now waits as far as there is room.
+        """Propose all batches, and return the number that were dropped.
 
-        Returns how many were dropped for lack of it.
+        Batches that Raft refuses stay queued, unless they exceed WAITING_BYTES_MAX: then all of
+        them are dropped.
         """
         while self._batches:
             portion = self._portion()
@@ -62,10 +63,10 @@ class Proposals:
         return 0
 
     def _portion(self) -> list[bytes]:
-        """Return the first batches, one at least."""
+        """Return the first batches, up to PORTION_BYTES_MAX, but at least one."""
         size = 0
-        for place, batch in enumerate(self._batches):
+        for position, batch in enumerate(self._batches):
             size += len(batch)
-            if size > PORTION_BYTES_MAX and place:
-                return self._batches[:place]
+            if size > PORTION_BYTES_MAX and position:
+                return self._batches[:position]
         return self._batches[:]

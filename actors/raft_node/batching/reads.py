@@ -1,7 +1,8 @@
-"""Read indexes that gateways have asked for and raft has not answered.
+"""Tracks the ReadIndex requests that gateways have sent and Raft has not confirmed yet.
 
-All gateways' reads of a turn share one read index. Its context is random once per process and then
-counted, so that no answer is ever taken for another's (etcd #20418).
+The reads of all gateways in one batch of messages share one ReadIndex round. A round's context is a
+random per-process prefix and a counter, so a response can never be matched with the wrong round
+(etcd #20418).
 """
 
 from __future__ import annotations
@@ -13,28 +14,28 @@ from typing import Final
 READS_ASKED_MAX: Final = 1000
 
 
-class ReadsAsked:
-    """See the module docstring. Invariant: at most READS_ASKED_MAX rounds are remembered."""
+class PendingReads:
+    """Maps ReadIndex rounds to the gateways waiting for them; at most READS_ASKED_MAX rounds."""
 
     def __init__(self) -> None:
         self._prefix = random.SystemRandom().randbytes(8)
         self._counter = 0
         self.new: dict[str, int] = {}
-        """Reads that have no round yet: gateway and its newest id."""
+        """The newest read id of each gateway whose reads have no round yet."""
         self._asked: dict[bytes, dict[str, int]] = {}
 
     def __len__(self) -> int:
         return len(self._asked)
 
     def note(self, gateway: str, read_id: int) -> None:
-        """Note one gateway's reads; its newest id of a turn stands for all before it."""
+        """Queue a gateway's reads. Its newest read id covers all earlier ones."""
         self.new[gateway] = read_id
 
     def round(self) -> bytes | None:
-        """Return the context of one read index for all that is new; None if nothing is.
+        """Start a round for all new reads and return its context, or None if there are none.
 
-        Without a leader nobody answers: the oldest round is forgotten in the end, as its gateway
-        asks again.
+        Rounds go unanswered while there is no leader. The oldest is eventually forgotten, which is
+        safe because gateways retry.
         """
         if not self.new:
             return None
@@ -46,10 +47,10 @@ class ReadsAsked:
         return context
 
     def answered(self, context: bytes) -> Mapping[str, int]:
-        """Return who waits for a context: gateway and read id.
+        """Remove a confirmed round, and return the read id of each gateway that waits for it.
 
-        An index confirmed for it is as good for all that was asked before it, whose answers may
-        have been lost with a leader.
+        The confirmed index is also valid for all earlier rounds, whose responses may have been lost
+        in a failover, so those are included.
         """
         asked: dict[str, int] = {}
         if context in self._asked:

@@ -126,12 +126,12 @@ def test_what_was_sent_ahead_is_told_committed_unless_the_applier_saw_it() -> No
     feed.send_entries(storage.entries(1, 2, 1 << 30))
     feed.allow(order(storage, 1, 1))
 
-    wake = feed.tell_committed(watched=True)
+    wake = feed.notify_committed(polled=True)
     assert wake is not None
-    feed.tell_late(wake, applied=1)  # seen on the board: no message
+    feed.notify_late(wake, applied=1)  # seen on the board: no message
     feed.send_entries(storage.entries(2, 3, 1 << 30))
     feed.allow(order(storage, 2, 2))
-    feed.tell_committed(watched=False)
+    feed.notify_committed(polled=False)
 
     assert [m for m in applier.sent if isinstance(m, CommittedTo)] == [CommittedTo(2)]
 

@@ -12,7 +12,7 @@ import pytest
 from tests.support.actors.boards import context, make_shm, set_peer
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.admin.member_changes import order_of
-from trouped.actors.raft_node.conf_changes import ChangesTaken
+from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.shared.layout import PeerMetric
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
@@ -41,7 +41,7 @@ class Leader:
         node: Any = SimpleNamespace(raft=self.raft, transfer_leader=self.leadership_to.append)
         self.shm = make_shm(folder)
         peers = PeerStatus(self.shm)
-        self.takes = ChangesTaken(node, context(folder, "raft-node", {}), peers)
+        self.takes = ConfChangeFilter(node, context(folder, "raft-node", {}), peers)
 
     def apply(self, change: MemberChange) -> None:
         machine, store = self.database.machine, self.database.store

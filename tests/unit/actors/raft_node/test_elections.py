@@ -58,7 +58,7 @@ def elections(
     """Return the rules for a node."""
     return Elections(
         node,
-        licence_seconds=licence,
+        force_window_seconds=licence,
         fast_forward=forward,
         heartbeat_interval=0.1,
         election_timeout=TIMEOUT,
@@ -236,12 +236,12 @@ def led(words: Words, term: int, ago: float) -> None:
 def test_the_licence_is_for_the_term_that_was_led_a_moment_ago_and_once() -> None:
     words = Words()
     led(words, 5, ago=0.1)
-    assert 1.8 < words.roles().take_licence(5) <= 1.9
-    assert not words.roles().take_licence(5)
+    assert 1.8 < words.roles().take_force_window(5) <= 1.9
+    assert not words.roles().take_force_window(5)
     led(words, 4, ago=0.1)
-    assert not words.roles().take_licence(5)
+    assert not words.roles().take_force_window(5)
     led(words, 5, ago=2.1)
-    assert not words.roles().take_licence(5)
+    assert not words.roles().take_force_window(5)
 
 
 def test_who_leads_is_logged_in_etcds_words(tmp_path: Path) -> None:
@@ -252,7 +252,7 @@ def test_who_leads_is_logged_in_etcds_words(tmp_path: Path) -> None:
 
     for lead, term in ((0, 1), (2, 2), (2, 2), (3, 4), (0, 5)):
         node.raft.lead, node.raft.term = lead, term
-        roles.tell(node)
+        roles.publish(node)
     os.close(descriptor)
 
     assert [json.loads(line)["msg"] for line in said.read_text().splitlines()] == [

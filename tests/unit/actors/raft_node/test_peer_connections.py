@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.actors.boards import make_shm
 from trouped.actors.messages import PeerMessages
-from trouped.actors.raft_node.peer_connections import Direct
+from trouped.actors.raft_node.peer_connections import PeerConnections
 from trouped.actors.shared.layout import PEER_SLOTS
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.lanes import Lane
@@ -42,7 +42,7 @@ class Node:
         self._listener.setblocking(False)
         shm, timing = make_shm(folder), Timing(0.1, 1.0)
         identity = (CLUSTER, member)
-        self.direct = Direct(self, loop, shm, folder, identity, timing, self._no_tls)
+        self.direct = PeerConnections(self, loop, shm, folder, identity, timing, self._no_tls)
 
     @property
     def place(self) -> Place:
@@ -56,7 +56,7 @@ class Node:
         self.direct.tick(time.monotonic())
 
     def close(self) -> None:
-        self.direct.hang_up()
+        self.direct.close_all()
         self._listener.close()
 
     def may_be_direct(self) -> bool:
@@ -94,8 +94,8 @@ class Pair:
 
     def join(self) -> None:
         first, second = self.nodes
-        first.direct.set_places([second.place], time.monotonic())
-        second.direct.set_places([first.place], time.monotonic())
+        first.direct.set_addresses([second.place], time.monotonic())
+        second.direct.set_addresses([first.place], time.monotonic())
         self.run(lambda: first.direct.reaches(2) and second.direct.reaches(1))
 
 

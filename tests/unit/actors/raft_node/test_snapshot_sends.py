@@ -13,7 +13,7 @@ from trouped.actors.raft_node.snapshot_sends import (
     KEPT_BYTES_MAX,
     KEPT_SECONDS,
     RETRY_SECONDS,
-    Transfers,
+    SnapshotSends,
 )
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
@@ -46,7 +46,7 @@ class Desk:
         self.warnings: list[str] = []
         self.lives = True
         log: Any = SimpleNamespace(warning=lambda text, **_: self.warnings.append(text))
-        self.transfers = Transfers(leader, self._send, log)
+        self.transfers = SnapshotSends(leader, self._send, log)
 
     def _send(self, order: SendSnapshot) -> bool:
         self.orders.append(order)
@@ -57,7 +57,7 @@ class Desk:
         self.transfers.begin(MsgSnap(member, OWN, 1, snapshot))
 
     def end(self, member: int = FOLLOWER, index: int = 150, *, ok: bool = True) -> None:
-        self.transfers.over(SnapshotStatus(member, index, ok), 10.0)
+        self.transfers.finished(SnapshotStatus(member, index, ok), 10.0)
 
     @property
     def kept(self) -> float:
@@ -78,23 +78,23 @@ def test_the_log_is_kept_until_the_follower_has_what_there_was(desk: Desk) -> No
 
     desk.leader.progress[FOLLOWER].match = 180
     desk.leader.last = 300  # others go on writing meanwhile
-    desk.transfers.look(11.0)
+    desk.transfers.tick(11.0)
     assert desk.kept == 180
 
     desk.leader.progress[FOLLOWER].match = 200
-    desk.transfers.look(12.0)
+    desk.transfers.tick(12.0)
     assert desk.kept == inf
 
 
 def test_it_is_not_kept_for_ever(desk: Desk) -> None:
     desk.begin()
-    desk.transfers.look(1e6)
+    desk.transfers.tick(1e6)
     assert desk.kept == 100  # as long as it is being sent
     desk.end()
 
-    desk.transfers.look(10.0 + KEPT_SECONDS - 0.1)
+    desk.transfers.tick(10.0 + KEPT_SECONDS - 0.1)
     assert desk.kept == 150
-    desk.transfers.look(10.0 + KEPT_SECONDS)
+    desk.transfers.tick(10.0 + KEPT_SECONDS)
     assert desk.kept == inf
 
 
@@ -107,7 +107,7 @@ def test_it_is_not_kept_for_somebody_else_s_follower(desk: Desk, change: str) ->
         desk.leader.is_leader = False
     else:
         del desk.leader.progress[FOLLOWER]
-    desk.transfers.look(11.0)
+    desk.transfers.tick(11.0)
 
     assert desk.kept == inf
 
@@ -141,10 +141,10 @@ def test_raft_orders_the_next_a_moment_after_one_has_failed(desk: Desk) -> None:
     desk.end(ok=False)
 
     assert desk.kept == inf
-    desk.transfers.look(10.0 + RETRY_SECONDS - 0.1)
+    desk.transfers.tick(10.0 + RETRY_SECONDS - 0.1)
     assert desk.leader.reported == []
-    desk.transfers.look(10.0 + RETRY_SECONDS)
-    desk.transfers.look(20.0)
+    desk.transfers.tick(10.0 + RETRY_SECONDS)
+    desk.transfers.tick(20.0)
     assert desk.leader.reported == [(FOLLOWER, False)]
 
 
@@ -153,7 +153,7 @@ def test_one_that_is_under_way_anew_is_not_told_to_have_failed(desk: Desk) -> No
     desk.end(ok=False)
     desk.begin(index=130)
 
-    desk.transfers.look(20.0)
+    desk.transfers.tick(20.0)
 
     assert desk.leader.reported == []
     assert desk.kept == 130

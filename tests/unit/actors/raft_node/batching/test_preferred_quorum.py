@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-from trouped.actors.raft_node.batching.preferred_quorum import Quorum
+from trouped.actors.raft_node.batching.preferred_quorum import PreferredQuorum
 from trouped.raft.config import Config
 from trouped.raft.raw_node import RawNode
 from trouped.raft.state import ConfState, HardState, Snapshot, SnapshotMetadata
 from trouped.raft.storage import MemoryStorage
 
 
-def quorum_of(*voters: int, outgoing: tuple[int, ...] = ()) -> Quorum:
+def quorum_of(*voters: int, outgoing: tuple[int, ...] = ()) -> PreferredQuorum:
     """Return the view of member 1."""
     storage = MemoryStorage()
     conf_state = ConfState(voters, (), outgoing)
     storage.apply_snapshot(Snapshot(b"", SnapshotMetadata(5, 1, conf_state)))
     storage.set_hard_state(HardState(1, 0, 5))
-    return Quorum(
+    return PreferredQuorum(
         RawNode(Config(id=1, election_tick=10, heartbeat_tick=1, storage=storage, rng=lambda _: 0)),
         1,
     )
 
 
-def spare(quorum: Quorum, *members: int) -> list[int]:
+def spare(quorum: PreferredQuorum, *members: int) -> list[int]:
     return [member for member in members if quorum.is_spare(member)]
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.raft_node.batching.reads import READS_ASKED_MAX, ReadsAsked
+from trouped.actors.raft_node.batching.reads import READS_ASKED_MAX, PendingReads
 from trouped.actors.raft_node.batching.rounds import HOLD_SECONDS, RequestBatcher, Rounds
 from trouped.actors.runtime.batch_window import WAIT_SECONDS_MAX
 from trouped.kv.batch import Op, batch_name, encode_batch
@@ -321,7 +321,7 @@ def test_without_a_leader_proposals_wait() -> None:
 
 
 def test_an_answer_is_one_to_all_that_was_asked_before() -> None:
-    reads = ReadsAsked()
+    reads = PendingReads()
     contexts = []
     for gateway, read_id in (
         ("gateway-0", 1),
@@ -339,7 +339,7 @@ def test_an_answer_is_one_to_all_that_was_asked_before() -> None:
 
 
 def test_reads_that_nobody_answers_are_forgotten_in_the_end() -> None:
-    reads = ReadsAsked()
+    reads = PendingReads()
 
     for number in range(READS_ASKED_MAX + 10):
         reads.note("gateway-0", number)
@@ -391,7 +391,7 @@ def test_what_was_applied_or_lost_with_a_leadership_is_no_copy() -> None:
     desk.proposals.add(batch(3))
     _, due = desk.intake.submit_pending(2 * LATE)  # waits for two to ask again
     desk.intake.submit_pending(due)
-    desk.intake.copies.look(desk.core.raft)  # type: ignore[arg-type]
+    desk.intake.copies.refresh(desk.core.raft)  # type: ignore[arg-type]
     assert len(desk.intake.copies) == 1
     assert desk.intake.copies.dropped == 0
     assert not desk.reminders
