@@ -50,7 +50,7 @@ def test_links_lead_somewhere(path: Path) -> None:
 @pytest.mark.parametrize("path", PAGES, ids=by_name)
 def test_files_that_are_named_exist(path: Path) -> None:
     named = re.findall(r"`((?:[a-z_.]+/)+[\w.]*|[a-z_/]+\.(?:py|md|yaml))`", path.read_text())
-    near = [ROOT, path.parent, *(each for each in ROOT.glob("actors/*") if each.is_dir())]
+    near = [ROOT, path.parent, ROOT / "actors", *ROOT.glob("actors/*/")]
 
     assert [name for name in named if not any((folder / name).exists() for folder in near)] == []
 
