@@ -22,9 +22,10 @@ from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 LETTERS: Final = 16
 TTL_SECONDS: Final = 300
 KEEP_ALL: Final = 1 << 40
-"""The TTL sent in requests that add or renew tokens. With the real TTL, the state machine would
+"""The TTL sent in requests that add or renew tokens.
 
-delete other tokens by comparing their stamps with the proposer's (see token_ages.py).
+With the real TTL, the state machine would delete other tokens by comparing their stamps with the
+proposer's (see token_ages.py).
 """
 
 

@@ -134,9 +134,8 @@ class AuthService:
         backend, deadline = self._backend, time.monotonic() + AGREEMENT_SECONDS
 
         def check() -> None:
-            has_old_member = (
-                backend.status().lowest_release == FIRST_RELEASE
-            )  # read outside the view
+            # Read the status before the read view is opened.
+            has_old_member = backend.status().lowest_release == FIRST_RELEASE
             backend.read(call, partial(serve, has_old_member), serializable=True)
 
         def serve(has_old_member: bool, view: Any, call: Call) -> None:
