@@ -1,10 +1,12 @@
-"""Messages between actors as JSON and back: for prompts, scripts and replays, never on a hot path.
+"""Converts actor messages to and from JSON, for prompts, scripts and replays.
 
-A message is an object with one key, its class: `{"Propose": {"session": 9, ...}}`. Bytes are a
-string where they are printable text, else `{"base64": "..."}`; data that is a batch of requests is
+A message is an object whose only key is its class name: `{"Propose": {"session": 9, ...}}`. Bytes
+are written as a string if they are printable text, and otherwise as `{"base64": "..."}`. An encoded
+batch of requests is written as
 `{"batch": {"session", "mark", "first_id", "requests": [{"put": {"key": "a", "value": "b"}}]}}`.
-Both directions take and give the same form, and nothing is left out: what may hold secrets must
-not be put into it (`replayable` tells).
+
+The conversion is lossless and redacts nothing, so check `replayable` before showing a message that
+may hold secrets. This module is not for hot paths.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from trouped.raft.state import EntryType
 CLASSES: Final[dict[str, type[Any]]] = {cls.__name__: cls for cls in WIRE.values()}
 _HINTS: Final[dict[type[Any], dict[str, Any]]] = {}
 STREAM_MESSAGES: Final = frozenset({"Hello", "Welcome"})
-"""What links say to each other; nobody else may."""
+"""The handshake messages of mailbox streams, which scripts may not send."""
 SHOWN: Final[dict[int, type[Any]]] = {
     Op.PUT: pb.PutRequest,
     Op.DELETE_RANGE: pb.DeleteRangeRequest,
@@ -41,45 +43,45 @@ SHOWN: Final[dict[int, type[Any]]] = {
     Op.LEASE_GRANT: pb.LeaseGrantRequest,
     Op.LEASE_REVOKE: pb.LeaseRevokeRequest,
 }
-"""Requests that may be shown when values are asked for."""
+"""The requests that may be shown when the user asks for values."""
 PACKED: Final = frozenset({Op.OPEN_SESSION, Op.MEMBER_ATTRIBUTES})
-"""Requests that are msgpack lists."""
+"""The requests that are encoded as msgpack lists."""
 PUBLIC: Final = frozenset(
     {
         *SHOWN, *PACKED, Op.CLUSTER_VERSION, Op.LEASE_EXPIRE, Op.LEASE_CHECKPOINT,
     }
 )  # fmt: skip
-"""Requests that hold no secret but keys and values."""
+"""The requests that contain nothing more sensitive than keys and values."""
 NUMBERS_AS_BYTES: Final = frozenset({"LeaseFacts", "LeaseAsk"})
 
 
 class MessageFormError(ValueError):
-    """What was written is no message; the text says what is wrong."""
+    """The JSON does not describe a valid message. The error text gives the reason."""
 
 
 def _hints(cls: type[Any]) -> dict[str, Any]:
-    """Return the types of a message's fields; to find them out takes some time."""
+    """Return the types of a message class's fields, cached because resolving them is slow."""
     if cls not in _HINTS:
         _HINTS[cls] = typing.get_type_hints(cls)
     return _HINTS[cls]
 
 
 def to_json(message: Any) -> dict[str, Any]:
-    """Return a message of the wire table as an object that json.dumps takes."""
+    """Return an actor message as JSON-compatible data."""
     cls = type(message)
     hints = _hints(cls)
     return {
         cls.__name__: {
-            name: _shown(getattr(message, name), hints[name]) for name in field_names(cls)
+            name: _value_to_json(getattr(message, name), hints[name]) for name in field_names(cls)
         }
     }
 
 
-def from_json(written: Mapping[str, Any]) -> Any:
-    """Return the message that was written. Raises MessageFormError."""
-    if len(written) != 1:
-        raise MessageFormError(f"one message has one name, not {sorted(written)}")
-    ((name, fields),) = written.items()
+def from_json(source: Mapping[str, Any]) -> Any:
+    """Return the message that JSON data describes. Raises MessageFormError."""
+    if len(source) != 1:
+        raise MessageFormError(f"one message has one name, not {sorted(source)}")
+    ((name, fields),) = source.items()
     cls = CLASSES.get(name)
     if cls is None or name in STREAM_MESSAGES:
         known = ", ".join(sorted(CLASSES.keys() - STREAM_MESSAGES))
@@ -88,12 +90,12 @@ def from_json(written: Mapping[str, Any]) -> Any:
         raise MessageFormError(f"the fields of {name} are an object")
     try:
         return cls(**fields_from_json(cls, fields))
-    except TypeError as error:  # one is missing
+    except TypeError as error:  # a required field is missing
         raise MessageFormError(str(error).replace(".__init__()", ":")) from None
 
 
 def fields_from_json(cls: type[Any], fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return some fields of a message class with their values. Raises MessageFormError."""
+    """Convert some of a message class's fields from JSON. Raises MessageFormError."""
     hints = _hints(cls)
     known = field_names(cls)
     found = {}
@@ -101,22 +103,23 @@ def fields_from_json(cls: type[Any], fields: Mapping[str, Any]) -> dict[str, Any
         if name not in known:
             raise MessageFormError(f"{cls.__name__} has no {name!r}; it has {', '.join(known)}")
         try:
-            found[name] = _read(value, hints[name])
+            found[name] = _value_from_json(value, hints[name])
         except (TypeError, ValueError, KeyError) as error:
             raise MessageFormError(f"{cls.__name__}.{name}: {error}") from None
     return found
 
 
 def replayable(message: Any) -> bool:
-    """Whether a message may be shown whole to somebody who asks for values.
+    """Return whether a message may be shown in full to a user who asks for values.
 
-    Keys and values are in it, but no request that can hold a password or a token.
+    Such a message may contain keys and values, but no request that can hold a password or a token.
     """
     if isinstance(message, messages.Propose):
         return _is_public(message.batch)
     if isinstance(message, messages.Apply):
         return all(
-            not data or (_is_public(data) if kind == EntryType.NORMAL else _has_no_login(data))
+            not data
+            or (_is_public(data) if kind == EntryType.NORMAL else _has_no_credentials(data))
             for kind, data in zip(message.types, message.datas, strict=True)
         )
     name = type(message).__name__
@@ -132,13 +135,13 @@ def _is_public(data: bytes) -> bool:
     except BatchDecodeError:
         return False
     return all(
-        op in PUBLIC and (op != Op.MEMBER_ATTRIBUTES or _has_no_login(request))
+        op in PUBLIC and (op != Op.MEMBER_ATTRIBUTES or _has_no_credentials(request))
         for op, request in zip(batch.ops, batch.requests, strict=True)
     )
 
 
-def _has_no_login(data: bytes) -> bool:
-    """Whether the description of a member is free of URLs with a user or a password."""
+def _has_no_credentials(data: bytes) -> bool:
+    """Return whether an encoded member description has no URL with credentials."""
     text = data.decode("latin-1")
     return redact_urls(text) == text
 
@@ -150,23 +153,23 @@ def _is_plain(hint: Any) -> bool:
 # --- bytes and lists ------------------------------------------------------------------------------
 
 
-def _shown(value: Any, hint: Any) -> Any:
+def _value_to_json(value: Any, hint: Any) -> Any:
     if isinstance(value, bytes):
         return shown_bytes(value) if hint is bytes else {"base64": _base64(value)}
     if isinstance(value, list | tuple):
         inner = typing.get_args(hint)
-        return [_shown(one, inner[0] if inner else Any) for one in value]
+        return [_value_to_json(one, inner[0] if inner else Any) for one in value]
     return value
 
 
-def _read(value: Any, hint: Any) -> Any:
+def _value_from_json(value: Any, hint: Any) -> Any:
     if isinstance(value, Mapping):
         return read_bytes(value)
     if isinstance(hint, types.GenericAlias) or isinstance(value, list):
         if not isinstance(value, list):
             raise MessageFormError(f"a list is wanted, not {value!r}")
         inner = typing.get_args(hint)
-        return [_read(one, inner[0] if inner else Any) for one in value]
+        return [_value_from_json(one, inner[0] if inner else Any) for one in value]
     if hint is bytes:
         return read_bytes(value)
     if hint is not Any and not (type(value) is hint or (hint is int and isinstance(value, int))):
@@ -175,7 +178,7 @@ def _read(value: Any, hint: Any) -> Any:
 
 
 def shown_bytes(value: bytes) -> Any:
-    """Return bytes as text where they are, as a batch where they are one, else as base64."""
+    """Return the JSON form of bytes: text if printable, a batch if they encode one, else base64."""
     text = _text(value)
     if text is not None:
         return text
@@ -189,7 +192,7 @@ def shown_bytes(value: bytes) -> Any:
 
 
 def read_bytes(value: Any) -> bytes:
-    """Return the bytes that were written: text, {"base64"}, {"text"} or {"batch"}."""
+    """Return bytes from their JSON form: a string, {"base64"}, {"text"} or {"batch"}."""
     if isinstance(value, str):
         return value.encode()
     if isinstance(value, Mapping) and len(value) == 1:
@@ -241,9 +244,9 @@ def _request(op: int, data: bytes) -> dict[str, Any]:
     return {name: {"base64": _base64(data)}}
 
 
-def _read_batch(written: Mapping[str, Any]) -> bytes:
+def _read_batch(source: Mapping[str, Any]) -> bytes:
     ops, requests = [], []
-    for request in written.get("requests", ()):
+    for request in source.get("requests", ()):
         ((name, inner),) = request.items()
         if name.upper() not in Op.__members__:
             known = ", ".join(op.name.lower() for op in Op)
@@ -251,14 +254,14 @@ def _read_batch(written: Mapping[str, Any]) -> bytes:
         op = Op[name.upper()]
         ops.append(op)
         if op in SHOWN and "base64" not in inner:
-            requests.append(_filled(SHOWN[op](), inner).SerializeToString())
+            requests.append(_fill_protobuf(SHOWN[op](), inner).SerializeToString())
         elif op in PACKED and isinstance(inner, list):
             requests.append(msgpack.packb(inner))
         else:
             requests.append(read_bytes(inner))
-    first_id = int(written.get("first_id", 0))
-    session, mark = int(written.get("session", 0)), int(written.get("mark", first_id))
-    callers = written.get("callers")
+    first_id = int(source.get("first_id", 0))
+    session, mark = int(source.get("session", 0)), int(source.get("mark", first_id))
+    callers = source.get("callers")
     if callers is not None:
         callers = [(str(name), int(revision)) for name, revision in callers]
     return encode_batch(session, mark, first_id, bytes(ops), requests, callers)
@@ -286,8 +289,8 @@ def _one(field: Any, value: Any) -> Any:
     return value
 
 
-def _filled(message: Message, written: Mapping[str, Any]) -> Message:
-    for name, value in written.items():
+def _fill_protobuf(message: Message, source: Mapping[str, Any]) -> Message:
+    for name, value in source.items():
         field = message.DESCRIPTOR.fields_by_name.get(name)
         if field is None:
             known = ", ".join(message.DESCRIPTOR.fields_by_name)
@@ -298,7 +301,7 @@ def _filled(message: Message, written: Mapping[str, Any]) -> Message:
             if not is_repeated:
                 inner.SetInParent()
             for one in value if is_repeated else [value]:
-                _filled(inner.add() if is_repeated else inner, one)
+                _fill_protobuf(inner.add() if is_repeated else inner, one)
         elif is_repeated:
             inner.extend(_value(field, one) for one in value)
         else:
@@ -306,9 +309,9 @@ def _filled(message: Message, written: Mapping[str, Any]) -> Message:
     return message
 
 
-def _value(field: Any, written: Any) -> Any:
+def _value(field: Any, source: Any) -> Any:
     if field.type == TYPE_BYTES:
-        return read_bytes(written)
-    if field.enum_type is not None and isinstance(written, str):
-        return field.enum_type.values_by_name[written].number
-    return written
+        return read_bytes(source)
+    if field.enum_type is not None and isinstance(source, str):
+        return field.enum_type.values_by_name[source].number
+    return source

@@ -1,7 +1,10 @@
-"""What actors say to each other inside a member: orders are imperative, facts are participles.
+"""The messages that the actors of a member exchange.
 
-Hot messages are columnar: one message per batch, a list per field, never an object per request.
-Peer messages (raft's own) travel as opaque bytes in PeerMessages.
+Commands have imperative names and facts have participles. Each docstring starts with the route,
+`sender -> receiver`, which `troupectl isolate` parses to find the sender.
+
+Messages on hot paths are columnar: one message per batch and one list per field, never one object
+per request. Raft's own messages travel as opaque bytes in PeerMessages.
 """
 
 from __future__ import annotations
@@ -17,10 +20,10 @@ _AHEAD: Final = int(Operation.AHEAD)
 
 @message
 class Propose:
-    """gateway -> raft-node: append one entry that carries a batch of `count` requests.
+    """gateway -> raft-node: append one entry that holds a batch of `count` requests.
 
-    `batch` is kv.batch's encoding and becomes Entry.data unread. `session` and `first_id` name it.
-    `operations` (kv.operations) say for the recorder what is in it.
+    `batch` is encoded by kv.batch and becomes Entry.data without being decoded. `session` and
+    `first_id` identify the batch. `operations` is a kv.operations mask for the flight recorder.
     """
 
     session: int
@@ -32,9 +35,9 @@ class Propose:
 
 @message
 class ProposeChange:
-    """gateway -> raft-node: append a change of the members (raft.conf_change), if it fits.
+    """gateway -> raft-node: append a membership change, if Raft allows one now.
 
-    `kind` is its EntryType. Nobody is told what became of it: the database says so.
+    `kind` is its EntryType. There is no reply: the gateway reads the outcome from the database.
     """
 
     kind: int
@@ -43,9 +46,10 @@ class ProposeChange:
 
 @message
 class ReadIndex:
-    """gateway -> raft-node: confirm leadership for all reads of a turn. Ids grow for ever.
+    """gateway -> raft-node: confirm leadership for the reads of one event-loop iteration.
 
-    `operations` (kv.operations) say for the recorder what some of the reads are.
+    `id` always increases. `operations` is a kv.operations mask for the flight recorder; it may
+    cover only some of the reads.
     """
 
     gateway: str
@@ -63,11 +67,11 @@ class ReadStates:
 
 @message
 class Apply:
-    """raft-node -> applier: entries from `first_index` on, as columns.
+    """raft-node -> applier: apply these entries, which start at `first_index`.
 
-    Those above `committed` are still being made durable: the applier may carry them out in an open
-    transaction, and commits it when a later `committed` (here or in CommittedTo) covers it. If they
-    are `contested`, another leader may replace them: then a TakeBack comes before all else.
+    Entries above `committed` are not durable yet. The applier may execute them speculatively in an
+    open transaction, and commits that when a later Apply or CommittedTo covers them. If they are
+    `contested`, a new leader may overwrite them; a TakeBack then precedes any other message.
     """
 
     committed: int
@@ -79,7 +83,7 @@ class Apply:
 
     @property
     def operations(self) -> int:
-        """What the recorder is told of it (kv.operations)."""
+        """The kv.operations mask that the flight recorder stores for this message."""
         return _AHEAD if self.contested else 0
 
 
@@ -92,19 +96,18 @@ class CommittedTo:
 
 @message
 class TakeBack:
-    """raft-node -> applier: forget the entries after `index`; another leader may replace them."""
+    """raft-node -> applier: discard speculative entries after `index`; they may be overwritten."""
 
     index: int
 
 
 @message
 class Applied:
-    """applier -> gateway: the database holds everything up to `index`.
+    """applier -> gateway: the database has applied all entries up to `index`.
 
-    `batches` holds [session, first_id, results] for the gateway's own sessions; a result is a
-    revision, [revision, body] or a negative error number (kv.errors). Others wake on `index`.
-
-    `ahead` is always 0. The field remains so that existing scripts and tests can still name it.
+    `batches` holds [session, first_id, results] for the receiving gateway's sessions. A result is a
+    revision, [revision, body], or a negative error number from kv.errors. `index` also wakes reads
+    and watchers. `ahead` is always 0; it remains so that existing scripts can still name it.
     """
 
     index: int
@@ -115,16 +118,16 @@ class Applied:
 
 @message
 class AppliedTo:
-    """applier -> raft-node: entries up to `index` are in the database; the rest may follow."""
+    """applier -> raft-node: entries up to `index` are applied, so more may be sent."""
 
     index: int
 
 
 @message
 class Committed:
-    """applier -> snapshotter: the database's log has grown to `log_bytes` at `applied_index`.
+    """applier -> snapshotter: the SQLite WAL has grown to `log_bytes` at `applied_index`.
 
-    `at_once`: a checkpoint is waited for, however little there is to copy.
+    `at_once` means that the applier is waiting for a checkpoint, however small.
     """
 
     applied_index: int
@@ -134,14 +137,14 @@ class Committed:
 
 @message
 class Checkpointed:
-    """snapshotter -> applier: a passive checkpoint left `bytes_left` of the log to copy."""
+    """snapshotter -> applier: a passive checkpoint left `bytes_left` of the SQLite WAL uncopied."""
 
     bytes_left: int
 
 
 @message
 class Durable:
-    """snapshotter -> raft-node: the database file holds `applied_index` of `term`, fsynced."""
+    """snapshotter -> raft-node: the database file is synced up to `applied_index` in `term`."""
 
     applied_index: int
     term: int
@@ -157,9 +160,9 @@ class CompactionScheduled:
 
 @message
 class Prune:
-    """compactor -> applier: prune at most `rows` rows of history between two batches.
+    """compactor -> applier: delete at most `rows` rows of history, between two batches.
 
-    Only up to `revision`: what was compacted since may still have to be read for watchers.
+    Pruning stops at `revision`, because watchers may still need history that was compacted later.
     """
 
     rows: int
@@ -168,7 +171,7 @@ class Prune:
 
 @message
 class Pruned:
-    """applier -> compactor: one slice is done; `finished` when nothing is left to prune."""
+    """applier -> compactor: one Prune is done; `finished` means that nothing is left to prune."""
 
     revision: int
     rows: int
@@ -178,37 +181,39 @@ class Pruned:
 
 @message
 class Vacuum:
-    """compactor -> applier: move one slice of pages into free ones, between two batches.
+    """compactor -> applier: run one defragmentation step, between two batches.
 
-    Or `shorten` the file, after the last of them.
+    A step moves some database pages into free ones. With `shorten`, it is the final step, which
+    truncates the file.
     """
 
     shorten: bool
 
 
 class Vacuuming(IntEnum):
-    """How far a slice of defragmentation got, and how a whole one ended."""
+    """The outcome of one defragmentation step, or of a whole defragmentation."""
 
     GOES_ON = 0
     DONE = 1
     NO_SPACE = 2
     DISK_FAILED = 3
-    WAITS = 4  # for a checkpoint
+    WAITS = 4  # waiting for a checkpoint of the SQLite WAL
 
 
 @message
 class Vacuumed:
-    """applier -> compactor: what came of one Vacuum, a Vacuuming."""
+    """applier -> compactor: one Vacuum is done; `outcome` is a Vacuuming value."""
 
     outcome: int
 
 
 @message
 class Grant:
-    """raft-node -> lessor, compactor: this member leads `term` until `deadline_ns`.
+    """raft-node -> lessor, compactor: a leader lease for `term`, valid until `deadline_ns`.
 
-    The deadline is absolute, CLOCK_BOOTTIME; 0 means not the leader. `first_index` is the index of
-    the term's first entry: whoever acts must have seen the state up to it.
+    The deadline is a CLOCK_BOOTTIME value; 0 means that this member is not the leader.
+    `first_index` is the term's first entry. The receiver must have seen the state up to that index
+    before it acts as leader.
     """
 
     term: int
@@ -218,9 +223,10 @@ class Grant:
 
 @message
 class PeerMessages:
-    """raft-node, snapshotter, lessor, compactor -> transport: `payloads[i]` goes to member `to[i]`.
+    """raft-node, snapshotter, lessor, compactor -> transport: send `payloads[i]` to `to[i]`.
 
-    `lanes[i]` is its Lane (transport.peers): who gets it there, and what it never queues behind.
+    `lanes[i]` is the payload's Lane (transport.peers.lanes). It selects the receiving actor on that
+    member, and keeps the payload from queueing behind the traffic of other lanes.
     """
 
     to: list[int]
@@ -230,9 +236,10 @@ class PeerMessages:
 
 @message
 class PeerReceived:
-    """transport -> raft-node, snapshotter, lessor, compactor: payloads of the receiver's own lanes.
+    """transport -> raft-node, snapshotter, lessor, compactor: payloads that arrived from peers.
 
-    `senders[i]` is the member whose link brought `payloads[i]`.
+    They belong to the receiver's lanes. `senders[i]` is the member whose link delivered
+    `payloads[i]`.
     """
 
     senders: list[int]
@@ -242,10 +249,10 @@ class PeerReceived:
 
 @message
 class PeerLinks:
-    """transport -> raft-node: what became of links.
+    """transport -> raft-node: links to peers have failed.
 
-    Messages for `unreachable` members were dropped; the connection to `lost` ones was closed by
-    the other side, as when its process dies.
+    Messages for `unreachable` members were dropped. `lost` members closed their connection, as
+    happens when their process dies.
     """
 
     unreachable: list[int]
@@ -254,9 +261,9 @@ class PeerLinks:
 
 @message
 class PeerPlaces:
-    """transport -> raft-node: whose raft nodes can be dialled, and where (transport.peers.direct).
+    """transport -> raft-node: the addresses at which the peers' raft nodes can be dialled.
 
-    Who is not named is not dialled anew.
+    The raft node opens no new connection to a peer that is not listed.
     """
 
     members: list[int]
@@ -268,23 +275,23 @@ class PeerPlaces:
 
 @message
 class PeersChanged:
-    """raft-node -> transport: the list of members differs once the database has `index`."""
+    """raft-node -> transport: the membership changes when the database has applied `index`."""
 
     index: int
 
 
 @message
 class TransferLeader:
-    """gateway -> raft-node: make `to` the leader. The board tells when it is."""
+    """gateway -> raft-node: transfer leadership to `to`. The result appears in shared memory."""
 
     to: int
 
 
 @message
 class SendSnapshot:
-    """raft-node -> snapshotter: member `to` needs a snapshot; `payload` is raft's MsgSnap.
+    """raft-node -> snapshotter: member `to` needs a snapshot; `payload` is Raft's MsgSnap.
 
-    The snapshotter fills in what its file really holds (index, term, ConfState).
+    The snapshotter fills in the index, term and ConfState of the file that it actually sends.
     """
 
     to: int
@@ -293,7 +300,7 @@ class SendSnapshot:
 
 @message
 class SnapshotStatus:
-    """snapshotter -> raft-node: sending a snapshot to `to` is over; `index` is what it held."""
+    """snapshotter -> raft-node: the transfer of the snapshot at `index` to `to` has ended."""
 
     to: int
     index: int
@@ -302,10 +309,10 @@ class SnapshotStatus:
 
 @message
 class SnapshotReceived:
-    """snapshotter -> raft-node: a snapshot is complete, verified and synced on disk.
+    """snapshotter -> raft-node: a received snapshot is complete, verified and synced to disk.
 
-    `payload` is raft's MsgSnap with the file's index, term and ConfState; the file is
-    `storage.database.snapshot_name(term, index)` in the database directory.
+    `payload` is Raft's MsgSnap with the file's index, term and ConfState. The file is in the
+    database directory and is named `snapshot_name(term, index)`.
     """
 
     payload: bytes
@@ -313,7 +320,7 @@ class SnapshotReceived:
 
 @message
 class InstallSnapshot:
-    """raft-node -> applier: the log holds the record of this snapshot; switch to its file."""
+    """raft-node -> applier: switch to this snapshot's file, which the Raft log now records."""
 
     index: int
     term: int
@@ -321,14 +328,14 @@ class InstallSnapshot:
 
 @message
 class LeaderIs:
-    """raft-node -> gateway: who leads has changed; 0 is nobody. What is unanswered goes to it."""
+    """raft-node -> gateway: the leader has changed (0 means none); resend pending requests."""
 
     leader: int
     term: int
 
 
 class LeaseKind(IntEnum):
-    """What a gateway asks of a lease."""
+    """The kind of a gateway's request to the lessor: renew a lease, or get its remaining TTL."""
 
     RENEW = 1
     REMAINING = 2
@@ -336,9 +343,10 @@ class LeaseKind(IntEnum):
 
 @message
 class LeaseFacts:
-    """applier -> lessor: what entries up to `index` did to leases, as columns, in order.
+    """applier -> lessor: the lease changes made by entries up to `index`, in order, as columns.
 
-    `events` are kv.lease_ops.LeaseEvent; `granted_indexes` with `leases` name the leases.
+    `events` are kv.lease_ops.LeaseEvent values. A lease is identified by its ID in `leases`
+    together with its entry in `granted_indexes`.
     """
 
     index: int
@@ -350,9 +358,10 @@ class LeaseFacts:
 
 @message
 class LeaseAsk:
-    """gateway -> lessor: renew leases, or tell what is left of them; all of a turn, as columns.
+    """gateway -> lessor: renew leases or get their remaining TTLs, as columns.
 
-    `ids` name the questions, `kinds` has a byte for each (LeaseKind).
+    One message holds the requests of one event-loop iteration. `ids` identify the requests, and
+    `kinds` has one LeaseKind byte for each.
     """
 
     gateway: str
@@ -363,7 +372,7 @@ class LeaseAsk:
 
 @message
 class LeaseTold:
-    """lessor -> gateway: seconds for each question; kv.lease's UNKNOWN and AGAIN are negative."""
+    """lessor -> gateway: a TTL for each request, or kv.lease's negative UNKNOWN or AGAIN."""
 
     ids: list[int]
     seconds: list[int]
@@ -371,6 +380,6 @@ class LeaseTold:
 
 @message
 class Noise:
-    """any -> any neighbour: nothing, `padding` bytes of it; what `troupectl fault flood` sends."""
+    """any -> any neighbour: meaningless `padding`, sent by `troupectl fault flood`."""
 
     padding: bytes

@@ -1,17 +1,18 @@
-"""The wire contract between actors: tags, never reused, and who talks to whom.
+"""The wire tags of actor messages, and which actors are neighbours. Never reuse a tag.
 
-What happens when an edge is full:
+Every edge has a bounded queue. This is how each one avoids or survives overflow:
 
-  gateway -> raft-node        fits by construction: admitted against the gateway's credit; changes
-                              of members may be dropped: they are asked for again
-  raft-node -> applier        fits by construction: pulled, bytes outstanding are bounded
-  applier -> gateway          fits the gateway's own credit; a dropped notice is a gap, and the
-                              gateway reads the database instead
-  raft-node -> gateway        answers to ReadIndex: a gap makes the gateway ask again
-  facts, grants, progress     may be dropped: the receiver sees the gap and reads the database;
-                              a grant is latest-wins
-  raft-node -> transport      dropped and reported to raft as unreachable
-  snapshotter, lessor, compactor -> transport   dropped: what they ask for is asked for again
+- gateway -> raft-node: cannot overflow, because requests are admitted against the gateway's credit.
+  Membership changes may be dropped, and are retried.
+- raft-node -> applier: cannot overflow, because the applier pulls and the bytes in flight are
+  bounded.
+- applier -> gateway: results fit the gateway's credit. A dropped notification leaves a gap in the
+  sequence, and the gateway then reads the database.
+- raft-node -> gateway: after a gap, the gateway repeats its ReadIndex.
+- Facts, leader leases and progress reports may be dropped. The receiver detects the gap and reads
+  the database. Only the latest leader lease matters.
+- raft-node -> transport: messages are dropped, and the peer is reported to Raft as unreachable.
+- snapshotter, lessor, compactor -> transport: messages are dropped, and the sender retries.
 """
 
 from __future__ import annotations
@@ -61,8 +62,9 @@ WIRE: Final[dict[int, type]] = {
 }
 codec: Final = Codec(WIRE)
 
-# Up to so many requests in a batch the applier looks at the raft node's word on the board for a
-# moment instead of waiting for CommittedTo; the raft node then tells only what was not seen.
+# For batches of up to this many requests, the applier briefly polls the commit index in shared
+# memory instead of waiting for CommittedTo. The raft node then sends CommittedTo only if the
+# applier has not seen the new index.
 WATCHED_REQUESTS_MAX: Final = 2
 
 NEIGHBOURS: Final[dict[str, tuple[str, ...]]] = {
@@ -82,6 +84,6 @@ def kind(name: str) -> str:
 
 
 def neighbours(name: str, names: tuple[str, ...]) -> list[str]:
-    """Return the actors of a member that have a link to `name`; `names` are all it has."""
+    """Return the actors among `names` that exchange messages with the actor `name`."""
     kinds = NEIGHBOURS[kind(name)]
     return [other for other in names if other != name and other != "root" and kind(other) in kinds]

@@ -1,4 +1,7 @@
-"""What the commands of `troupectl` do; but for health, which has no time to load all this."""
+"""Runs the `troupectl` commands that inspect a local member.
+
+`health` has its own module, so that it starts without these imports.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ from trouped.transport.peers.zeromq.keygen import generate_keys
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Run the command that was parsed; return the exit code. Raises RunDirectoryError."""
+    """Run the parsed command; return the exit code. Raises RunDirectoryError."""
     if arguments.command == "keygen":  # needs no member
         return _keygen(arguments)
     try:
@@ -51,8 +54,8 @@ def run(arguments: argparse.Namespace) -> int:
         return 0
 
 
-def _told(arguments: argparse.Namespace, found: Any) -> bool:
-    """Print what was found as JSON if that is wanted."""
+def _printed_json(arguments: argparse.Namespace, found: Any) -> bool:
+    """Print the result as JSON if --json was given; return whether it was."""
     if arguments.json:
         print(json.dumps(map_strings(redact_urls, found)))
     return bool(arguments.json)
@@ -60,11 +63,11 @@ def _told(arguments: argparse.Namespace, found: Any) -> bool:
 
 def _tree(view: MemberView, arguments: argparse.Namespace) -> int:
     found = tree.tree(view)
-    if not _told(arguments, found):
+    if not _printed_json(arguments, found):
         from trouped.cli.render.console import show
-        from trouped.cli.render.tree import drawn
+        from trouped.cli.render.tree import render
 
-        show(drawn, found)
+        show(render, found)
     return 0
 
 
@@ -76,22 +79,22 @@ def _top(view: MemberView, arguments: argparse.Namespace) -> int:
         return 0
     links = peers.PeerRates(view)
     rows = top.once(view)
-    if not _told(arguments, rows):
+    if not _printed_json(arguments, rows):
         from trouped.cli.render.console import show
-        from trouped.cli.render.top import drawn
+        from trouped.cli.render.top import render
 
-        show(drawn, rows, title=view.info["name"], links=links.rows())
+        show(render, rows, title=view.info["name"], links=links.rows())
     return 0
 
 
 def _edges(view: MemberView, arguments: argparse.Namespace) -> int:
     links = peers.PeerRates(view)
     rows = edges.edges(view)
-    if not _told(arguments, rows):
+    if not _printed_json(arguments, rows):
         from trouped.cli.render.console import show
-        from trouped.cli.render.edges import drawn
+        from trouped.cli.render.edges import render
 
-        show(drawn, rows, links=links.rows())
+        show(render, rows, links=links.rows())
     return 0
 
 
@@ -100,20 +103,20 @@ def _events(view: MemberView, arguments: argparse.Namespace) -> int:
         return _follow_events(view, arguments)
     answer = tree.ask_root(view, "events")
     if answer is None:
-        print("troupectl: root does not answer", file=sys.stderr)
+        print("troupectl: the supervisor is not responding", file=sys.stderr)
         return 1
-    if not _told(arguments, answer["events"]):
+    if not _printed_json(arguments, answer["events"]):
         for event in answer["events"]:
             print(printable(events.line(event)))
     return 0
 
 
 def _follow_events(view: MemberView, arguments: argparse.Namespace) -> int:
-    """Print events, a line each, until the member has ended."""
+    """Print one line per event until the member exits."""
     with events.EventReader(view) as reader:
         while (view.run_dir / SHM_FILE).exists():
             for event in reader.read() or ():
-                if not _told(arguments, event):
+                if not _printed_json(arguments, event):
                     print(printable(events.line(event)))
                 sys.stdout.flush()
             time.sleep(events.POLL_SECONDS)
@@ -123,19 +126,19 @@ def _follow_events(view: MemberView, arguments: argparse.Namespace) -> int:
 def _page(view: MemberView, arguments: argparse.Namespace) -> int:
     key = fault_client.key(view.run_dir)
     url = view.info.get("page_url")
-    if url is None:  # a member of 0.1 or 0.2
+    if url is None:  # the member runs trouped 0.1 or 0.2
         urls = {purpose: view.info.get(f"{purpose}_urls", ()) for purpose in ("http", "metrics")}
         url = page_url(urls, tls_first=False, metrics_first=True)
     if not url:
-        raise ObserveError("the member serves no HTTP over TCP")
+        raise ObserveError("the member has no TCP listener that serves HTTP")
     address = url + (f"#key={key}" if key else "")
-    if not _told(arguments, {"url": address}):
+    if not _printed_json(arguments, {"url": address}):
         print(printable(address))
     return 0
 
 
 def _actor(view: MemberView, arguments: argparse.Namespace) -> str:
-    """Return the actor that was named. Raises ObserveError if there is none."""
+    """Return the actor named on the command line. Raises ObserveError if it does not exist."""
     name: str = arguments.actor
     if name not in view.shm.names:
         known = ", ".join(view.actors())
@@ -145,22 +148,22 @@ def _actor(view: MemberView, arguments: argparse.Namespace) -> str:
 
 def _peek(view: MemberView, arguments: argparse.Namespace) -> int:
     found = peek.peek(view, _actor(view, arguments))
-    if not _told(arguments, found):
+    if not _printed_json(arguments, found):
         from trouped.cli.render.console import show
-        from trouped.cli.render.peek import drawn
+        from trouped.cli.render.peek import render
 
-        show(drawn, found)
+        show(render, found)
     return 0
 
 
 def _recorder(view: MemberView, arguments: argparse.Namespace) -> int:
     name = _actor(view, arguments)
     rows = recorder.recorder(view, name, arguments.last)
-    if not _told(arguments, rows):
+    if not _printed_json(arguments, rows):
         from trouped.cli.render.console import show
-        from trouped.cli.render.recorder import drawn
+        from trouped.cli.render.recorder import render
 
-        show(drawn, rows)
+        show(render, rows)
     return 0
 
 
@@ -179,28 +182,28 @@ def _tap(view: MemberView, arguments: argparse.Namespace) -> int:
         seconds=arguments.seconds,
     )
     if found["dropped"]:
-        print(printable(f"troupectl: {found['dropped']} messages came too fast"), file=sys.stderr)
+        print(printable(f"troupectl: {found['dropped']} messages were skipped"), file=sys.stderr)
     return 0
 
 
 def _state(view: MemberView, arguments: argparse.Namespace) -> int:
     found = state.state(view, _actor(view, arguments))
-    if not _told(arguments, found):
+    if not _printed_json(arguments, found):
         from trouped.cli.render.console import show
-        from trouped.cli.render.state import drawn
+        from trouped.cli.render.state import render
 
-        show(drawn, found)
+        show(render, found)
     return 0 if found["answers"] else 1
 
 
 def _explain(view: MemberView, arguments: argparse.Namespace) -> int:
-    look = explain.kept if arguments.kept else explain.explain
-    found = look(view, slower_than_ms=arguments.over, limit=arguments.limit)
-    if not _told(arguments, found):
+    query = explain.kept if arguments.kept else explain.explain
+    found = query(view, slower_than_ms=arguments.over, limit=arguments.limit)
+    if not _printed_json(arguments, found):
         from trouped.cli.render.console import show
-        from trouped.cli.render.explain import drawn
+        from trouped.cli.render.explain import render
 
-        show(drawn, found)
+        show(render, found)
     return 0
 
 
@@ -218,18 +221,18 @@ def _fault(view: MemberView, arguments: argparse.Namespace) -> int:
         at_start=arguments.at_start or None,
         **{"for": arguments.seconds},
     )
-    if not _told(arguments, found):
-        print(printable(fault_client.in_words(arguments.verb, arguments.target, found)))
+    if not _printed_json(arguments, found):
+        print(printable(fault_client.describe(arguments.verb, arguments.target, found)))
     silent = [
         name for name, answer in found.items() if isinstance(answer, dict) and "error" in answer
     ]
     if silent:
-        print(f"troupectl: not healed: {printable(', '.join(silent))}", file=sys.stderr)
+        print(f"troupectl: could not heal: {printable(', '.join(silent))}", file=sys.stderr)
     return 1 if silent else 0
 
 
 def _crash_directory(arguments: argparse.Namespace) -> Path:
-    """Return where the reports are; a data directory that is named needs no running member."""
+    """Return the crash report directory. With --data-dir, the member need not be running."""
     named = "" if arguments.run_dir else arguments.data_dir or os.environ.get("ETCD_DATA_DIR", "")
     if not named:
         data_dir = MemberView(enter_run_directory(arguments)).info["data_dir"]
@@ -238,17 +241,17 @@ def _crash_directory(arguments: argparse.Namespace) -> Path:
     if os.path.exists(named) and not os.access(named, os.X_OK):
         raise ObserveError(f"cannot use {named}: run troupectl as the member's user, or as root")
     if not os.path.isdir(member):
-        raise ObserveError(f"{named} is no member's data directory")
+        raise ObserveError(f"{named} is not a member's data directory")
     return crash.crash_directory(member.parent)
 
 
-def _crash(folder: Path, arguments: argparse.Namespace) -> int:
+def _crash(directory: Path, arguments: argparse.Namespace) -> int:
     found: Any
     if arguments.what == "list":
-        found = crash.reports(folder)
+        found = crash.reports(directory)
     else:
-        found = crash.load(folder, arguments.name)
-    if not _told(arguments, found):
+        found = crash.load(directory, arguments.name)
+    if not _printed_json(arguments, found):
         from trouped.cli.render.console import show
         from trouped.cli.render.crash import listing, report
 
@@ -266,7 +269,7 @@ def _keygen(arguments: argparse.Namespace) -> int:
         print(f"troupectl: {printable(str(error))}", file=sys.stderr)
         return 1
     found = {"secret": str(secret), "public": str(public)}
-    if not _told(arguments, found):
+    if not _printed_json(arguments, found):
         print(printable(f"secret key {secret}"), printable(f"public key {public}"), sep="\n")
     return 0
 

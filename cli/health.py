@@ -1,6 +1,6 @@
-"""`troupectl health`: GET /health on the member's own client URL, for containers and scripts.
+"""`troupectl health`: requests /health from the local member, for containers and scripts.
 
-Containers ask every few seconds, so it loads next to nothing: no HTTP library, no TLS without need.
+Health checks run every few seconds, so this imports no HTTP library, and TLS only when needed.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     import ssl
 
 ANSWER_BYTES_MAX: Final = 1 << 20
-# A member's wildcard takes both families, and a container may have no ::1.
+# A member's wildcard address accepts both IPv4 and IPv6, and a container may have no ::1.
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the command; return the exit code. Raises RunDirectoryError."""
     try:  # before root's privileges are dropped: the files may be readable by root alone
-        given = _unchecked(arguments.cert, arguments.key) if arguments.cert else None
+        given = _unverified_context(arguments.cert, arguments.key) if arguments.cert else None
     except OSError as error:
         raise RunDirectoryError(f"cannot load the certificate {arguments.cert}: {error}") from None
     name, urls, (cert, key) = member(enter_run_directory(arguments))
@@ -41,15 +41,15 @@ def run(arguments: argparse.Namespace) -> int:
         key=key,
         context=given,
     )
-    words = "is healthy" if found["healthy"] else f"is unhealthy: {found['reason']}"
-    print(json.dumps(found) if arguments.json else printable(f"{found['url'] or name} {words}"))
+    status = "is healthy" if found["healthy"] else f"is unhealthy: {found['reason']}"
+    print(json.dumps(found) if arguments.json else printable(f"{found['url'] or name} {status}"))
     return 0 if found["healthy"] else 1
 
 
 def member(run_dir: Path) -> tuple[str, list[str], tuple[str | None, str | None]]:
-    """Return a member's name, where it tells its health, and what it wants to be shown there.
+    """Return a member's name, its health URLs, and its own certificate and key files.
 
-    That are the files of its own certificate and key. Raises RunDirectoryError.
+    The certificate serves as the client certificate for the check. Raises RunDirectoryError.
     """
     try:
         info = json.loads((run_dir / INFO_FILE).read_text())
@@ -69,26 +69,26 @@ def health(
     key: str | None = None,
     context: ssl.SSLContext | None = None,
 ) -> dict[str, Any]:
-    """Ask the first URL that answers; return etcd's answer, `url` and `healthy`.
+    """Query the first URL that responds; return etcd's health fields plus `url` and `healthy`.
 
-    Server certificates are not checked: this talks to the own member on the own machine. `cert`
-    and `key` are for members that want one of the client; `context` replaces them.
+    The server's certificate is not verified, because the member is on this machine. `cert` and
+    `key` are for members that require a client certificate; `context` overrides them.
     """
     reason = "the member serves no client URL"
     for url in urls:
         try:
             is_secure = url.startswith(("https:", "unixs:"))
-            tls = (context or _unchecked(cert, key)) if is_secure else None
+            tls = (context or _unverified_context(cert, key)) if is_secure else None
             body = _get(url, timeout, serializable, tls)
         except OSError as error:
             reason = f"{url}: {error}"
             continue
-        answer = _answer(body)
+        answer = _parse_health(body)
         return {**answer, "healthy": answer["health"] == "true", "url": url}
     return {"health": "false", "reason": reason, "healthy": False, "url": ""}
 
 
-def _answer(body: bytes) -> dict[str, str]:
+def _parse_health(body: bytes) -> dict[str, str]:
     try:
         answer = json.loads(body)
         return {"health": str(answer["health"]), "reason": str(answer.get("reason", ""))}
@@ -97,11 +97,11 @@ def _answer(body: bytes) -> dict[str, str]:
 
 
 def _get(url: str, timeout: float, serializable: bool, tls: ssl.SSLContext | None) -> bytes:
-    """Return the body of the answer, as far as it came. Raises OSError."""
-    page = "/health?serializable=true" if serializable else "/health"
+    """Request /health and return as much of the body as arrived. Raises OSError."""
+    path = "/health?serializable=true" if serializable else "/health"
     host = "localhost" if url.startswith("unix") else urlsplit(url).netloc
-    with _connected(url, timeout, tls) as stream:
-        request = f"GET {page} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
+    with _connect(url, timeout, tls) as stream:
+        request = f"GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
         stream.sendall(request.encode())
         answer = body = b""
         while len(answer) < ANSWER_BYTES_MAX and (more := stream.recv(1 << 16)):
@@ -113,7 +113,7 @@ def _get(url: str, timeout: float, serializable: bool, tls: ssl.SSLContext | Non
 
 
 def _length(head: bytes) -> int:
-    """Return how long the head of an answer says that the body is."""
+    """Return the Content-Length in a response's headers, or ANSWER_BYTES_MAX if there is none."""
     for line in head.lower().split(b"\r\n"):
         name, _, value = line.partition(b":")
         if name == b"content-length" and value.strip().isdigit():
@@ -121,8 +121,8 @@ def _length(head: bytes) -> int:
     return ANSWER_BYTES_MAX
 
 
-def _connected(url: str, timeout: float, tls: ssl.SSLContext | None) -> socket.socket:
-    """Connect, and speak TLS if there is a context. Raises OSError."""
+def _connect(url: str, timeout: float, tls: ssl.SSLContext | None) -> socket.socket:
+    """Connect to a URL, with TLS if a context is given. Raises OSError."""
     parts = urlsplit(url)
     if parts.scheme in ("unix", "unixs"):
         plain = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -140,7 +140,7 @@ def _connected(url: str, timeout: float, tls: ssl.SSLContext | None) -> socket.s
         raise
 
 
-def _unchecked(cert: str | None, key: str | None) -> ssl.SSLContext:
+def _unverified_context(cert: str | None, key: str | None) -> ssl.SSLContext:
     import ssl
 
     from trouped.net.tls.certificates import CertificateError, load_pair

@@ -1,7 +1,7 @@
-"""The console command `trouped-python`: what `bin/trouped` and `bin/troupectl` start.
+"""The console script `trouped-python`, which `bin/trouped` and `bin/troupectl` execute.
 
-Those have cleared the environment of what would configure this interpreter; pip made this command,
-and so it is started by the interpreter that trouped is installed for.
+Those launchers first remove the environment variables that would configure Python. pip generates
+this script, so it runs with the interpreter for which trouped was installed.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from trouped.supervisor.spawn import quick_imports
 USAGE = """\
 Usage: trouped-python trouped|troupectl [arguments]
 
-Use trouped and troupectl: they start this with nothing of your own Python in it.
+Run trouped or troupectl instead: they start this script in a clean Python environment.
 """
 
 
 def main() -> None:
-    """Run the program that is named first."""
+    """Run the program named by the first argument."""
     if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
         sys.exit(print(USAGE, end=""))
     del sys.argv[0]
     quick_imports.begin()
     if os.path.basename(sys.argv[0]) == "troupectl":
         from trouped.cli.troupectl import main as program
-    else:  # under whatever name it is linked
+    else:  # the server may be linked under any name, such as etcd
         from trouped.cli.server import main as program
-    with suppress(OSError), open("/proc/self/comm", "w") as name:  # what pidof and killall look for
+    with suppress(OSError), open("/proc/self/comm", "w") as name:  # pidof and killall match this
         name.write(os.path.basename(sys.argv[0]))
     program()

@@ -22,7 +22,10 @@ from trouped.transport.local.run_directory import POINTER, ROOT_FILE, RunDirecto
 
 
 def enter_run_directory(arguments: argparse.Namespace) -> Path:
-    """Return the run directory that the arguments mean, as its owner. Raises RunDirectoryError."""
+    """Return the selected member's run directory, and become its owner.
+
+    Raises RunDirectoryError.
+    """
     try:
         data_dir = arguments.data_dir or os.environ.get("ETCD_DATA_DIR")
         if data_dir and not (arguments.run_dir and Path(arguments.run_dir, ROOT_FILE).exists()):
@@ -44,13 +47,13 @@ def become_data_owner(data_dir: Path) -> Path:
     return Path(os.path.abspath(data_dir)) if owned and _become(owned) else data_dir
 
 
-def become_owner(folder: Path) -> Path:
-    """If this process is root and the folder is not root's, become its owner.
+def become_owner(directory: Path) -> Path:
+    """If this process runs as root and another user owns the directory, become that user.
 
-    Returns a path to the folder that works afterwards, when the working directory may be
+    Returns a path to the directory that still works if the working directory has become
     inaccessible. Raises RunDirectoryError.
     """
-    return Path(os.path.abspath(folder)) if _become(folder) else folder
+    return Path(os.path.abspath(directory)) if _become(directory) else directory
 
 
 def _become(path: Path) -> bool:

@@ -1,6 +1,6 @@
-"""The console command `trouped`: a member, or what it tells of itself.
+"""The `trouped` command: runs a member or a proxy, or prints help or the version.
 
-Help and version are told before the member's modules are loaded.
+Help and version are printed without importing the member's modules.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from trouped.supervisor.spawn.process_title import hide_secret_arguments
 
 
 def main() -> None:
-    """Run a member; the exit code is etcd's where etcd has one.
+    """Run a member, and exit with etcd's exit code where etcd defines one.
 
-    Nothing is taken apart at the end: that takes longer than the stop of a member.
+    Interpreter cleanup is skipped, because it takes longer than stopping the member.
     """
     hide_secret_arguments()
     code = run(sys.argv[1:])
-    for stream in filter(None, (sys.stdout, sys.stderr)):  # None was closed at the start
+    for stream in filter(None, (sys.stdout, sys.stderr)):  # None if it was closed at startup
         try:
             stream.flush()
-        except OSError:  # nobody reads it any more
+        except OSError:  # the reader has closed the pipe
             continue
     os._exit(code)
 

@@ -1,4 +1,4 @@
-"""The console command `troupectl`. It exits with 1 if the member is unhealthy or not found."""
+"""The `troupectl` command. It exits with 1 if the member is unhealthy or cannot be found."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from collections.abc import Sequence
 from io import TextIOWrapper
 
 from trouped.cli.arguments import parser as parser
-from trouped.cli.tools.dispatch import hand_over, other_program
+from trouped.cli.tools.dispatch import other_program, run_tool
 from trouped.transport.local.run_directory import RunDirectoryError
 
 
 def main() -> None:
     """Run the command line."""
     for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, TextIOWrapper):  # a terminal that knows no arrows gets question marks
+        if isinstance(stream, TextIOWrapper):  # print "?" for symbols that the terminal lacks
             stream.reconfigure(errors="replace")
     sys.exit(run(sys.argv[1:]))
 
 
 def run(argv: Sequence[str]) -> int:
     """Run one command; return the exit code."""
-    if (program := other_program(argv)) is not None:
-        hand_over(*program)
+    if (tool := other_program(argv)) is not None:
+        return run_tool(*tool)
     if not argv:
         parser().print_help(sys.stderr)
         return 2

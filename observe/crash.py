@@ -1,7 +1,8 @@
-"""`troupectl crash`: the reports root writes when a child ends that should not.
+"""`troupectl crash`: reads the reports that the supervisor writes when an actor crashes.
 
-A report is a JSON file in `<data-dir>/member/crash`, named by time, actor and incarnation. It holds
-no values: the recorder knows no payloads, and of an exception's text what is quoted is left out.
+A report is a JSON file in `<data-dir>/member/crash`, named by time, actor and incarnation. It
+contains no stored values: the flight recorder holds no payloads, and quoted text is removed from
+exception messages.
 """
 
 from __future__ import annotations
@@ -17,45 +18,45 @@ SUFFIX: Final = ".json"
 
 
 def crash_directory(data_dir: Path) -> Path:
-    """Return where a member keeps its crash reports."""
+    """Return the directory that holds a member's crash reports."""
     return data_dir / CRASH_DIRECTORY
 
 
-def names(folder: Path) -> list[str]:
-    """Return the names of the reports in a folder, oldest first."""
-    if not folder.is_dir():
+def names(directory: Path) -> list[str]:
+    """Return the names of the reports in a directory, oldest first."""
+    if not directory.is_dir():
         return []
-    return sorted(path.stem for path in folder.glob(f"*{SUFFIX}"))
+    return sorted(path.stem for path in directory.glob(f"*{SUFFIX}"))
 
 
-def load(folder: Path, name: str) -> dict[str, Any]:
-    """Return a report; `name` may be its beginning, or `last`. Raises ObserveError."""
-    known = names(folder)
+def load(directory: Path, name: str) -> dict[str, Any]:
+    """Return the report with this name or prefix, or the newest for `last`. Raises ObserveError."""
+    known = names(directory)
     found = known[-1:] if name == "last" else [one for one in known if one.startswith(name)]
     if not known:
-        raise ObserveError(f"no actor has crashed: {folder} holds no report")
+        raise ObserveError(f"no actor has crashed: there is no report in {directory}")
     if not found:
         raise ObserveError(f"no crash report begins with {name!r}; there are {', '.join(known)}")
     if len(found) > 1 and name not in found:
-        raise ObserveError(f"{name!r} may be any of {', '.join(found)}")
+        raise ObserveError(f"{name!r} is ambiguous; it matches {', '.join(found)}")
     chosen = name if name in found else found[-1]
     try:
-        report: dict[str, Any] = json.loads((folder / (chosen + SUFFIX)).read_text())
+        report: dict[str, Any] = json.loads((directory / (chosen + SUFFIX)).read_text())
     except (OSError, ValueError) as error:
         raise ObserveError(f"cannot read the crash report {chosen}: {error}") from None
     return report
 
 
 def listing(view: MemberView) -> list[dict[str, Any]]:
-    """Return a row per report of a member, oldest first."""
+    """Return a summary of each of a member's crash reports, oldest first."""
     return reports(crash_directory(Path(view.info["data_dir"])))
 
 
-def reports(folder: Path) -> list[dict[str, Any]]:
-    """Return a row per report in a folder, oldest first."""
+def reports(directory: Path) -> list[dict[str, Any]]:
+    """Return a summary of each crash report in a directory, oldest first."""
     rows = []
-    for name in names(folder):
-        report = load(folder, name)
+    for name in names(directory):
+        report = load(directory, name)
         rows.append(
             {
                 "name": name,

@@ -1,4 +1,4 @@
-"""`troupectl edges`: who sends to whom: sent, handled, dropped, lost, requests per message."""
+"""`troupectl edges`: message counts and rates for each edge (a sender and receiver pair)."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ INTERVAL_SECONDS: Final = 0.5
 
 
 def edges(view: MemberView, seconds: float = INTERVAL_SECONDS) -> list[dict[str, Any]]:
-    """Return a row per edge that was ever used, from two samples `seconds` apart.
+    """Return a row for each edge that was ever used, from two samples `seconds` apart.
 
-    `sent` and `handled` are of the living stream; bytes, items, drops and losses of all streams.
-    `per_second` messages were sent between the samples, with `batch_mean` requests in each (None
-    when there were none).
+    `sent` and `handled` cover the current stream; bytes, items, drops and losses cover all streams.
+    `per_second` is the send rate between the samples. `batch_mean` is the mean number of requests
+    per message, or None if nothing was sent.
     """
     before = {(edge.sender, edge.receiver): edge for edge in view.edges()}
     began = time.monotonic()
@@ -33,24 +33,24 @@ def rows(
     before: Mapping[tuple[str, str], EdgeSample],
     elapsed: float,
 ) -> list[dict[str, Any]]:
-    """Return a row per edge.
+    """Return a row for each edge.
 
-    Of one between raft nodes it also tells the other member's name as `peer`, and the time of a
-    round trip (None while the member does not answer, and between actors).
+    An edge to or from another member also has that member's name (`peer`) and the round-trip time.
+    The round-trip time is None for local edges and while the peer is not responding.
     """
     links = peers.samples(view)
     found = []
     for edge in now:
         link = links.get(edge.sender) or links.get(edge.receiver)
-        told = row(edge, before.get((edge.sender, edge.receiver)), elapsed)
-        told["peer"] = link.name if link else ""
-        told["round_trip_ns"] = link.round_trip_ns if link else None
-        found.append(told)
+        fields = row(edge, before.get((edge.sender, edge.receiver)), elapsed)
+        fields["peer"] = link.name if link else ""
+        fields["round_trip_ns"] = link.round_trip_ns if link else None
+        found.append(fields)
     return found
 
 
 def row(edge: EdgeSample, before: EdgeSample | None, elapsed: float) -> dict[str, Any]:
-    """Return an edge with its rates since it was sampled `elapsed` seconds before."""
+    """Return an edge's counters, with its rates since the sample taken `elapsed` seconds ago."""
     sent = items = 0
     if before is not None and before.stream == edge.stream:
         sent, items = edge.sent - before.sent, edge.sent_items - before.sent_items

@@ -1,7 +1,8 @@
-"""What root tells of its children, as it happens: `troupectl events --follow`, and over HTTP.
+"""Follows the supervisor's events (starts, exits, kills) for `troupectl events` and HTTP.
 
-Root keeps the last hundred events and adds to one what is known only later (what was decided
-about an exit, the name of the crash report): such an event is told again, whole, under the same id.
+The supervisor keeps the last hundred events. It adds details to an event as they become known, such
+as the restart decision and the crash report's name. An updated event is delivered again in full,
+with the same id.
 """
 
 from __future__ import annotations
@@ -18,29 +19,29 @@ SELF_EXPLAINING: Final = ("reason", "decision")
 
 
 def event_id(event: dict[str, Any]) -> str:
-    """Return what an event is known by; it stays the same when more becomes known."""
+    """Return an event's id, which does not change when details are added."""
     return f"{event['ts']:.6f}-{event['event']}-{event['actor']}"
 
 
 def line(event: dict[str, Any]) -> str:
-    """Return one event for people: the local time, who, what, and the rest that is known."""
+    """Format an event as one line: local time, actor, event and details."""
     head = f"{day_and_clock(event['ts'])}  {event['actor']:<11}  {event['event']:<8}"
-    told = [
+    details = [
         str(value) if key in SELF_EXPLAINING else f"{key.replace('_', ' ')} {value}"
         for key, value in event.items()
         if key not in ("ts", "event", "actor") and value not in ("", None)
     ]
-    return f"{head}  {', '.join(told)}".rstrip()
+    return f"{head}  {', '.join(details)}".rstrip()
 
 
 class EventReader:
-    """Follows root's events. A context manager; not shared between threads."""
+    """Polls the supervisor for events. A context manager; not thread-safe."""
 
     def __init__(self, view: MemberView, *, after: str = "") -> None:
-        """`after` is the id of the last event that is known already."""
+        """`after` is the id of the last event that the caller already has."""
         self._client = ControlClient(view.run_dir / "root.ctl")
         self._after = after
-        self._told: dict[str, dict[str, Any]] = {}
+        self._delivered: dict[str, dict[str, Any]] = {}
 
     def __enter__(self) -> EventReader:
         return self
@@ -49,18 +50,20 @@ class EventReader:
         self._client.close()
 
     def read(self) -> list[dict[str, Any]] | None:
-        """Return what is new or has grown, oldest first; None if root does not answer."""
+        """Return new and updated events, oldest first; None if the supervisor does not respond."""
         try:
             events = self._client.ask("events", TIMEOUT_SECONDS)["events"]
         except ControlTimeoutError:
             return None
         known = {event_id(event): event for event in events}
         if self._after in known:
-            for place, event in known.items():
-                self._told[place] = event
-                if place == self._after:
+            for identifier, event in known.items():
+                self._delivered[identifier] = event
+                if identifier == self._after:
                     break
         self._after = ""
-        new = [event for place, event in known.items() if self._told.get(place) != event]
-        self._told = known
+        new = [
+            event for identifier, event in known.items() if self._delivered.get(identifier) != event
+        ]
+        self._delivered = known
         return new

@@ -1,6 +1,7 @@
-"""A running member seen from outside: the board, `info.json` and /proc. Asks nobody.
+"""A read-only view of a running member, from shared memory, `info.json` and /proc.
 
-So it works while an actor is stuck, dead or restarting, and while root itself is frozen.
+It sends no messages, so it works while an actor is stuck, dead or restarting, and while the
+supervisor is frozen.
 """
 
 from __future__ import annotations
@@ -26,16 +27,16 @@ _TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
 
 class ObserveError(Exception):
-    """The member's run directory can't be read."""
+    """A member cannot be observed, or has rejected a request. The message is meant for the user."""
 
 
 @frozen(kw_only=True)
 class Sample:
-    """One look at one actor. Counts since the member's start; `pss_bytes` -1 if not known.
+    """One actor's state and counters at one moment. Counters run from the member's start.
 
-    `expired` are requests it gave up because their time was over (gateways do, others never).
-    `oldest_seconds` is the age of the oldest message sent to it and not taken, as far as its
-    senders remember (the true age is at least that).
+    `pss_bytes` is -1 if unknown. `expired` counts requests that timed out, which happens only in
+    gateways. `oldest_seconds` is the age of the oldest message in the mailbox. It is a lower bound,
+    because senders record only their most recent messages.
     """
 
     name: str
@@ -65,7 +66,7 @@ class Sample:
 
 @frozen
 class Waiting:
-    """A message that was sent to an actor and that it has not taken; told by its sender."""
+    """A message in an actor's mailbox, as recorded by its sender."""
 
     sender: str
     type: str
@@ -77,11 +78,11 @@ class Waiting:
 
 @frozen
 class EdgeSample:
-    """One edge: what its sender and its receiver have counted.
+    """The counters of one edge (a sender and receiver pair).
 
-    One end is a member's id in hexadecimal where raft nodes speak with each other themselves.
-    `sent`, `handled` and `depth` (sent and not handled) are of the living stream, `lost` of those
-    that are dead.
+    For a direct connection between raft nodes, one end is the peer's member ID in hexadecimal.
+    `sent`, `handled` and `depth` (sent but not yet handled) cover the current stream. `lost` counts
+    the messages that earlier streams never delivered.
     """
 
     sender: str
@@ -99,7 +100,10 @@ class EdgeSample:
 
 
 class MemberView:
-    """A member's run directory, opened; or a copy of its board. Raises ObserveError."""
+    """Reads a member's state from its run directory. Raises ObserveError if that is unreadable.
+
+    If `shm` is given, it is read instead of the member's live shared memory.
+    """
 
     def __init__(self, run_dir: Path, shm: SharedTable | None = None) -> None:
         self.run_dir = run_dir
@@ -113,11 +117,11 @@ class MemberView:
         self._raft: dict[str, int] = self.info.get("raft", {})
 
     def actors(self) -> Iterator[str]:
-        """Return the names of the children, in start order."""
+        """Return the names of the supervised actors, in start order."""
         return (name for name in self.shm.names if name != "root")
 
     def sample(self, name: str, *, memory: bool = False) -> Sample:
-        """Look at one actor; `memory` asks the kernel for its PSS, which takes a millisecond."""
+        """Sample one actor. With `memory`, also read its PSS, which takes about a millisecond."""
         shm = self.shm
         pid = shm.get(name, Cell.PID)
         tag = shm.get(name, Cell.TAG)
@@ -148,16 +152,16 @@ class MemberView:
             flush=latency.read(shm, name, Latency.FLUSH),
         )
 
-    def raft(self, word: str) -> int:
-        """Return a word of the raft node, of those in supervisor.startup.member; 0 if it has none."""
-        return self.shm.get("raft-node", self._raft[word]) if word in self._raft else 0
+    def raft(self, slot_name: str) -> int:
+        """Return one of the raft node's slots that `info.json` lists; 0 if it is not listed."""
+        return self.shm.get("raft-node", self._raft[slot_name]) if slot_name in self._raft else 0
 
     def doing_operations(self, name: str) -> int:
-        """Return which operations of clients an actor carries out now (kv.operations)."""
+        """Return the client operations that an actor is executing now, as a kv.operations mask."""
         return self.shm.get(name, Cell.OPERATIONS)
 
     def records(self, name: str) -> list[Record]:
-        """Return what an actor's flight recorder holds, oldest first."""
+        """Return the records in an actor's flight recorder, oldest first."""
         return records(self.shm, name)
 
     def type_name(self, tag: int) -> str:
@@ -169,9 +173,9 @@ class MemberView:
         return sorted(self._tags.values())
 
     def waiting(self, name: str) -> list[Waiting]:
-        """Return what was sent to an actor and is not handled, oldest first, as senders tell it.
+        """Return the messages in an actor's mailbox, oldest first.
 
-        A sender remembers its last messages only: there may be older ones than these.
+        They come from the senders' flight recorders, so older messages may be missing.
         """
         now = time.monotonic_ns()
         found = [
@@ -188,21 +192,21 @@ class MemberView:
         return sorted(found, key=lambda waiting: -waiting.age_seconds)
 
     def edge(self, sender: str, receiver: str) -> EdgeSample:
-        """Look at one edge."""
-        words, first = self.shm.slots, self.shm.edge(sender, receiver)
+        """Sample one edge."""
+        fields, first = self.shm.slots, self.shm.edge(sender, receiver)
         return EdgeSample(
             sender=sender,
             receiver=receiver,
-            sent=words[first + Edge.SENT],
-            handled=words[first + Edge.HANDLED],
+            sent=fields[first + Edge.SENT],
+            handled=fields[first + Edge.HANDLED],
             depth=self.shm.edge_depth(sender, receiver),
-            dropped=words[first + Edge.DROPPED],
+            dropped=fields[first + Edge.DROPPED],
             lost=self.shm.lost(sender, receiver),
-            gaps=words[first + Edge.GAPS],
-            sent_bytes=words[first + Edge.SENT_BYTES],
-            sent_items=words[first + Edge.SENT_ITEMS],
-            handled_items=words[first + Edge.HANDLED_ITEMS],
-            stream=words[first + Edge.SENT_STREAM],
+            gaps=fields[first + Edge.GAPS],
+            sent_bytes=fields[first + Edge.SENT_BYTES],
+            sent_items=fields[first + Edge.SENT_ITEMS],
+            handled_items=fields[first + Edge.HANDLED_ITEMS],
+            stream=fields[first + Edge.SENT_STREAM],
         )
 
     def edges(self) -> list[EdgeSample]:
@@ -211,45 +215,46 @@ class MemberView:
         found = [self.edge(sender, receiver) for sender in names for receiver in names]
         return [edge for edge in found if edge.stream or edge.dropped] + self._direct_edges()
 
-    def of_peers(self, kind: str) -> dict[int, dict[str, int]]:
-        """Return what is told of other members, by their ids, as info.json describes it.
+    def peer_table(self, kind: str) -> dict[int, dict[str, int]]:
+        """Return a table of per-peer slots, by member ID, using the layout in `info.json`.
 
-        `peers` are the transport's words of each, `direct` the raft node's of its own connections.
+        `kind` is `peers` for the transport's table, or `direct` for the raft node's connections.
         """
-        told = self.info.get(kind)
-        if told is None or told["actor"] not in self.shm.names:
+        layout = self.info.get(kind)
+        if layout is None or layout["actor"] not in self.shm.names:
             return {}
-        found, names = {}, told["words"]
-        for slot in range(told["slots"]):
-            first = told["first"] + slot * len(names)
-            words = {
-                name: self.shm.get(told["actor"], first + place) for place, name in enumerate(names)
+        found, names = {}, layout["words"]
+        for slot in range(layout["slots"]):
+            first = layout["first"] + slot * len(names)
+            fields = {
+                name: self.shm.get(layout["actor"], first + offset)
+                for offset, name in enumerate(names)
             }
-            if words["id"]:
-                found[words["id"]] = words | {"slot": slot}
+            if fields["id"]:
+                found[fields["id"]] = fields | {"slot": slot}
         return found
 
     def _direct_edges(self) -> list[EdgeSample]:
-        """Return those between the raft node and other members."""
+        """Return the edges between the raft node and its peers."""
         found = []
-        for member, words in self.of_peers("direct").items():
+        for member, fields in self.peer_table("direct").items():
             peer = f"{member:x}"
             for ends, count, items, size, dropped in (
-                (("raft-node", peer), "sent", "sent_items", "sent_bytes", words["dropped"]),
+                (("raft-node", peer), "sent", "sent_items", "sent_bytes", fields["dropped"]),
                 ((peer, "raft-node"), "handled", "handled_items", "received_bytes", 0),
             ):
                 found.append(
                     EdgeSample(
                         *ends,
-                        sent=words[count],
-                        handled=words[count],
+                        sent=fields[count],
+                        handled=fields[count],
                         depth=0,
                         dropped=dropped,
                         lost=0,
                         gaps=0,
-                        sent_bytes=words[size],
-                        sent_items=words[items],
-                        handled_items=words[items],
+                        sent_bytes=fields[size],
+                        sent_items=fields[items],
+                        handled_items=fields[items],
                         stream=1,
                     )
                 )
@@ -257,7 +262,7 @@ class MemberView:
 
 
 def undelivered(shm: SharedTable, receiver: str) -> Iterator[tuple[str, Record]]:
-    """Yield (sender, its record) of what an actor was sent and has not handled, newest first."""
+    """Yield (sender, sender's record) for each message in a mailbox, newest first per sender."""
     position = shm.position(receiver)
     for sender in shm.names:
         depth = shm.edge_depth(sender, receiver)
@@ -275,14 +280,14 @@ def undelivered(shm: SharedTable, receiver: str) -> Iterator[tuple[str, Record]]
 
 
 def doing_seconds(shm: SharedTable, name: str) -> float:
-    """Return for how long an actor has been at its message, 0 when it is at none."""
+    """Return how long an actor has been handling its current message; 0 if it is idle."""
     if not shm.get(name, Cell.TAG):
         return 0.0
     return max(0.0, (time.monotonic_ns() - shm.get(name, Cell.SINCE_NS)) / 1e9)
 
 
 def exit_words(status: int) -> str:
-    """Say how a process ended; `status` is waitpid's, 0 also when none has ended yet."""
+    """Describe how a process exited. `status` is from waitpid, or 0 if none has exited yet."""
     if os.WIFSIGNALED(status):
         return f"signal {os.WTERMSIG(status)}"
     return f"exit code {os.WEXITSTATUS(status)}"
@@ -290,24 +295,24 @@ def exit_words(status: int) -> str:
 
 def cpu_seconds(pid: int) -> float:
     """Return the CPU time a process has used, 0 if it is gone."""
-    words = process_stat(pid)
-    return (int(words[11]) + int(words[12])) / _TICKS_PER_SECOND if words else 0.0
+    fields = process_stat(pid)
+    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND if fields else 0.0
 
 
 def is_stopped(pid: int) -> bool:
-    """Tell whether a process is stopped by a signal or a debugger."""
-    words = process_stat(pid)
-    return bool(words) and words[0] in "Tt"
+    """Return whether a process is stopped by a signal or a debugger."""
+    fields = process_stat(pid)
+    return bool(fields) and fields[0] in "Tt"
 
 
 def can_run(pid: int) -> bool:
-    """Tell whether there is such a process, neither stopped nor dead."""
-    words = process_stat(pid)
-    return bool(words) and words[0] not in "TtZX"
+    """Return whether a process exists and is neither stopped nor a zombie."""
+    fields = process_stat(pid)
+    return bool(fields) and fields[0] not in "TtZX"
 
 
 def process_stat(pid: int) -> list[str]:
-    """Return /proc/PID/stat from the state on; empty if there is no such process."""
+    """Return the fields of /proc/PID/stat, starting at the state; empty if the process is gone."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text() if pid else ""
     except OSError:
@@ -316,7 +321,7 @@ def process_stat(pid: int) -> list[str]:
 
 
 def pss_bytes(pid: int) -> int:
-    """Return a process's proportional share of memory (smaps_rollup's Pss), -1 if unreadable."""
+    """Return a process's proportional set size (PSS), or -1 if it is unreadable."""
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text() if pid else ""
     except OSError:

@@ -1,8 +1,8 @@
-"""`troupectl peek ACTOR`: what an actor does and what waits for it, also when it is stuck.
+"""`troupectl peek ACTOR`: an actor's current message and mailbox, even while it is stuck.
 
-The board tells what it is doing and how much each neighbour has sent that it has not handled; the
-senders' flight recorders what that is; the actor's control mailbox, if it answers, what it has
-taken out of its socket already.
+Shared memory gives the current message and the number of queued messages per sender. The senders'
+flight recorders describe those messages. If the actor's control socket responds, it adds the
+messages that the actor has read from its socket but not yet handled.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ _HISTOGRAMS: Final = ("wait", "work", "flush")
 
 
 def peek(view: MemberView, name: str) -> dict[str, Any]:
-    """Return the actor's sample, the depth by sender, and its own answer (None: no answer).
+    """Return an actor's sample, its mailbox depth per sender, and its own report.
 
-    `messages` are what waits, oldest first, as its senders remember it (at most WAITING_SHOWN).
+    `messages` lists up to WAITING_SHOWN queued messages, oldest first. `queued` and `stats` are
+    None if the actor does not respond.
     """
     sample = asdict(view.sample(name, memory=True))
     edges = (view.edge(sender, name) for sender in view.shm.names)
@@ -39,10 +40,10 @@ def peek(view: MemberView, name: str) -> dict[str, Any]:
 def ask_actor(
     view: MemberView, name: str, cmd: str, within: float | None = None, **arguments: Any
 ) -> dict[str, Any] | None:
-    """Return an actor's answer to a command; None if it does not answer in time.
+    """Send a command to an actor's control socket; return the response, or None on timeout.
 
-    That is `within` seconds whatever becomes of it; or TIMEOUT_SECONDS, and then nobody waits for a
-    process that is stopped, or that ends or is replaced meanwhile.
+    With `within`, wait that many seconds whatever happens to the actor. Otherwise wait
+    TIMEOUT_SECONDS, but give up as soon as its process stops, exits or is replaced.
     """
     pid = view.shm.get(name, Cell.PID)
 

@@ -1,4 +1,4 @@
-"""The links to other members: what `troupectl edges`, `top` and the page show of them."""
+"""Statistics of the links to peers, for `troupectl edges`, `top` and the status page."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from trouped.transport.shm.table import text_of
 
 @frozen(kw_only=True)
 class PeerSample:
-    """One look at the link to another member, whichever actors speak over it.
+    """The state and counters of the link to one peer, covering all actors that use it.
 
-    `round_trip_ns` is None while it does not answer. `direct`: the raft nodes have connections of
-    their own, in both directions. `disconnected` counts how often it has stopped to answer.
+    `round_trip_ns` is None while the peer is not responding. `direct` means that the two raft nodes
+    have their own connections in both directions. `disconnected` counts how often the peer has
+    stopped responding.
     """
 
     id: str
@@ -31,40 +32,40 @@ class PeerSample:
 
 
 def samples(view: MemberView) -> dict[str, PeerSample]:
-    """Look at all links, by the members' ids in hexadecimal."""
-    direct, found = view.of_peers("direct"), {}
-    for member, words in view.of_peers("peers").items():
-        own, answers = direct.get(member, {}), bool(words["active_since_ns"])
+    """Sample all links, by member ID in hexadecimal."""
+    direct, found = view.peer_table("direct"), {}
+    for member, fields in view.peer_table("peers").items():
+        own, is_active = direct.get(member, {}), bool(fields["active_since_ns"])
         found[f"{member:x}"] = PeerSample(
             id=f"{member:x}",
-            name=_name(view, words["slot"]),
-            state="active" if answers else "silent",
-            round_trip_ns=words["round_trip_ns"] if answers else None,
+            name=_name(view, fields["slot"]),
+            state="active" if is_active else "silent",
+            round_trip_ns=fields["round_trip_ns"] if is_active else None,
             direct=bool(own.get("outbound") and own.get("inbound")),
-            sent_bytes=words["sent_bytes"],
-            received_bytes=words["received_bytes"],
-            dropped=words["dropped"],
-            failures=words["failures"],
-            disconnected=words["disconnected"],
+            sent_bytes=fields["sent_bytes"],
+            received_bytes=fields["received_bytes"],
+            dropped=fields["dropped"],
+            failures=fields["failures"],
+            disconnected=fields["disconnected"],
         )
     return found
 
 
 def _name(view: MemberView, slot: int) -> str:
-    told = view.info["peer_names"]
-    first = told["first"] + slot * told["words"]
-    return text_of(view.shm.get("transport", first + place) for place in range(told["words"]))
+    layout = view.info["peer_names"]
+    first = layout["first"] + slot * layout["words"]
+    return text_of(view.shm.get("transport", first + offset) for offset in range(layout["words"]))
 
 
 class PeerRates:
-    """Links between two looks: made at the first one."""
+    """Computes link rates between successive samples. Construction takes the first sample."""
 
     def __init__(self, view: MemberView) -> None:
         self._view = view
         self._before, self._began = samples(view), time.monotonic()
 
     def rows(self) -> list[dict[str, Any]]:
-        """Return a row per link as it is now; rates are since the last look."""
+        """Return a row for each link, with its rates since the previous sample."""
         now, at = samples(self._view), time.monotonic()
         found = rows(now, self._before, at - self._began)
         self._before, self._began = now, at
@@ -74,13 +75,13 @@ class PeerRates:
 def rows(
     now: dict[str, PeerSample], before: dict[str, PeerSample], seconds: float
 ) -> list[dict[str, Any]]:
-    """Return a row per link, by name, with its rates since it was sampled `seconds` before."""
+    """Return a row for each link, sorted by name, with rates since `before`, `seconds` ago."""
     named = sorted(now.values(), key=lambda sample: (sample.name, sample.id))
     return [row(sample, before.get(sample.id, sample), seconds) for sample in named]
 
 
 def row(now: PeerSample, then: PeerSample, seconds: float) -> dict[str, Any]:
-    """Return a link and how many bytes a second went over it. A new transport counts anew."""
+    """Return a link's state and byte rates. Its counters restart when the transport restarts."""
     return {
         "id": now.id,
         "name": now.name,

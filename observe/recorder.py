@@ -1,4 +1,4 @@
-"""`troupectl recorder ACTOR`: the last messages of an actor, also of one that is stuck or dead."""
+"""`troupectl recorder ACTOR`: an actor's most recent messages, even if it is stuck or dead."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from trouped.transport.shm.recorder import Kind, Record
 
 
 def recorder(view: MemberView, name: str, last: int = 0) -> list[dict[str, Any]]:
-    """Return the records of an actor's ring as rows, oldest first; only the `last` ones if > 0.
+    """Return an actor's flight recorder as rows, oldest first; only the `last` rows if that is > 0.
 
-    `ts` is seconds since the epoch. `work_ns` is None for what was sent, and for a message whose
-    handling has not ended: of a dead actor, the one it died in.
+    `ts` is in seconds since the epoch. `work_ns` is None for sent messages, and for a message whose
+    handler has not returned, such as the one in which the actor died.
     """
     epoch = time.time() - time.monotonic_ns() / 1e9
     found = [row(view, record, epoch) for record in view.records(name)]
@@ -22,7 +22,7 @@ def recorder(view: MemberView, name: str, last: int = 0) -> list[dict[str, Any]]
 
 
 def row(view: MemberView, record: Record, epoch: float) -> dict[str, Any]:
-    """Return one record in words; `epoch` turns CLOCK_MONOTONIC into time."""
+    """Return one record as a row. `epoch` is the offset from CLOCK_MONOTONIC to wall-clock time."""
     handled = record.kind in (Kind.IN, Kind.LOCAL)
     names = view.shm.names
     return {

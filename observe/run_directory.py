@@ -1,4 +1,4 @@
-"""Where a running member keeps its sockets and counters: see `transport.local.run_directory`."""
+"""Re-exports `transport.local.run_directory` for its remaining importers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`troupectl state ACTOR`: the actor's own summary of its inner state, from its control mailbox."""
+"""`troupectl state ACTOR`: an actor's own summary of its state, from its control socket."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ from trouped.observe.peek import ask_actor
 
 
 def state(view: MemberView, name: str) -> dict[str, Any]:
-    """Return what the actor says of itself; `answers` False if it does not answer."""
+    """Return the state that an actor reports. `answers` is False if it does not respond."""
     stats = ask_actor(view, name, "stats")
     return {"actor": name, "answers": stats is not None, "state": stats or {}}

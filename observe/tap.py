@@ -1,4 +1,4 @@
-"""`troupectl tap ACTOR`: what an actor receives and sends, as it happens."""
+"""`troupectl tap ACTOR`: streams the messages that an actor receives and sends."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ STOP_SECONDS: Final = 0.5
 
 
 class TapReader:
-    """One tap, open. A context manager; not shared between threads.
+    """The reading end of one open tap. A context manager; not thread-safe.
 
-    Raises ControlTimeoutError if the actor does not answer, ObserveError if it refuses.
+    Raises ControlTimeoutError if the actor does not respond, and ObserveError if it rejects the
+    tap.
     """
 
     def __init__(
@@ -33,14 +34,14 @@ class TapReader:
         values: bool = False,
         remote: bool = False,
     ) -> None:
-        """A `remote` tap is an HTTP client's; those have a limit of their own."""
+        """A `remote` tap serves an HTTP client; such taps have a separate limit."""
         self.dropped = 0
-        """Messages the actor could not keep."""
+        """The number of messages that the actor dropped because the tap's buffer was full."""
         self._epoch = time.time() - time.monotonic()
         self._client = ControlClient(view.run_dir / f"{name}.ctl")
         arguments = {"types": list(types), "from": list(peers), "values": values, "remote": remote}
         try:
-            self._number = _asked(self._client, "tap", **arguments)["tap"]
+            self._number = _request(self._client, "tap", **arguments)["tap"]
         except (ControlTimeoutError, ObserveError):
             self._client.close()
             raise
@@ -49,13 +50,13 @@ class TapReader:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with suppress(ControlTimeoutError):  # a tap that nobody reads ends by itself
+        with suppress(ControlTimeoutError):  # a tap that is no longer read expires anyway
             self._client.ask("tap-stop", STOP_SECONDS, tap=self._number)
         self._client.close()
 
     def read(self) -> tuple[list[dict[str, Any]], bool]:
-        """Return the oldest messages not yet read, and whether there are more already."""
-        answer = _asked(self._client, "tap-read", tap=self._number)
+        """Return the oldest unread messages, and whether more are already waiting."""
+        answer = _request(self._client, "tap-read", tap=self._number)
         self.dropped = answer["dropped"]
         found = [
             message | {"ts": round(self._epoch + message.pop("monotonic_ns") / 1e9, 6)}
@@ -76,10 +77,10 @@ def tap(
     seconds: float = 0.0,
     remote: bool = False,
 ) -> dict[str, int]:
-    """Call `show` with every message until `limit` messages or `seconds` (0: for ever).
+    """Call `show` with each message, up to `limit` messages or `seconds` (0 means no limit).
 
-    Return how many were shown and how many the actor could not keep. Raises ControlTimeoutError if
-    the actor does not answer, ObserveError if it refuses, or if there is no such type or peer.
+    Returns the numbers of messages shown and dropped. Raises ControlTimeoutError if the actor does
+    not respond, and ObserveError if it rejects the tap or a type or peer is unknown.
     """
     _check(view, types, peers)
     shown = 0
@@ -98,7 +99,7 @@ def tap(
                 time.sleep(POLL_SECONDS)
 
 
-def _asked(client: ControlClient, cmd: str, **arguments: Any) -> dict[str, Any]:
+def _request(client: ControlClient, cmd: str, **arguments: Any) -> dict[str, Any]:
     answer = client.ask(cmd, TIMEOUT_SECONDS, **arguments)
     if "error" in answer:
         raise ObserveError(answer["error"])
@@ -106,7 +107,7 @@ def _asked(client: ControlClient, cmd: str, **arguments: Any) -> dict[str, Any]:
 
 
 def _check(view: MemberView, types: Sequence[str], peers: Sequence[str]) -> None:
-    """Raise ObserveError for a type or an actor that does not exist: nothing would ever come."""
+    """Raise ObserveError for an unknown type or actor, since such a filter would match nothing."""
     for kind, asked, known in (
         ("type of messages", types, view.type_names()),
         ("actor", peers, view.shm.names),
@@ -117,7 +118,7 @@ def _check(view: MemberView, types: Sequence[str], peers: Sequence[str]) -> None
 
 
 def line(message: dict[str, Any]) -> str:
-    """Return one message for people."""
+    """Format a tapped message as one line."""
     arrow = "◀" if message["direction"] == "in" else "▶"
     sizes = f"{counted(message['items'], 'item')}, {counted(message['bytes'], 'byte')}"
     if message["direction"] == "in":

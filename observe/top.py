@@ -1,4 +1,4 @@
-"""`troupectl top`: what every actor does now, from two samples of the board."""
+"""`troupectl top`: each actor's current load, computed from two samples of shared memory."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ INTERVAL_SECONDS: Final = 0.5
 
 
 def samples(view: MemberView, *, memory: bool = False) -> dict[str, Sample]:
-    """Look at all actors; their memory takes a millisecond each."""
+    """Sample all actors. With `memory`, each takes about a millisecond longer."""
     return {name: view.sample(name, memory=memory) for name in view.actors()}
 
 
 def rates(view: MemberView, before: dict[str, Sample], seconds: float) -> list[dict[str, Any]]:
-    """Return a row per actor: what has changed since `before`, `seconds` ago."""
+    """Return a row for each actor, with its rates since `before`, which was `seconds` ago."""
     return [
         row(view.sample(name, memory=True), before[name], seconds)
         for name in view.actors()
@@ -25,11 +25,12 @@ def rates(view: MemberView, before: dict[str, Sample], seconds: float) -> list[d
 
 
 def row(now: Sample, then: Sample, seconds: float) -> dict[str, Any]:
-    """Return what an actor did between two samples.
+    """Return an actor's activity between two samples.
 
-    `handled_per_second` counts messages from other actors, `batch_mean` the requests in one of
-    them; a restart in between counts as 0. `cpu` and `busy` are fractions of one core; `busy` is
-    the time inside handlers. Quantiles are of the time between the samples, None without messages.
+    `handled_per_second` counts messages from other actors, and `batch_mean` is the mean number of
+    requests per message. A rate whose counter was reset by a restart is 0. `cpu` and `busy` (time
+    inside handlers) are fractions of one core. Quantiles cover the interval between the samples and
+    are None if it had no messages.
     """
     same = now.pid == then.pid
     handled = max(0, now.handled - then.handled)
@@ -64,7 +65,7 @@ def row(now: Sample, then: Sample, seconds: float) -> dict[str, Any]:
 
 
 def once(view: MemberView, seconds: float = INTERVAL_SECONDS) -> list[dict[str, Any]]:
-    """Sample twice, `seconds` apart."""
+    """Return a row for each actor, from two samples `seconds` apart."""
     before, began = samples(view), time.monotonic()
     time.sleep(seconds)
     return rates(view, before, time.monotonic() - began)

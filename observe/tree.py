@@ -1,7 +1,7 @@
-"""`troupectl tree`: who is supervised, how he fares, what his restarts have cost.
+"""`troupectl tree`: the supervised actors, with their states and restart counts.
 
-Root is asked for what only it knows (restarts used of those allowed, the last exit in words); when
-it does not answer, the rest is shown from the board.
+Only the supervisor knows how much of each restart limit is used and why an actor last exited. If it
+does not respond, the rest is still shown from shared memory.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ TIMEOUT_SECONDS = 1.0
 
 
 def ask_root(view: MemberView, cmd: str) -> dict[str, Any] | None:
-    """Return root's answer; None if it does not answer within TIMEOUT_SECONDS."""
+    """Send a command to the supervisor; return None if it does not respond in TIMEOUT_SECONDS."""
     client = ControlClient(view.run_dir / "root.ctl")
     try:
         return client.ask(cmd, TIMEOUT_SECONDS)
@@ -28,13 +28,13 @@ def ask_root(view: MemberView, cmd: str) -> dict[str, Any] | None:
 
 def tree(view: MemberView) -> dict[str, Any]:
     """Return the supervision tree as data."""
-    told = ask_root(view, "tree")
-    by_root = {child["name"]: child for child in told["children"]} if told else {}
+    response = ask_root(view, "tree")
+    reported = {child["name"]: child for child in response["children"]} if response else {}
     specs = {spec["name"]: spec for spec in view.info["children"]}
     children = []
     for name in view.actors():
         sample, spec = view.sample(name), specs.get(name, {})
-        root_says = by_root.get(name, {})
+        report = reported.get(name, {})
         last_exit = exit_words(sample.last_exit) if sample.restarts else ""
         children.append(
             {
@@ -44,12 +44,12 @@ def tree(view: MemberView) -> dict[str, Any]:
                 "incarnation": sample.incarnation,
                 "strategy": spec.get("restart", "permanent"),
                 "restarts": sample.restarts,
-                "used": root_says.get("used"),
+                "used": report.get("used"),
                 "allowed": spec.get("allowed"),
-                "unlimited": root_says.get("unlimited"),
+                "unlimited": report.get("unlimited"),
                 "period": spec.get("period"),
-                "next_backoff": root_says.get("next_backoff"),
-                "last_exit": root_says.get("last_exit", last_exit),
+                "next_backoff": report.get("next_backoff"),
+                "last_exit": report.get("last_exit", last_exit),
                 "reason": spec.get("reason", ""),
             }
         )
@@ -59,7 +59,7 @@ def tree(view: MemberView) -> dict[str, Any]:
         "data_dir": view.info["data_dir"],
         "run_dir": str(view.run_dir),
         "pid": view.info["pid"],
-        "state": state if told else "silent",
-        "zygote": told["zygote"] if told else None,
+        "state": state if response else "silent",
+        "zygote": response["zygote"] if response else None,
         "children": children,
     }

@@ -1,4 +1,4 @@
-"""Figures and times as people read them."""
+"""Formats durations, sizes and times for display."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from typing import Final
 _NANOSECONDS: Final = ((1e9, "s"), (1e6, "ms"), (1e3, "µs"))
 _LONG: Final = ((86400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s"))
 _SECONDS_MAX: Final = 120
-"""From here on minutes say more than seconds."""
+"""Durations from this length on are shown in minutes or larger units."""
 
 
 def duration(nanoseconds: int | None) -> str:
-    """Return a duration with three digits at most: `4.1 µs`, `412 ms`, `3 min 20 s`.
+    """Format a duration with at most three digits: `4.1 µs`, `412 ms`, `3 min 20 s`.
 
-    Empty for None.
+    Returns an empty string for None.
     """
     if nanoseconds is None:
         return ""
@@ -27,12 +27,12 @@ def duration(nanoseconds: int | None) -> str:
 
 
 def seconds(length: float) -> str:
-    """Return a duration that is known in seconds."""
+    """Format a duration given in seconds."""
     return duration(round(length * 1e9))
 
 
 def size(count: int) -> str:
-    """Return a number of bytes: `145 B`, `1.2 KiB`, `108 MiB`."""
+    """Format a number of bytes: `145 B`, `1.2 KiB`, `108 MiB`."""
     if count < 1024:
         return f"{count} B"
     value = count / 1024
@@ -44,19 +44,19 @@ def size(count: int) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    """Return a number of things: `1 request`, `3 requests`."""
+    """Format a count with its noun: `1 request`, `3 requests`."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def clock(ts: float) -> str:
-    """Return the local time of a moment to the microsecond, without its day."""
+    """Format a timestamp as local time of day, to the microsecond."""
     microseconds = round(ts * 1e6)
     local = time.localtime(microseconds // 1_000_000)
     return f"{time.strftime('%H:%M:%S', local)}.{microseconds % 1_000_000:06d}"
 
 
 def day_and_clock(ts: float) -> str:
-    """Return the local day and time of a moment, to the second."""
+    """Format a timestamp as local date and time, to the second."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(ts))
 
 

@@ -1,7 +1,7 @@
-"""Prometheus metrics of the actors themselves: `trouped_actor_*`, all that `troupectl top` shows.
+"""The `trouped_actor_*` metrics, which cover everything that `troupectl top` shows.
 
-Everything is on the board or in /proc and is read when asked; what top shows as a rate or a
-quantile is a counter or a histogram here. Counts go on over restarts.
+They are read from shared memory and /proc at scrape time. The rates and quantiles of `top` are
+counters and histograms here. Counters continue across actor restarts.
 """
 
 from __future__ import annotations
@@ -24,11 +24,15 @@ from trouped.transport.shm.latency import Durations, Latency, busy_ns, read
 from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 BUCKET_BITS: Final = tuple(range(12, 36, 2))
-"""Bounds of 2**bits ns: 4 us to 17 s, each four times the one before."""
+"""Bucket bounds as 2**bits ns: from 4 µs to 17 s, each four times the previous one."""
 _FAMILIES: Final = (
-    ("trouped_actor_wait_seconds", "Time of messages in the mailbox.", Latency.WAIT),
-    ("trouped_actor_work_seconds", "Time in handlers, per message.", Latency.WORK),
-    ("trouped_actor_flush_seconds", "Time in the ends of batches.", Latency.FLUSH),
+    (
+        "trouped_actor_wait_seconds",
+        "Time that messages waited in the actor's mailbox.",
+        Latency.WAIT,
+    ),
+    ("trouped_actor_work_seconds", "Time spent handling each message.", Latency.WORK),
+    ("trouped_actor_flush_seconds", "Time spent flushing each batch.", Latency.FLUSH),
 )
 
 
@@ -37,22 +41,22 @@ def _oldest_seconds(shm: SharedTable, actor: str) -> float:
     return max(0.0, (time.monotonic_ns() - sent) / 1e9) if sent else 0.0
 
 
-def _in(*words: Edge) -> Callable[[SharedTable, str], float]:
-    """Return what sums words over the edges to an actor."""
+def _in(*offsets: Edge) -> Callable[[SharedTable, str], float]:
+    """Return a function that sums these slots over an actor's incoming edges."""
     return lambda shm, actor: sum(
-        shm.slots[shm.edge(peer, actor) + word] for peer in shm.names for word in words
+        shm.slots[shm.edge(peer, actor) + offset] for peer in shm.names for offset in offsets
     )
 
 
-def _out(*words: Edge) -> Callable[[SharedTable, str], float]:
-    """Return what sums words over the edges from an actor."""
+def _out(*offsets: Edge) -> Callable[[SharedTable, str], float]:
+    """Return a function that sums these slots over an actor's outgoing edges."""
     return lambda shm, actor: sum(
-        shm.slots[shm.edge(actor, peer) + word] for peer in shm.names for word in words
+        shm.slots[shm.edge(actor, peer) + offset] for peer in shm.names for offset in offsets
     )
 
 
 def _of_gateways(metric: int) -> Callable[[SharedTable, str], float]:
-    """Return what reads a counter that only gateways have."""
+    """Return a function that reads a gateway counter, and gives 0 for other actors."""
     return lambda shm, actor: (
         shm.get(actor, Cell.METRICS + metric) if actor.startswith("gateway-") else 0
     )
@@ -62,22 +66,22 @@ _Value = Callable[[SharedTable, str], float]
 _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
     (
         "trouped_actor_busy_seconds",
-        "Time in handlers, batches' ends and timers.",
+        "Time spent in handlers, flushes and timers.",
         lambda shm, actor: busy_ns(shm, actor) / 1e9,
     ),
     (
         "trouped_actor_cpu_seconds",
-        "CPU time of its process.",
+        "CPU time of the actor's current process.",
         lambda shm, actor: cpu_seconds(shm.get(actor, Cell.PID)),
     ),
     (
         "trouped_actor_received",
-        "Messages taken from other actors.",
+        "Messages received from other actors.",
         _in(Edge.HANDLED, Edge.HANDLED_ENDED),
     ),
     (
         "trouped_actor_received_requests",
-        "Requests in the messages taken from other actors.",
+        "Requests in the messages received from other actors.",
         _in(Edge.HANDLED_ITEMS),
     ),
     (
@@ -87,17 +91,17 @@ _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
     ),
     (
         "trouped_actor_dropped",
-        "Messages to it that its senders dropped.",
+        "Messages to the actor that their senders dropped.",
         _in(Edge.DROPPED),
     ),
     (
         "trouped_actor_lost",
-        "Messages to it in streams that died before it took them.",
+        "Messages to the actor that were lost when their stream ended.",
         lambda shm, actor: sum(shm.lost(peer, actor) for peer in shm.names),
     ),
     (
         "trouped_actor_expired",
-        "Requests it gave up because their time was over; gateways do.",
+        "Requests that timed out in the actor (gateways only).",
         _of_gateways(GatewayMetric.EXPIRED),
     ),
     (
@@ -109,34 +113,34 @@ _COUNTERS: Final[tuple[tuple[str, str, _Value], ...]] = (
 _GAUGES: Final[tuple[tuple[str, str, _Value], ...]] = (
     (
         "trouped_actor_pid",
-        "Its process.",
+        "The actor's process ID.",
         lambda shm, actor: shm.get(actor, Cell.PID),
     ),
     (
         "trouped_actor_frozen",
-        "Whether its process is stopped by a signal or a debugger.",
+        "Whether the actor's process is stopped by a signal or a debugger.",
         lambda shm, actor: is_stopped(shm.get(actor, Cell.PID)),
     ),
     (
         "trouped_actor_incarnation",
-        "How many processes it has had, this one among them.",
+        "How many times the actor has been started.",
         lambda shm, actor: shm.get(actor, Cell.INCARNATION),
     ),
     (
         "trouped_actor_current_message_seconds",
-        "Time in the handler it is in; 0 when idle.",
+        "Time spent on the current message so far; 0 when idle.",
         doing_seconds,
     ),
     (
         "trouped_actor_oldest_message_seconds",
-        "Age of the oldest message in its mailbox, as far as senders remember.",
+        "Age of the oldest message in the actor's mailbox (a lower bound).",
         _oldest_seconds,
     ),
 )
 
 
 def actor_families(shm: SharedTable, memory: Callable[[str], int]) -> Iterator[Metric]:
-    """Yield all that `troupectl top` shows of actors; `memory` tells PSS bytes, or -1."""
+    """Yield the per-actor metric families. `memory` returns an actor's PSS in bytes, or -1."""
     children = [name for name in shm.names if name != "root"]
     for name, text, which in _FAMILIES:
         family = HistogramMetricFamily(name, text, labels=("actor",))
@@ -156,7 +160,7 @@ def actor_families(shm: SharedTable, memory: Callable[[str], int]) -> Iterator[M
         yield gauge
     pss = GaugeMetricFamily(
         "trouped_actor_pss_bytes",
-        "Its process's proportional share of memory, at most some seconds old.",
+        "Proportional set size of the actor's process, at most five seconds old.",
         labels=("actor",),
     )
     for actor in children:
@@ -167,9 +171,11 @@ def actor_families(shm: SharedTable, memory: Callable[[str], int]) -> Iterator[M
 
 
 def _current_messages(shm: SharedTable, children: list[str]) -> Metric:
-    """Tell by type what each actor is at; an idle one has no sample."""
+    """Return the type of message that each actor is handling. Idle actors have no sample."""
     family = GaugeMetricFamily(
-        "trouped_actor_current_message", "1 while it is at one.", labels=("actor", "message")
+        "trouped_actor_current_message",
+        "1 for the type of message that the actor is handling.",
+        labels=("actor", "message"),
     )
     for actor in children:
         if tag := shm.get(actor, Cell.TAG):
@@ -178,7 +184,7 @@ def _current_messages(shm: SharedTable, children: list[str]) -> Metric:
 
 
 def buckets(durations: Durations) -> list[tuple[str, float]]:
-    """Return cumulative buckets; a duration of n bits is below 2**n ns."""
+    """Return cumulative histogram buckets. A duration of n bits is less than 2**n ns."""
     found = []
     for bits in BUCKET_BITS:
         found.append((str((1 << bits) / 1e9), float(sum(durations.counts[: bits + 1]))))

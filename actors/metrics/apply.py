@@ -1,7 +1,7 @@
-"""How long the applier takes for requests, by their kind: etcd_server_apply_duration_seconds.
+"""etcd_server_apply_duration_seconds: the applier's time per request, by operation.
 
-A transaction carries out many requests, and one clock reading at either end is all there is time
-for: each is counted with its share of that. They are counted when a timer ticks.
+One transaction applies many requests, and timing each would be too costly. So the transaction is
+timed, and each request is counted with an equal share. The histograms are updated on a timer.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ NAMES: Final = {
     Op.CLUSTER_VERSION: "ClusterVersionSet",
     Op.MEMBER_ATTRIBUTES: "ClusterMemberAttrSet",
 }
-"""etcd's word for each op it has too."""
+"""etcd's label for each operation that it shares with trouped."""
 EXPIRY: Final = bytes.maketrans(bytes((Op.LEASE_EXPIRE,)), bytes((Op.LEASE_REVOKE,)))
 
 
 def apply_timings(shm: SharedTable) -> Timings:
-    """Return the applier's histograms; of 2 * op, and 2 * op + 1 for what was refused."""
+    """Return the applier's histograms, keyed by 2 * op, or 2 * op + 1 for failed requests."""
     return Timings(shm, "applier", ApplierMetric.TIMES, SLOTS, BOUNDS)
 
 
 class ApplyTimes:
-    """Used by the applier's thread alone."""
+    """Collects apply times and publishes them to shared memory. Only for the applier's thread."""
 
     def __init__(self, shm: SharedTable) -> None:
         self._timings = apply_timings(shm)
@@ -48,20 +48,20 @@ class ApplyTimes:
         self._done: list[tuple[list[bytes], bytes, int]] = []
 
     def begins(self, ops: bytes) -> None:
-        """An entry with these ops is carried out."""
+        """Record that an entry with these operations is being applied."""
         self._ops.append(ops)
 
     def took(self, nanoseconds: int, refused: bytes) -> None:
-        """All entries since the last call took so long together; `refused` are ops among them."""
+        """Record the total time of the entries since the last call, and their failed ops."""
         self._done.append((self._ops, refused, nanoseconds))
         self._ops = []
 
     def forget(self) -> None:
-        """What was carried out since the last call of `took` was rolled back."""
+        """Discard the entries since the last `took`, because they were rolled back."""
         self._ops = []
 
     def count(self) -> None:
-        """Bring the board up to date."""
+        """Add the collected times to the histograms in shared memory."""
         done, self._done = self._done, []
         for entries, refused, nanoseconds in done:
             ops, refused = b"".join(entries).translate(EXPIRY), refused.translate(EXPIRY)
@@ -77,10 +77,10 @@ class ApplyTimes:
 
 
 def apply_family(shm: SharedTable) -> Metric:
-    """Return the family."""
+    """Return the metric family etcd_server_apply_duration_seconds."""
     return timings(
         "etcd_server_apply_duration_seconds",
-        "Requests carried out, each with its share of the transaction's time.",
+        "Time to apply a request, as an equal share of its transaction's time.",
         ("op", "success", "version"),
         lambda what: (NAMES[Op(what // 2)], "false" if what % 2 else "true", "v3"),
         apply_timings(shm),

@@ -1,7 +1,7 @@
-"""`/metrics` of the whole member, from the board: whichever gateway is asked gives the same answer.
+"""Builds `/metrics` for the whole member from shared memory, so every gateway serves the same.
 
-etcd's names where the value exists here, then the actors' own (`trouped_*`). Nothing is counted for
-Prometheus on a hot path: the words are there anyway, and this module reads them when asked.
+It exports etcd's metrics where trouped has an equivalent, and its own as `trouped_*`. Hot paths do
+no work for Prometheus: the counters exist anyway, and are read at scrape time.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from trouped.actors.metrics.histograms import (
     compaction_pause,
     compaction_total,
     defragmentations,
+    format_bound,
     hash_times,
     histogram,
-    spelt,
 )
 from trouped.actors.metrics.lease import lease_families
 from trouped.actors.metrics.peer import peer_families
-from trouped.actors.metrics.placeholders import still_text
+from trouped.actors.metrics.placeholders import placeholder_text
 from trouped.actors.metrics.process import process_families
 from trouped.actors.metrics.request import request_families
 from trouped.actors.metrics.snapshot import snapshot_families
@@ -59,7 +59,7 @@ from trouped.net.grpc.connection import Kind
 from trouped.transport.shm.table import Cell, Edge, SharedTable
 
 GAUGES: Final[tuple[tuple[str, str, Slot | RaftMetric | ApplierMetric], ...]] = (
-    ("etcd_server_is_leader", "Whether this member leads.", RaftState.is_leader),
+    ("etcd_server_is_leader", "Whether this member is the leader.", RaftState.is_leader),
     (
         "etcd_server_proposals_committed_total",
         "The committed index.",
@@ -78,7 +78,7 @@ GAUGES: Final[tuple[tuple[str, str, Slot | RaftMetric | ApplierMetric], ...]] = 
     ),
     (
         "etcd_disk_wal_write_bytes_total",
-        "Bytes of entries appended to the log.",
+        "Bytes of entries appended to the Raft log.",
         RaftState.wal_bytes,
     ),
     (
@@ -86,7 +86,7 @@ GAUGES: Final[tuple[tuple[str, str, Slot | RaftMetric | ApplierMetric], ...]] = 
         "1 while a received snapshot is being installed.",
         ApplierMetric.INSTALLING,
     ),
-    ("trouped_database_wal_frames", "Pages in the database's log.", ApplierMetric.WAL_FRAMES),
+    ("trouped_database_wal_frames", "Pages in the SQLite WAL.", ApplierMetric.WAL_FRAMES),
     ("trouped_raft_snapshot_index", "Index of the last snapshot.", RaftMetric.SNAPSHOT_INDEX),
 )
 COUNTERS: Final[tuple[tuple[str, str, Slot | RaftMetric | ApplierMetric], ...]] = (
@@ -102,20 +102,20 @@ COUNTERS: Final[tuple[tuple[str, str, Slot | RaftMetric | ApplierMetric], ...]] 
         "Batches that took longer to apply than --warning-apply-duration.",
         ApplierMetric.SLOW_APPLIES,
     ),
-    ("etcd_mvcc_put", "Keys put on this member, in txns too.", ApplierMetric.PUTS),
+    ("etcd_mvcc_put", "Keys put on this member, including in txns.", ApplierMetric.PUTS),
     (
         "etcd_mvcc_delete",
-        "Deletions on this member, of a key, a range or a key of a revoked lease.",
+        "Deletions of keys or ranges on this member, including those by lease revocation.",
         ApplierMetric.DELETES,
     ),
-    ("etcd_mvcc_txn", "Requests of several operations on this member.", ApplierMetric.TXNS),
+    ("etcd_mvcc_txn", "Multi-operation requests on this member.", ApplierMetric.TXNS),
     (
         "etcd_debugging_mvcc_db_compaction_keys",
         "Rows of history removed by compaction.",
         ApplierMetric.PRUNED_KEYS,
     ),
-    ("trouped_wal_entries", "Entries (batches) appended to the log.", RaftMetric.WAL_ENTRIES),
-    ("trouped_wal_bytes", "Bytes of entries appended to the log.", RaftState.wal_bytes),
+    ("trouped_wal_entries", "Entries (batches) appended to the Raft log.", RaftMetric.WAL_ENTRIES),
+    ("trouped_wal_bytes", "Bytes of entries appended to the Raft log.", RaftState.wal_bytes),
     ("trouped_requests", "Requests proposed to the raft node.", RaftMetric.REQUESTS),
 )
 
@@ -124,10 +124,14 @@ RANGE: Final = ("/etcdserverpb.KV/Range", Kind.UNARY.value)
 PROMOTE: Final = ("/etcdserverpb.Cluster/MemberPromote", Kind.UNARY.value)
 Totals = Callable[[], dict[tuple[str, str], dict[int, int]]]
 GATEWAY_GAUGES: Final = (
-    ("etcd_server_proposals_pending", "Proposals waiting.", GatewayMetric.PENDING),
+    (
+        "etcd_server_proposals_pending",
+        "Proposals that are not yet answered.",
+        GatewayMetric.PENDING,
+    ),
     (
         "etcd_mvcc_db_open_read_transactions",
-        "Reads that are worked at in slices.",
+        "Incremental range scans in progress.",
         GatewayMetric.SCANS,
     ),
     (
@@ -149,29 +153,29 @@ GATEWAY_GAUGES: Final = (
 GATEWAY_COUNTERS: Final = (
     (
         "etcd_server_slow_read_indexes",
-        "Read indexes asked again.",
+        "ReadIndex requests that were slow and were resent.",
         GatewayMetric.SLOW_READ_INDEXES,
     ),
     (
         "etcd_server_read_indexes_failed",
-        "Rounds of reads given up.",
+        "ReadIndex rounds that failed or timed out.",
         GatewayMetric.READ_INDEXES_FAILED,
     ),
     (
         "etcd_network_client_grpc_received_bytes",
-        "Bytes from clients.",
+        "Bytes received from clients.",
         GatewayMetric.RECEIVED_BYTES,
     ),
-    ("etcd_network_client_grpc_sent_bytes", "Bytes to clients.", GatewayMetric.SENT_BYTES),
+    ("etcd_network_client_grpc_sent_bytes", "Bytes sent to clients.", GatewayMetric.SENT_BYTES),
     (
         "etcd_debugging_mvcc_events",
         "Total number of events sent by this member.",
         GatewayMetric.WATCH_EVENTS,
     ),
     ("trouped_reproposed", "Requests proposed again.", GatewayMetric.REPROPOSED),
-    ("trouped_expired", "Requests whose time was over.", GatewayMetric.EXPIRED),
+    ("trouped_expired", "Requests that timed out.", GatewayMetric.EXPIRED),
 )
-# Of etcd's counters these have no `_total` at their end, which the library would add.
+# These etcd counters lack the `_total` suffix, which prometheus_client would add.
 PLAIN_COUNTERS: Final = (
     (
         "etcd_server_health_success",
@@ -185,11 +189,11 @@ PLAIN_COUNTERS: Final = (
     ),
 )
 BETA: Final = frozenset(("FastLeaseKeepAlive", "TxnModeWriteWithSharedBuffer"))
-"""Feature gates of that stage; all others are ALPHA."""
+"""The feature gates in the BETA stage; all others are ALPHA."""
 
 
 class MemberCollector:
-    """Turns the words of one board into metric families."""
+    """Converts a member's shared-memory counters into Prometheus metric families."""
 
     def __init__(
         self,
@@ -202,10 +206,11 @@ class MemberCollector:
         gates: Mapping[str, bool] | None = None,
         extensive: bool = False,
     ) -> None:
-        """`call_counts` is CallCounts.total: what all gateways have done for clients.
+        """Take the sources of the values that are not plain counters.
 
-        `memory` tells an actor's PSS in bytes, -1 if it is not known, `keys` how many keys there
-        are. `gates` are the feature gates, `extensive` is --metrics=extensive.
+        `call_counts` is CallCounts.total, the gRPC call counts of all gateways. `memory` returns an
+        actor's PSS in bytes, or -1 if unknown. `keys` returns the number of keys. `gates` are the
+        feature gates, and `extensive` is set by --metrics=extensive.
         """
         self._memory = memory
         self._shm = shm
@@ -217,12 +222,12 @@ class MemberCollector:
         self._gateway_names = [name for name in shm.names if name.startswith("gateway-")]
 
     def collect(self) -> Iterator[Metric | str]:
-        """Yield every family, some as text."""
+        """Yield every metric family, either as an object or as preformatted text."""
         yield from self._member()
-        for name, text, word in GAUGES:
-            yield _gauge(name, text, self._word(word))
-        for name, text, word in COUNTERS:
-            yield _counter(name, text, self._word(word))
+        for name, text, slot in GAUGES:
+            yield _gauge(name, text, self._read_slot(slot))
+        for name, text, slot in COUNTERS:
+            yield _counter(name, text, self._read_slot(slot))
         yield from lease_families(self._shm)
         yield from snapshot_families(self._shm)
         yield from peer_families(self._shm, self._status.member_id, self._status.members)
@@ -231,17 +236,17 @@ class MemberCollector:
         yield from self._defragmentation()
         yield from self._gateways()
         yield from self._histograms()
-        has_v2 = bool(self._word(ApplierState.v2_index))
+        has_v2 = bool(self._read_slot(ApplierState.v2_index))
         if has_v2:
             from trouped.actors.metrics.v2 import v2_families
 
             yield from v2_families(self._shm)
-        yield still_text(v2=not has_v2)
+        yield placeholder_text(v2=not has_v2)
         yield from self._actors()
         yield from self._edges()
 
     def _member(self) -> Iterator[Metric]:
-        """Yield what this member is, and how large its database."""
+        """Yield the member's identity, versions, alarms and database size."""
         status = self._status
         yield _gauge(
             "etcd_server_has_leader", "Whether a leader is known.", int(status.leader != 0)
@@ -249,7 +254,11 @@ class MemberCollector:
         yield _gauge(
             "etcd_server_is_learner", "Whether this member is a learner.", int(status.is_learner)
         )
-        yield _labelled("etcd_server_version", "Version.", server_version=VERSION)
+        yield _labelled(
+            "etcd_server_version",
+            "The etcd version that this member reports.",
+            server_version=VERSION,
+        )
         yield _labelled("trouped_build_info", "The version of trouped itself.", version=__version__)
         if status.cluster_version:
             running, _, _ = status.cluster_version.rpartition(".")  # major and minor, as in etcd
@@ -257,7 +266,7 @@ class MemberCollector:
         yield _labelled("etcd_server_id", "Member id.", server_id=f"{status.member_id:x}")
         yield _labelled(
             "python_info",
-            "What it runs on.",
+            "The Python implementation and version.",
             implementation=platform.python_implementation(),
             version=platform.python_version(),
         )
@@ -273,7 +282,9 @@ class MemberCollector:
         for member_id, alarm in status.alarms:
             alarms.add_metric((alarm_name(alarm), f"{member_id:x}"), 1)
         yield alarms
-        yield _gauge("etcd_server_quota_backend_bytes", "Quota.", status.quota_bytes)
+        yield _gauge(
+            "etcd_server_quota_backend_bytes", "The database size quota.", status.quota_bytes
+        )
         yield _gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the database.", status.db_bytes)
         yield _gauge(
             "etcd_mvcc_db_total_size_in_use_in_bytes",
@@ -282,26 +293,26 @@ class MemberCollector:
         )
         yield _gauge(
             "etcd_debugging_mvcc_compact_revision",
-            "The revision up to which history is compacted, -1 before.",
-            self._word(ApplierMetric.COMPACT_REVISION) or -1,
+            "The revision up to which history is compacted; -1 before the first compaction.",
+            self._read_slot(ApplierMetric.COMPACT_REVISION) or -1,
         )
-        yield _gauge("etcd_debugging_mvcc_keys_total", "Keys there are.", self._keys())
+        yield _gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", self._keys())
         yield _gauge(
             "etcd_debugging_auth_revision",
             "The current revision of users and roles.",
             status.auth_revision,
         )
 
-    def _word(self, word: Slot | RaftMetric | ApplierMetric) -> int:
-        if isinstance(word, Slot):
-            return self._shm.get(word.owner, word.cell)
-        owner = "raft-node" if isinstance(word, RaftMetric) else "applier"
-        return self._shm.get(owner, Cell.METRICS + word)
+    def _read_slot(self, slot: Slot | RaftMetric | ApplierMetric) -> int:
+        if isinstance(slot, Slot):
+            return self._shm.get(slot.owner, slot.cell)
+        owner = "raft-node" if isinstance(slot, RaftMetric) else "applier"
+        return self._shm.get(owner, Cell.METRICS + slot)
 
-    def _total(self, word: GatewayMetric) -> int:
-        """Return a word summed over all gateways."""
+    def _total(self, slot: GatewayMetric) -> int:
+        """Return the sum of one counter over all gateways."""
         shm = self._shm
-        return sum(shm.get(name, Cell.METRICS + word) for name in self._gateway_names)
+        return sum(shm.get(name, Cell.METRICS + slot) for name in self._gateway_names)
 
     def _compaction(self) -> Iterator[Metric]:
         shm = self._shm
@@ -310,13 +321,13 @@ class MemberCollector:
         yield _gauge(f"{name}_last", "Unix time of the last pruning of history.", last)
         yield histogram(
             f"{name}_pause_duration_milliseconds",
-            "Slices of pruning.",
+            "Duration of each step that prunes history.",
             compaction_pause(shm),
             unit=MILLISECONDS,
         )
         yield histogram(
             f"{name}_total_duration_milliseconds",
-            "Prunings from beginning to end.",
+            "Total duration of pruning after a compaction.",
             compaction_total(shm),
             unit=MILLISECONDS,
         )
@@ -325,30 +336,30 @@ class MemberCollector:
         yield _gauge(
             "etcd_disk_defrag_inflight",
             "1 while the database is being defragmented.",
-            self._word(CompactorState.defrag_inflight),
+            self._read_slot(CompactorState.defrag_inflight),
         )
         yield histogram(
             "etcd_disk_backend_defrag_duration_seconds",
-            "Defragmentations, with the pruning each waited for.",
+            "Duration of defragmentations, including the wait for pruning.",
             defragmentations(self._shm),
         )
 
     def _gateways(self) -> Iterator[Metric | str]:
         total = self._total
-        for name, text, word in GATEWAY_GAUGES:
-            yield _gauge(name, text, total(word))
-        for name, text, word in GATEWAY_COUNTERS:
-            yield _counter(name, text, total(word))
-        for name, text, word in PLAIN_COUNTERS:
-            yield _plain_counter(name, text, total(word))
+        for name, text, slot in GATEWAY_GAUGES:
+            yield _gauge(name, text, total(slot))
+        for name, text, slot in GATEWAY_COUNTERS:
+            yield _counter(name, text, total(slot))
+        for name, text, slot in PLAIN_COUNTERS:
+            yield _plain_counter(name, text, total(slot))
         yield histogram(
             "etcd_mvcc_hash_rev_duration_seconds",
-            "HashKV, from the request to the hash.",
+            "Latency of HashKV requests.",
             *(hash_times(self._shm, name) for name in self._gateway_names),
         )
         yield histogram(
             "etcd_mvcc_hash_duration_seconds",
-            "Hash, from the request to the hash.",
+            "Latency of Hash requests.",
             *(hash_times(self._shm, name, GatewayMetric.HASH) for name in self._gateway_names),
         )
         requests = CounterMetricFamily(
@@ -361,16 +372,18 @@ class MemberCollector:
         yield requests
         yield from self._checks()
         scrapes = CounterMetricFamily(
-            "promhttp_metric_handler_requests", "Scrapes, this one not yet.", labels=("code",)
+            "promhttp_metric_handler_requests", "Completed scrapes.", labels=("code",)
         )
         for code, count in (("200", total(GatewayMetric.SCRAPES)), ("500", 0), ("503", 0)):
             scrapes.add_metric((code,), count)
         yield scrapes
-        yield _gauge("promhttp_metric_handler_requests_in_flight", "This scrape.", 1)
+        yield _gauge(
+            "promhttp_metric_handler_requests_in_flight", "Scrapes in flight; always 1.", 1
+        )
         yield from self._calls()
 
     def _checks(self) -> Iterator[Metric]:
-        """Yield how the checks of /livez and /readyz went that were made."""
+        """Yield the results of the /livez and /readyz checks that have run."""
         results = GaugeMetricFamily(
             "etcd_server_healthcheck",
             "The result of each kind of healthcheck.",
@@ -391,9 +404,9 @@ class MemberCollector:
         calls = self._call_counts()
         ranges = calls.get(RANGE, {})
         seen = ranges.get(Code.OK, 0) + ranges.get(Code.OUT_OF_RANGE, 0)
-        yield _counter("etcd_mvcc_range", "Ranges that clients asked for.", seen)
+        yield _counter("etcd_mvcc_range", "Range requests from clients.", seen)
         promoted = calls.get(PROMOTE, {}).get(Code.OK, 0)
-        text = "Learners promoted by way of this member."
+        text = "Learners promoted through this member."
         yield _plain_counter("etcd_server_learner_promote_successes", text, promoted)
         yield from call_text(calls)
         yield from request_families(
@@ -402,52 +415,67 @@ class MemberCollector:
 
     def _histograms(self) -> Iterator[Metric]:
         shm = self._shm
-        for name, text, actor, word in (
-            ("etcd_disk_wal_fsync_duration_seconds", "fsyncs.", "raft-node", RaftMetric.FSYNC),
+        for name, text, actor, slot in (
+            (
+                "etcd_disk_wal_fsync_duration_seconds",
+                "Latency of syncing the Raft log.",
+                "raft-node",
+                RaftMetric.FSYNC,
+            ),
             (
                 "etcd_disk_wal_write_duration_seconds",
-                "Writes of the log, one a batch.",
+                "Latency of writing one batch to the Raft log.",
                 "raft-node",
                 RaftMetric.WAL_WRITE,
             ),
             (
                 "etcd_disk_backend_commit_duration_seconds",
-                "Commits of the database.",
+                "Latency of database commits.",
                 "applier",
                 ApplierMetric.COMMIT,
             ),
             (
                 "etcd_debugging_disk_backend_commit_write_duration_seconds",
-                "The same: all of a commit is writing.",
+                "Latency of database commits, which consist only of writes.",
                 "applier",
                 ApplierMetric.COMMIT,
             ),
             (
                 "trouped_checkpoint_duration_seconds",
-                "Checkpoints of the database.",
+                "Duration of SQLite WAL checkpoints.",
                 "snapshotter",
                 SnapshotterMetric.CHECKPOINT,
             ),
         ):
-            counts, total = Histogram(shm, actor, word).read()
+            counts, total = Histogram(shm, actor, slot).read()
             running = 0
             buckets = []
-            bounds = [spelt(bound) for bound in (*BUCKET_SECONDS, inf)]
+            bounds = [format_bound(bound) for bound in (*BUCKET_SECONDS, inf)]
             for bound, count in zip(bounds, counts, strict=True):
                 running += count
                 buckets.append((bound, float(running)))
             family = HistogramMetricFamily(name, text)
             family.add_metric((), buckets, total)
             yield family
-            if word == RaftMetric.FSYNC and actor == "raft-node":
-                yield _counter("trouped_wal_fsyncs", "fdatasyncs of the log.", running)
+            if slot == RaftMetric.FSYNC and actor == "raft-node":
+                yield _counter("trouped_wal_fsyncs", "Syncs of the Raft log.", running)
 
     def _actors(self) -> Iterator[Metric]:
         families = (
-            (GaugeMetricFamily, "trouped_actor_state", "0 stopped to 5 failed.", Cell.STATE),
-            (CounterMetricFamily, "trouped_actor_restarts", "Restarts.", Cell.RESTARTS),
+            (
+                GaugeMetricFamily,
+                "trouped_actor_state",
+                "0 stopped, 1 starting, 2 running, 3 stopping, 4 backoff, 5 failed.",
+                Cell.STATE,
+            ),
+            (
+                CounterMetricFamily,
+                "trouped_actor_restarts",
+                "Restarts of the actor.",
+                Cell.RESTARTS,
+            ),
             (CounterMetricFamily, "trouped_actor_handled", "Messages handled.", Cell.HANDLED),
-            (CounterMetricFamily, "trouped_actor_batches", "Batches.", Cell.BATCHES),
+            (CounterMetricFamily, "trouped_actor_batches", "Batches flushed.", Cell.BATCHES),
         )
         children = [name for name in self._shm.names if name != "root"]
         for family_type, name, text, cell in families:
@@ -455,7 +483,11 @@ class MemberCollector:
             for actor in children:
                 family.add_metric((actor,), self._shm.get(actor, cell))
             yield family
-        depth = GaugeMetricFamily("trouped_actor_mailbox_depth", "Depth.", labels=("actor",))
+        depth = GaugeMetricFamily(
+            "trouped_actor_mailbox_depth",
+            "Messages waiting in the actor's mailbox.",
+            labels=("actor",),
+        )
         for actor in children:
             depth.add_metric((actor,), self._shm.depth(actor))
         yield depth
@@ -465,8 +497,8 @@ class MemberCollector:
 
     def _edges(self) -> Iterator[Metric]:
         shm = self._shm
-        for name, text, word in (
-            ("trouped_edge_sent", "Messages of the living stream.", Edge.SENT),
+        for name, text, slot in (
+            ("trouped_edge_sent", "Messages sent on the current stream.", Edge.SENT),
             ("trouped_edge_items", "Requests in messages sent.", Edge.SENT_ITEMS),
             ("trouped_edge_dropped", "Messages dropped by the sender.", Edge.DROPPED),
             ("trouped_edge_gaps", "Gaps seen by the receiver.", Edge.GAPS),
@@ -474,12 +506,12 @@ class MemberCollector:
             family = CounterMetricFamily(name, text, labels=("from", "to"))
             for sender in shm.names:
                 for receiver in shm.names:
-                    value = shm.slots[shm.edge(sender, receiver) + word]
+                    value = shm.slots[shm.edge(sender, receiver) + slot]
                     if value:
                         family.add_metric((sender, receiver), value)
             yield family
         lost = CounterMetricFamily(
-            "trouped_edge_lost", "Messages of dead streams.", labels=("from", "to")
+            "trouped_edge_lost", "Messages lost when their stream ended.", labels=("from", "to")
         )
         for sender in shm.names:
             for receiver in shm.names:
@@ -509,5 +541,5 @@ def _labelled(name: str, text: str, **labels: str) -> Metric:
 
 
 def exposition(collector: MemberCollector) -> bytes:
-    """Return the Prometheus text of one member."""
+    """Return a member's metrics in the Prometheus text format."""
     return text_format.text(collector.collect()).encode()

@@ -1,7 +1,8 @@
-"""What clients have called, under the names of etcd's grpc library, from the sums of CallCounts.
+"""Formats gRPC call counts as the `grpc_server_*` metrics that etcd exports.
 
-Every method has a line for each code, at 0 until it happens: who looks at rates would not see the
-first one else. That is a thousand lines, so their texts are made once and only numbers are put in.
+Every method has a series for each status code, starting at 0, because a rate query would otherwise
+miss the first occurrence. That makes a thousand lines, so their prefixes are cached and only the
+numbers are formatted per scrape.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ def code_name(code: int) -> str:
 
 @cache
 def _lines(call: Call) -> tuple[str, ...]:
-    """Return the lines of a method up to the number: handled by code, started, received, sent."""
+    """Return a method's line prefixes: handled (one per code), started, received and sent."""
     (path, kind) = call
     _, service, method = path.split("/")
     labels = f'grpc_method="{method}",grpc_service="{service}",grpc_type="{kind}"}} '
@@ -36,17 +37,17 @@ _MESSAGES = ("msg_received", "msg_sent")
 
 
 def call_text(calls: Mapping[Call, Mapping[int, int]]) -> Iterator[str]:
-    """Yield the families' texts.
+    """Yield the text of the `grpc_server_*` families.
 
-    As in that library the end of a stream of requests counts as one received, and a refusal as a
-    message sent.
+    As in etcd's gRPC metrics library, the end of a request stream counts as a received message, and
+    an error response counts as a sent message.
     """
     found = sorted(calls.items())
-    yield head("grpc_server_handled_total", "Calls answered, by code.", "counter")
+    yield head("grpc_server_handled_total", "Calls completed, by status code.", "counter")
     for call, counts in found:
         lines = _lines(call)
         yield "".join([f"{lines[code]}{counts.get(code, 0)}\n" for code in Code])
-    yield head("grpc_server_started_total", "Calls begun.", "counter")
+    yield head("grpc_server_started_total", "Calls started.", "counter")
     yield from (f"{_lines(call)[-3]}{counts.get(STARTED, 0)}\n" for call, counts in found)
     yield head("grpc_server_msg_received_total", "Messages received.", "counter")
     for call, counts in found:

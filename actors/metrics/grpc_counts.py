@@ -1,9 +1,9 @@
-"""What all gateways of a member have done for clients, by method, through the board.
+"""Counts gRPC calls by method and status code in shared memory, across all gateways.
 
-A gateway's words hold pairs (what, how many), taken into use as methods are called: `what` is
-1 + the method's place among all paths * CODES + the gRPC code of calls answered (or STARTED,
-RECEIVED, SENT: calls begun and messages), the same in every gateway. A successor goes on from its
-predecessor's counts, so no counter ever falls while the member lives.
+Each gateway has (key, count) pairs, allocated as methods are first called. The key is 1 + (the
+method's position among the sorted paths) * CODES + code, so it is the same in every gateway. The
+code is a gRPC status, or STARTED, RECEIVED or SENT for calls started and messages. A restarted
+gateway continues from the stored counts, so no counter decreases while the member runs.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ PAIRS_MAX: Final = (GatewayMetric.REQUEST_TIMES - GatewayMetric.CALLS) // 2
 
 
 class CallCounts:
-    """One gateway's counts, and the sum over all. What finds no free pair is not counted."""
+    """Publishes one gateway's call counts and sums those of all.
+
+    Keys without a free pair are lost.
+    """
 
     def __init__(self, shm: SharedTable, name: str, router: Mapping[bytes, Method]) -> None:
         self._shm_slots = shm.slots
@@ -38,26 +41,26 @@ class CallCounts:
         ]
         self._expired = shm.block(name) + Cell.METRICS + GatewayMetric.EXPIRED
         self._expired_before = shm.slots[self._expired]
-        self._places: dict[int, tuple[int, int]] = {}  # what -> (word of the count, count before)
-        for what, place in self._pairs(self._own):
-            self._places[what] = place, self._shm_slots[place]
+        self._count_slots: dict[int, tuple[int, int]] = {}  # key -> (count's slot, initial count)
+        for key, position in self._pairs(self._own):
+            self._count_slots[key] = position, self._shm_slots[position]
 
     def _pairs(self, block: int) -> list[tuple[int, int]]:
-        words = self._shm_slots
+        slots = self._shm_slots
         found = []
         for pair in range(block, block + 2 * PAIRS_MAX, 2):
-            if not words[pair]:
+            if not slots[pair]:
                 break
-            found.append((words[pair], pair + 1))
+            found.append((slots[pair], pair + 1))
         return found
 
     def publish(self) -> None:
-        """Bring this gateway's words up to date; takes microseconds."""
+        """Copy this gateway's counts to shared memory. Takes microseconds."""
         expired = sum(method.expired for method in self._methods)
         self._shm_slots[self._expired] = self._expired_before + expired
-        for place, method in enumerate(self._methods):
+        for position, method in enumerate(self._methods):
             if method.started:
-                first = 1 + place * CODES
+                first = 1 + position * CODES
                 for code, count in enumerate(method.handled):
                     if count:
                         self._publish(first + code, count)
@@ -66,9 +69,9 @@ class CallCounts:
                 self._publish(first + SENT, method.sent)
 
     def open(self) -> dict[str, int]:
-        """Return how many calls of each method are under way at this gateway. Any thread may ask.
+        """Return the number of calls in flight at this gateway, by method. Thread-safe.
 
-        An open stream is one of them; methods without any are left out.
+        An open stream counts as one call. Methods without calls in flight are omitted.
         """
         found = {}
         for path, method in zip(self._paths, self._methods, strict=True):
@@ -76,28 +79,28 @@ class CallCounts:
                 found[path.rpartition("/")[2]] = count
         return found
 
-    def _publish(self, what: int, count: int) -> None:
-        known = self._places.get(what)
+    def _publish(self, key: int, count: int) -> None:
+        known = self._count_slots.get(key)
         if known is None:
-            if len(self._places) == PAIRS_MAX:
+            if len(self._count_slots) == PAIRS_MAX:
                 return
-            pair = self._own + 2 * len(self._places)
-            known = self._places[what] = pair + 1, 0
-            self._shm_slots[pair] = what
+            pair = self._own + 2 * len(self._count_slots)
+            known = self._count_slots[key] = pair + 1, 0
+            self._shm_slots[pair] = key
         self._shm_slots[known[0]] = known[1] + count
 
     def total(self) -> dict[Call, dict[int, int]]:
-        """Return, for each method, how often each code (or STARTED...) came in this member."""
+        """Return the member's counts for each method, by status code or STARTED, RECEIVED, SENT."""
         self.publish()
         total: dict[Call, dict[int, int]] = {
             (path, method.kind.value): {}
             for path, method in zip(self._paths, self._methods, strict=True)
         }
         for block in self._blocks:
-            for what, place in self._pairs(block):
-                method, code = divmod(what - 1, CODES)
+            for key, position in self._pairs(block):
+                method, code = divmod(key - 1, CODES)
                 if method < len(self._paths):
                     call = self._paths[method], self._methods[method].kind.value
                     counts = total.setdefault(call, {})
-                    counts[code] = counts.get(code, 0) + self._shm_slots[place]
+                    counts[code] = counts.get(code, 0) + self._shm_slots[position]
         return total

@@ -1,7 +1,7 @@
-"""How the checks of /livez and /readyz went (etcd_server_healthcheck and its counter).
+"""Counts the results of the /livez and /readyz checks, for the etcd_server_healthcheck metrics.
 
-A gateway has three words for each check: how often it passed, how often it failed, and when it was
-last made, whose lowest bit is the outcome: the newest of all gateways is told.
+Each gateway has three slots per check: passes, failures, and the time of the last run with its
+outcome in the lowest bit. The most recent outcome among all gateways is exported.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 LIVEZ: Final = ("serializable_read",)
 READYZ: Final = ("data_corruption", "serializable_read", "linearizable_read", "non_learner")
-_WORDS: Final = 3
-_PLACES: Final = {
-    check: GatewayMetric.CHECKS + number * _WORDS
+_SLOTS_PER_CHECK: Final = 3
+_OFFSETS: Final = {
+    check: GatewayMetric.CHECKS + number * _SLOTS_PER_CHECK
     for number, check in enumerate(
         [*(("livez", name) for name in LIVEZ), *(("readyz", name) for name in READYZ)]
     )
@@ -24,27 +24,27 @@ _PLACES: Final = {
 
 
 class CheckCounts:
-    """The counts of one gateway; its successor goes on with them."""
+    """One gateway's health check counts. They continue across its restarts."""
 
     def __init__(self, shm: SharedTable, name: str) -> None:
         self._shm_slots = shm.slots
         self._own = shm.block(name) + Cell.METRICS
 
-    def note(self, page: str, check: str, *, passed: bool) -> None:
-        """Count a check that was made."""
-        place = self._own + _PLACES[page, check]
-        self._shm_slots[place + (not passed)] += 1
-        self._shm_slots[place + 2] = time.monotonic_ns() & ~1 | passed
+    def note(self, endpoint: str, check: str, *, passed: bool) -> None:
+        """Record the result of one check."""
+        offset = self._own + _OFFSETS[endpoint, check]
+        self._shm_slots[offset + (not passed)] += 1
+        self._shm_slots[offset + 2] = time.monotonic_ns() & ~1 | passed
 
 
 def total(shm: SharedTable) -> dict[tuple[str, str], tuple[int, int, bool]]:
-    """Return (page, check) -> how often it passed and failed, and whether it passed last."""
+    """Return (passes, failures, whether the last run passed) by (endpoint, check)."""
     found = {}
     gateways = [shm.block(name) for name in shm.names if name.startswith("gateway-")]
-    for check, place in _PLACES.items():
+    for check, offset in _OFFSETS.items():
         passed, failed, last = (
-            [shm.slots[block + Cell.METRICS + place + word] for block in gateways]
-            for word in range(_WORDS)
+            [shm.slots[block + Cell.METRICS + offset + field] for block in gateways]
+            for field in range(_SLOTS_PER_CHECK)
         )
         if any(last):
             found[check] = sum(passed), sum(failed), bool(max(last) & 1)

@@ -1,4 +1,4 @@
-"""What is counted of leases, and etcd's names for it."""
+"""Lease counters in shared memory, and the etcd metrics that export them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from trouped.actors.metrics.histograms import spelt
+from trouped.actors.metrics.histograms import format_bound
 from trouped.actors.shared.layout import ApplierMetric, LessorMetric
 from trouped.kv.lease_ops import LeaseEvent, LeaseFact
 from trouped.transport.shm.table import Cell, SharedTable
@@ -15,28 +15,28 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
 TTL_BOUNDS: Final = tuple(1 << power for power in range(24))
-"""Seconds: etcd's buckets of lease TTLs, 1 s to 3 months."""
+"""etcd's bucket bounds for lease TTLs, in seconds: from 1 s to 3 months."""
 
 
 class LeaseCounts:
-    """The applier's words about leases: a count of TTLs per bucket, +Inf, then their sum."""
+    """The applier's lease counters: grants, revocations and a histogram of TTLs."""
 
     def __init__(self, shm: SharedTable, name: str) -> None:
         self._shm_slots = shm.slots
         self._block = shm.block(name) + Cell.METRICS
 
     def note(self, facts: Iterable[LeaseFact]) -> None:
-        """Count what a batch did."""
-        words, block = self._shm_slots, self._block
+        """Count the leases that a batch granted and revoked."""
+        slots, block = self._shm_slots, self._block
         for event, _, seconds, _ in facts:
             if event == LeaseEvent.GRANTED:
-                words[block + ApplierMetric.LEASES_GRANTED] += 1
+                slots[block + ApplierMetric.LEASES_GRANTED] += 1
                 first = block + ApplierMetric.LEASE_TTL
-                words[first + bisect_left(TTL_BOUNDS, seconds)] += 1
+                slots[first + bisect_left(TTL_BOUNDS, seconds)] += 1
                 total = first + len(TTL_BOUNDS) + 1
-                words[total] = (words[total] + seconds) % (1 << 64)  # the largest TTL has 34 bits
+                slots[total] = (slots[total] + seconds) % (1 << 64)  # the largest TTL has 34 bits
             elif event == LeaseEvent.REVOKED:
-                words[block + ApplierMetric.LEASES_REVOKED] += 1
+                slots[block + ApplierMetric.LEASES_REVOKED] += 1
 
     def ttls(self) -> tuple[list[int], int]:
         """Return the count of each bucket (not cumulative) and the sum in seconds."""
@@ -46,7 +46,7 @@ class LeaseCounts:
 
 
 def lease_families(shm: SharedTable) -> Iterator[Metric]:
-    """Yield the metric families that are about leases."""
+    """Yield the lease metric families."""
     from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 
     counters: tuple[tuple[str, str, str, int], ...] = (
@@ -75,12 +75,12 @@ def lease_families(shm: SharedTable) -> Iterator[Metric]:
             LessorMetric.EXPIRED,
         ),
     )
-    for name, text, actor, word in counters:
-        yield CounterMetricFamily(name, text, value=shm.get(actor, Cell.METRICS + word))
+    for name, text, actor, slot in counters:
+        yield CounterMetricFamily(name, text, value=shm.get(actor, Cell.METRICS + slot))
     counts, total = LeaseCounts(shm, "applier").ttls()
     running = 0
     buckets = []
-    for bound, count in zip([*map(spelt, TTL_BOUNDS), "+Inf"], counts, strict=True):
+    for bound, count in zip([*map(format_bound, TTL_BOUNDS), "+Inf"], counts, strict=True):
         running += count
         buckets.append((bound, float(running)))
     family = HistogramMetricFamily(

@@ -1,8 +1,8 @@
-"""What takes long to find for `/metrics`: read beside the event loop, and not on every scrape.
+"""Reads the actors' memory use for `/metrics` on a background thread, and caches it.
 
-The kernel walks a process's page tables to tell its PSS, a millisecond or more for each actor; so a
-thread reads it, as `top` has it read, and a scrape waits for that thread without holding up a loop:
-at most WAIT_SECONDS, after which it tells what is known. Others may have the thread look for them.
+To report a process's PSS the kernel walks its page tables, which takes a millisecond or more per
+actor. A scrape waits for the thread without blocking the event loop. After WAIT_SECONDS it uses the
+cached values. The thread can also run another slow measurement for the caller.
 """
 
 from __future__ import annotations
@@ -15,58 +15,61 @@ from typing import Final, Protocol
 from trouped.observe.member_view import pss_bytes
 from trouped.transport.shm.table import Cell, SharedTable
 
-CROWD_SECONDS: Final = 0.1
+EXTRA_INTERVAL_SECONDS: Final = 0.1
 FRESH_SECONDS: Final = 5.0
-"""What was read so recently is told again."""
+"""How long cached values are reused."""
 WAIT_SECONDS: Final = 0.5
 
 
 class Loop(Protocol):
-    """What is used of an event loop."""
+    """The event-loop methods that ActorMemory uses."""
 
     def call_soon_threadsafe(self, callback: Callable[[], None]) -> object:
-        """Have the loop call back; any thread may."""
+        """Schedule a callback. Thread-safe."""
 
     def call_later(self, delay: float, callback: Callable[[], None]) -> object:
-        """Have the loop call back after so many seconds."""
+        """Schedule a callback after `delay` seconds."""
 
 
 class ActorMemory:
-    """Used by the event loop; one thread at a time reads for it."""
+    """A cache of the actors' PSS for the event loop, refreshed by at most one thread at a time."""
 
     def __init__(
-        self, shm: SharedTable, loop: Loop, look: Callable[[], None] | None = None
+        self, shm: SharedTable, loop: Loop, extra: Callable[[], None] | None = None
     ) -> None:
-        """`look()` is called on the thread too, for every scrape but those of a crowd."""
-        self._look_too = look
+        """`extra()` also runs on the thread for a scrape, at most every EXTRA_INTERVAL_SECONDS."""
+        self._extra_measurement = extra
         self._shm = shm
         self._loop = loop
         self._names = shm.names
         self._read: dict[str, tuple[int, int]] = {}  # by actor: pid, bytes
         self._read_at = -FRESH_SECONDS
-        self._looked_at = -CROWD_SECONDS
+        self._extra_measured_at = -EXTRA_INTERVAL_SECONDS
         self._reading = False
         self._waiting: list[Callable[[], None]] = []
 
     def pss_bytes(self, name: str) -> int:
-        """Return the proportional share of an actor's process as last read, -1 if not known."""
+        """Return an actor's cached PSS in bytes, or -1 if it is unknown."""
         pid, size = self._read.get(name, (0, -1))
         return size if pid == self._pid(name) else -1
 
     def when_fresh(self, done: Callable[[], None]) -> None:
-        """Call `done` once, on the loop: when what is known is fresh, or nobody can wait longer."""
-        if self._is_fresh and not self._look_due:
+        """Call `done` once, on the event loop, when the cache is fresh or after WAIT_SECONDS."""
+        if self._is_fresh and not self._is_extra_due:
             done()
             return
         self._waiting.append(done)
         self._loop.call_later(WAIT_SECONDS, lambda: self._give_up(done))
         if not self._reading:
             self._reading = True
-            threading.Thread(target=self._look, name="memory", daemon=True).start()
+            threading.Thread(target=self._measure, name="memory", daemon=True).start()
 
     @property
-    def _look_due(self) -> bool:
-        return self._look_too is not None and time.monotonic() - self._looked_at >= CROWD_SECONDS
+    def _is_extra_due(self) -> bool:
+        return (
+            self._extra_measurement is not None
+            and time.monotonic() - self._extra_measured_at >= EXTRA_INTERVAL_SECONDS
+        )
 
     @property
     def _is_fresh(self) -> bool:
@@ -92,15 +95,15 @@ class ActorMemory:
 
     # --- on the thread ----------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _measure(self) -> None:
         read = self._read
         if not self._is_fresh:
             pids = {name: self._pid(name) for name in self._names}
             read = {name: (pid, pss_bytes(pid)) for name, pid in pids.items()}
-        if self._look_too is not None:
-            self._look_too()
-            self._looked_at = time.monotonic()
+        if self._extra_measurement is not None:
+            self._extra_measurement()
+            self._extra_measured_at = time.monotonic()
         try:
             self._loop.call_soon_threadsafe(lambda: self._finish(read))
-        except RuntimeError:  # the loop has been closed: nobody asks any more
+        except RuntimeError:  # the loop is closed, so no scrape is waiting
             return

@@ -1,4 +1,4 @@
-"""What `/metrics` says of the links to other members, from the transport's words of the board."""
+"""etcd's peer network metrics, read from the transport's counters in shared memory."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ _BY_PEER: Final = (
         (PeerMetric.DROPPED, PeerMetric.FAILURES),
     ),
 )
-"""Counters: name, text, label of the peer, the words that are summed."""
+"""Per-peer counters: name, help text, the peer's label, and the slots to sum."""
 
 
 def peer_families(shm: SharedTable, member_id: int, members: Collection[int]) -> Iterator[Metric]:
-    """Yield etcd's families of the network between members, one sample for each peer.
+    """Yield the `etcd_network_*` peer families, with one sample per peer.
 
-    All `members` are known to this one, itself too.
+    `members` are the IDs of all known members, including this one.
     """
     own, both = f"{member_id:x}", ("Local", "Remote")
     peers = dict(_peers(shm))
@@ -45,23 +45,25 @@ def peer_families(shm: SharedTable, member_id: int, members: Collection[int]) ->
     for member in members:
         known.add_metric((own, f"{member:x}"), 1)
     yield known
-    active = GaugeMetricFamily("etcd_network_active_peers", "Peers that answer.", labels=both)
-    text = "How often a peer has stopped to answer."
+    active = GaugeMetricFamily(
+        "etcd_network_active_peers", "Peers that are responding.", labels=both
+    )
+    text = "How often a peer has stopped responding."
     ended = CounterMetricFamily("etcd_network_disconnected_peers", text, labels=both)
-    for peer, words in peers.items():
-        active.add_metric((own, peer), int(words[PeerMetric.ACTIVE_SINCE_NS] != 0))
-        if words[PeerMetric.DISCONNECTED]:
-            ended.add_metric((own, peer), words[PeerMetric.DISCONNECTED])
+    for peer, values in peers.items():
+        active.add_metric((own, peer), int(values[PeerMetric.ACTIVE_SINCE_NS] != 0))
+        if values[PeerMetric.DISCONNECTED]:
+            ended.add_metric((own, peer), values[PeerMetric.DISCONNECTED])
     yield active
     yield ended
     for name, text, label, summed in _BY_PEER:
         family = CounterMetricFamily(name, text, labels=(label,))
-        for peer, words in peers.items():
-            family.add_metric((peer,), sum(words[word] for word in summed))
+        for peer, values in peers.items():
+            family.add_metric((peer,), sum(values[field] for field in summed))
         yield family
     yield timings(
         "etcd_network_peer_round_trip_time_seconds",
-        "From a ping to its answer.",
+        "Round-trip time of pings to each peer.",
         ("To",),
         lambda peer: (f"{peer:x}",),
         round_trips(shm),
@@ -69,9 +71,11 @@ def peer_families(shm: SharedTable, member_id: int, members: Collection[int]) ->
 
 
 def _peers(shm: SharedTable) -> Iterator[tuple[str, list[int]]]:
-    """Yield (id, words) of each peer."""
+    """Yield each peer's ID and slot values."""
     first = Cell.METRICS + TransportMetric.PEERS
     for slot in range(PEER_SLOTS):
-        words = [shm.get("transport", first + slot * len(PeerMetric) + word) for word in PeerMetric]
-        if words[PeerMetric.ID]:
-            yield f"{words[PeerMetric.ID]:x}", words
+        values = [
+            shm.get("transport", first + slot * len(PeerMetric) + field) for field in PeerMetric
+        ]
+        if values[PeerMetric.ID]:
+            yield f"{values[PeerMetric.ID]:x}", values

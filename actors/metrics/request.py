@@ -1,11 +1,11 @@
-"""How long clients' requests take, by type, although nobody looks at a clock for one.
+"""Request latency histograms, estimated without reading a clock for each request.
 
-The flight recorder knows how long each message to raft node and applier was under way with its
-answer, so once a second the calls that have ended are spread over the times of what was answered in
-that second. Calls that needed no message were served within a turn of the event loop, whose length
-is known too; what worked in slices (scans.py) tells its own time.
+The flight recorder knows how long each batch took from the gateway to its response. Once a second,
+the calls that have completed are distributed over the batch latencies of that second. A call that
+needed no message is given the length of an event-loop iteration. Incremental scans report their own
+time.
 
-Counts are exact, durations are those of the batches that requests travelled in. Streams are not
+Counts are exact; durations are those of the batches that carried the requests. Streams are not
 timed.
 """
 
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
 EXTENSIVE: Final = "extensive"
-"""The value of --metrics that has every method timed."""
+"""The value of --metrics that enables a histogram for every unary method."""
 RANGE_SECONDS: Final = doubling(0.0001, 20)
 HANDLING_SECONDS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-"""Buckets of etcd's and of its grpc library's histograms."""
-UNASKED: Final = frozenset(
+"""The default bucket bounds of etcd's gRPC metrics library."""
+REJECTED_EARLY: Final = frozenset(
     (
         Code.INVALID_ARGUMENT,
         Code.RESOURCE_EXHAUSTED,
@@ -40,17 +40,17 @@ UNASKED: Final = frozenset(
         Code.UNIMPLEMENTED,
     )
 )
-"""Refused before anything was asked of the cluster: no duration."""
+"""Codes of calls rejected before they reached the cluster. Such calls are not timed."""
 UNANSWERED: Final = frozenset(
     (Code.CANCELED, Code.UNKNOWN, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE, Code.INTERNAL)
 )
-"""A write that ended so may not have been carried out; one refused in the log was a success."""
+"""Codes of writes that may not have been applied. A write rejected at apply counts as a success."""
 _FAILURES: Final = frozenset(Code) - {Code.OK}
 
 
 @frozen
 class Type:
-    """A type of requests in etcd: its name, the method, and what observers call it."""
+    """A value of etcd's `type` label, with its gRPC method and its flight recorder operation."""
 
     name: str
     path: bytes
@@ -74,7 +74,7 @@ TYPES: Final = (
 
 @frozen
 class Answered:
-    """Requests that were answered together: what they were, how many, and how long it took."""
+    """A batch of requests that were answered together: its operations, size and latency."""
 
     operations: int
     requests: int
@@ -83,11 +83,11 @@ class Answered:
 
 
 Times = Sequence[tuple[float, int]]
-"""(seconds, how many took so long)."""
+"""Pairs of a duration in seconds and the number of requests that took that long."""
 
 
 def spread(calls: int, times: Times) -> Iterator[tuple[float, int]]:
-    """Give each of `calls` one of the times, in proportion; the sum is exact."""
+    """Distribute `calls` over the durations by weight, preserving the exact total."""
     total = sum(weight for _, weight in times)
     seen = given = 0
     for seconds, weight in times:
@@ -99,13 +99,13 @@ def spread(calls: int, times: Times) -> Iterator[tuple[float, int]]:
 
 
 def turns(durations: Durations) -> Times:
-    """Return how long turns of the event loop were, each bucket by its middle."""
+    """Return the durations of event-loop iterations, using each bucket's midpoint."""
     found = [(0.75e-9 * (1 << bits), count) for bits, count in enumerate(durations.counts) if count]
     return found or [(0.0, 1)]
 
 
 class RequestTimes:
-    """Those of one gateway."""
+    """Maintains one gateway's request latency histograms."""
 
     def __init__(
         self,
@@ -116,37 +116,37 @@ class RequestTimes:
         *,
         extensive: bool,
     ) -> None:
-        """`txns()` is how many were proposed, ever: all others have only read.
+        """`txns()` returns the number of Txns proposed so far; all other Txns were read-only.
 
-        `extensive` is --metrics=extensive: every unary method is timed.
+        With `extensive` (--metrics=extensive), every unary method is timed.
         """
         self._txns = txns
         self._written = 0
         self._shm, self._name = shm, name
         self._paths = sorted(router)
         self._methods = {path: router[path] for path in self._paths if router[path].is_unary}
-        self._types = {kind.path: (place, kind) for place, kind in enumerate(TYPES)}
+        self._types = {kind.path: (position, kind) for position, kind in enumerate(TYPES)}
         self._extensive = extensive
         self._before = {path: tuple(method.handled) for path, method in self._methods.items()}
-        self._turns = read(shm, name, Latency.FLUSH)
+        self._iterations = read(shm, name, Latency.FLUSH)
         self._answered: list[Answered] = []
         self._scans: dict[bytes, list[float]] = {}
         self._requests, self._ranges, self._handling = gateway_timings(shm, name)
 
     def answered(self, found: Iterable[Answered]) -> None:
-        """Take what was answered lately."""
+        """Record recently answered batches."""
         self._answered += found
 
     def scanned(self, path: bytes, seconds: float) -> None:
-        """Take a call that was worked at in slices."""
+        """Record the duration of an incremental scan."""
         self._scans.setdefault(path, []).append(seconds)
 
     def count(self) -> None:
-        """Spread the calls that have ended since the last time. To be called once a second."""
+        """Add the calls completed since the last call to the histograms. Call it once a second."""
         answered, self._answered = self._answered, []
         scans, self._scans = self._scans, {}
-        before, self._turns = self._turns, read(self._shm, self._name, Latency.FLUSH)
-        served = turns(self._turns.since(before))
+        before, self._iterations = self._iterations, read(self._shm, self._name, Latency.FLUSH)
+        served = turns(self._iterations.since(before))
         for path, method in self._methods.items():
             handled = tuple(method.handled)
             if handled != self._before[path]:
@@ -163,7 +163,7 @@ class RequestTimes:
         served: Times,
         scans: Sequence[float],
     ) -> None:
-        place, kind = self._types.get(path, (-1, None))
+        position, kind = self._types.get(path, (-1, None))
         operation = int(kind.operation) if kind is not None else method.operation
         asked, proposed = (
             [
@@ -174,12 +174,12 @@ class RequestTimes:
             for is_read in (True, False)
         )
         failures = UNANSWERED if kind is None or not kind.is_read else _FAILURES
-        calls = sum(count for code, count in enumerate(ended) if code not in UNASKED)
-        failed = sum(ended[code] for code in failures - UNASKED)
+        calls = sum(count for code, count in enumerate(ended) if code not in REJECTED_EARLY)
+        failed = sum(ended[code] for code in failures - REJECTED_EARLY)
         slices = [(seconds, 1) for seconds in scans[:calls]]
         rest = calls - len(slices)
         reads: Times = []
-        if path == TXN:  # those that only read are a type of their own
+        if path == TXN:  # read-only Txns have their own type
             written = min(rest, self._txns() - self._written)
             self._written += written
             reads = [*slices, *spread(rest - written, asked or served)]
@@ -188,24 +188,24 @@ class RequestTimes:
         else:
             found = [*slices, *spread(rest, proposed or asked or served)]
         if kind is not None:
-            self._observe(place, found, failed)
+            self._observe(position, found, failed)
         if self._extensive:
             for seconds, count in (*reads, *found):
                 self._handling.observe(1 + self._paths.index(path), seconds, count)
         if path == RANGE:
             self._count_ranges(slices, served, ended)
 
-    def _observe(self, place: int, found: Times, failed: int) -> None:
-        """Count requests of a type; `failed` of them have."""
+    def _observe(self, position: int, found: Times, failed: int) -> None:
+        """Count requests of one type, of which `failed` have failed."""
         for seconds, count in found:
-            worse = min(failed, count)
-            failed -= worse
-            for success, share in ((1, count - worse), (0, worse)):
+            failures_here = min(failed, count)
+            failed -= failures_here
+            for success, share in ((1, count - failures_here), (0, failures_here)):
                 if share:
-                    self._requests.observe(2 * (1 + place) + success, seconds, share)
+                    self._requests.observe(2 * (1 + position) + success, seconds, share)
 
     def _count_ranges(self, own: Times, served: Times, ended: list[int]) -> None:
-        """How long reading took, without the wait for an index; refused ones may have scanned."""
+        """Count Range times, excluding the ReadIndex wait. Failed Ranges may have scanned too."""
         good, bad = ended[Code.OK], ended[Code.OUT_OF_RANGE]
         for success, ranges, scans in ((2, good, own[:good]), (1, bad, own[good : good + bad])):
             for seconds, count in [*scans, *spread(ranges - len(scans), served)]:
@@ -213,37 +213,40 @@ class RequestTimes:
 
 
 def gateway_timings(shm: SharedTable, name: str) -> tuple[Timings, Timings, Timings]:
-    """Return a gateway's histograms: of types, of ranges, of methods."""
-    words = GatewayMetric.REQUEST_TIMES, GatewayMetric.RANGE_TIMES, GatewayMetric.HANDLING_TIMES
-    slots = (words[1] - words[0]) // SLOT_WORDS, 2, 32
+    """Return a gateway's histograms: by request type, of Ranges, and by gRPC method."""
+    offsets = GatewayMetric.REQUEST_TIMES, GatewayMetric.RANGE_TIMES, GatewayMetric.HANDLING_TIMES
+    slots = (offsets[1] - offsets[0]) // SLOT_WORDS, 2, 32
     bounds = BUCKET_SECONDS, RANGE_SECONDS, HANDLING_SECONDS
     first, second, third = (
-        Timings(shm, name, *each) for each in zip(words, slots, bounds, strict=True)
+        Timings(shm, name, *each) for each in zip(offsets, slots, bounds, strict=True)
     )
     return first, second, third
 
 
 def _type(what: int) -> tuple[str, str]:
-    place = what // 2 - 1
-    name = TYPES[place].name if place < len(TYPES) else "ReadonlyTxn"
+    position = what // 2 - 1
+    name = TYPES[position].name if position < len(TYPES) else "ReadonlyTxn"
     return ("true" if what % 2 else "false"), name
 
 
 def request_families(
     shm: SharedTable, gateways: Sequence[str], calls: Sequence[tuple[str, str]], *, extensive: bool
 ) -> Iterator[Metric]:
-    """Yield the families of all gateways together; `calls` are all (path, kind), sorted."""
+    """Yield the latency families, summed over all gateways.
+
+    `calls` are all (path, kind), sorted.
+    """
     types, ranges, handling = zip(*(gateway_timings(shm, name) for name in gateways), strict=True)
     yield timings(
         "etcd_server_request_duration_seconds",
-        "Requests by type, from their arrival to the answer.",
+        "Request latency by type, estimated from the latency of batches.",
         ("success", "type"),
         _type,
         *types,
     )
     yield timings(
         "etcd_server_range_duration_seconds",
-        "Ranges, each as long as the turn it was served in.",
+        "Range latency, estimated from the event-loop iteration that served it.",
         ("success",),
         lambda what: ("true" if what == 2 else "false",),
         *ranges,
@@ -251,7 +254,7 @@ def request_families(
     if extensive:
         yield timings(
             "grpc_server_handling_seconds",
-            "Unary calls, from their arrival to the answer.",
+            "Latency of unary calls, estimated from the latency of batches.",
             ("grpc_method", "grpc_service", "grpc_type"),
             lambda what: _method(*calls[what - 1]),
             *handling,

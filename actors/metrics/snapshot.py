@@ -1,4 +1,4 @@
-"""What `/metrics` says of snapshots, from the snapshotter's words of the board."""
+"""Snapshot metrics, read from the snapshotter's counters in shared memory."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ _BOUNDS: Final = {
     SnapshotterMetric.SEND: doubling(0.1, 10),
     SnapshotterMetric.RECEIVE: doubling(0.1, 10),
 }
-"""etcd's, in seconds."""
+"""etcd's bucket bounds, in seconds."""
 _PEERS: Final = (("send", "To", 0), ("receive", "From", 2))
-"""etcd's word for a way, its label for the other member, and where the Timings of it are."""
+"""For each direction: etcd's name for it, the peer's label, and the offset of its Timings."""
 _HISTOGRAMS: Final = (
     (
         "etcd_disk_backend_snapshot_duration_seconds",
@@ -74,37 +74,37 @@ _COUNTERS: Final = (
     ),
     (
         "trouped_snapshot_rejected",
-        "Messages of other members' snapshotters that were of no use.",
+        "Snapshot messages from peers that were rejected.",
         SnapshotterMetric.REJECTED,
     ),
     ("trouped_database_files_purged", "Database files purged.", SnapshotterMetric.PURGED),
 )
 
 
-def snapshot_times(shm: SharedTable, word: SnapshotterMetric) -> Timing:
+def snapshot_times(shm: SharedTable, slot: SnapshotterMetric) -> Timing:
     """Return one of the snapshotter's histograms, in etcd's buckets."""
-    return Timing(shm, "snapshotter", word, _BOUNDS[word])
+    return Timing(shm, "snapshotter", slot, _BOUNDS[slot])
 
 
 class PeerSnapshots:
-    """Transfers by the member at their other end: how long they took, or that they failed."""
+    """The durations and failure counts of snapshot transfers in one direction, by peer."""
 
-    def __init__(self, shm: SharedTable, place: int) -> None:
-        """`place` is one of _PEERS."""
+    def __init__(self, shm: SharedTable, offset: int) -> None:
+        """`offset` comes from _PEERS and selects the direction."""
         size = PEER_SLOTS * SLOT_WORDS
-        first = SnapshotterMetric.PEERS + place * size
+        first = SnapshotterMetric.PEERS + offset * size
         bounds = _BOUNDS[SnapshotterMetric.SEND]
         self.times = Timings(shm, "snapshotter", first, PEER_SLOTS, bounds)
         self.failures = Timings(shm, "snapshotter", first + size, PEER_SLOTS, ())
 
 
 def sends(shm: SharedTable) -> PeerSnapshots:
-    """Return what is counted of snapshots sent."""
+    """Return the per-peer statistics of snapshots sent."""
     return PeerSnapshots(shm, _PEERS[0][2])
 
 
 def receives(shm: SharedTable) -> PeerSnapshots:
-    """Return what is counted of snapshots received."""
+    """Return the per-peer statistics of snapshots received."""
     return PeerSnapshots(shm, _PEERS[1][2])
 
 
@@ -113,30 +113,30 @@ def _peer_families(shm: SharedTable) -> Iterator[Metric]:
 
     first = shm.block("snapshotter") + Cell.METRICS
     receivers = first + SnapshotterMetric.RECEIVERS
-    under_way = {
+    in_flight = {
         "send": set(shm.slots[receivers : receivers + PEER_SLOTS]),
         "receive": {shm.slots[first + SnapshotterMetric.SENDER]},
     }
-    for way, label, place in _PEERS:
-        known = PeerSnapshots(shm, place)
+    for direction, label, offset in _PEERS:
+        known = PeerSnapshots(shm, offset)
         times, failures = known.times.read(), known.failures.read()
         for ending, found in (("success", times), ("failures", failures)):
-            name = f"etcd_network_snapshot_{way}_{ending}"
-            family = Metric(name, f"Snapshots, {way}: {ending}.", "counter")
+            name = f"etcd_network_snapshot_{direction}_{ending}"
+            family = Metric(name, f"Snapshot {direction} {ending}, by peer.", "counter")
             for peer, (counts, _) in found.items():
                 family.add_sample(name, {label: f"{peer:x}"}, sum(counts))
             yield family
         busy = GaugeMetricFamily(
-            f"etcd_network_snapshot_{way}_inflights_total",
-            f"Whether there is a snapshot to {way} now.",
+            f"etcd_network_snapshot_{direction}_inflights_total",
+            f"Whether a snapshot {direction} is in flight.",
             labels=(label,),
         )
-        for peer in sorted({*under_way[way], *times, *failures} - {0}):
-            busy.add_metric((f"{peer:x}",), peer in under_way[way])
+        for peer in sorted({*in_flight[direction], *times, *failures} - {0}):
+            busy.add_metric((f"{peer:x}",), peer in in_flight[direction])
         yield busy
         yield timings(
-            f"etcd_network_snapshot_{way}_total_duration_seconds",
-            f"How long it took to {way} snapshots.",
+            f"etcd_network_snapshot_{direction}_total_duration_seconds",
+            f"How long it took to {direction} snapshots.",
             (label,),
             lambda peer: (f"{peer:x}",),
             known.times,
@@ -144,19 +144,19 @@ def _peer_families(shm: SharedTable) -> Iterator[Metric]:
 
 
 def snapshot_families(shm: SharedTable) -> Iterator[Metric]:
-    """Yield the metric families that are about snapshots."""
+    """Yield the snapshot metric families."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-    def word(number: SnapshotterMetric) -> int:
+    def slot(number: SnapshotterMetric) -> int:
         return shm.get("snapshotter", Cell.METRICS + number)
 
     for name, text, number in _GAUGES:
-        yield GaugeMetricFamily(name, text, value=word(number))
+        yield GaugeMetricFamily(name, text, value=slot(number))
     for name, text, number in _COUNTERS:
-        yield CounterMetricFamily(name, text, value=word(number))
+        yield CounterMetricFamily(name, text, value=slot(number))
     yield CounterMetricFamily(
         "trouped_snapshot_installs",
-        "Received snapshots that the database went over to.",
+        "Received snapshots that were installed as the database.",
         value=shm.get("applier", Cell.METRICS + ApplierMetric.INSTALLS),
     )
     for name, text, number in _HISTOGRAMS:

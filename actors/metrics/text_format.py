@@ -1,8 +1,8 @@
-"""Metric families as Prometheus reads them, with numbers as Go writes them.
+"""Writes the Prometheus text format, with numbers formatted as Go formats them.
 
-prometheus_client would do; but it takes 12 us for each of two thousand lines, and clients of this
-gateway wait meanwhile. Numbers are spelt as by etcd because the bounds of buckets are labels: "1"
-and "1.0" are two series.
+prometheus_client's writer takes 12 µs for each of two thousand lines, during which the gateway's
+clients would wait. Numbers must match etcd's because bucket bounds are labels: "1" and "1.0" are
+different series.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def text(families: Iterable[Metric | str]) -> str:
-    """Return the text of all families; one that is a text already stays as it is."""
+    """Return the text of all families. Strings are passed through unchanged."""
     return "".join(_pieces(families))
 
 
@@ -29,7 +29,7 @@ def _pieces(families: Iterable[Metric | str]) -> Iterator[str]:
         if not family.samples:
             continue
         name = family.name
-        if family.type == "counter":  # named with the `_total` that all but a few have
+        if family.type == "counter":  # the sample's name includes the `_total` suffix, if any
             name = family.samples[0].name
         yield head(name, family.documentation, family.type)
         for sample in family.samples:
@@ -38,7 +38,7 @@ def _pieces(families: Iterable[Metric | str]) -> Iterator[str]:
 
 
 def head(name: str, documentation: str, kind: str) -> str:
-    """Return the two lines before the samples of a family."""
+    """Return a family's HELP and TYPE lines."""
     return f"# HELP {name} {documentation}\n# TYPE {name} {kind}\n"
 
 
@@ -52,7 +52,7 @@ def _labels(labels: tuple[tuple[str, str], ...]) -> str:
 
 
 def number(value: float) -> str:
-    """Return a number in the shortest form that reads back the same, with Go's exponents."""
+    """Format a number in the shortest form that round-trips, with Go's exponent notation."""
     if -1e6 < value < 1e6 and value == int(value):
         return str(int(value))
     if not isfinite(value):

@@ -1,4 +1,4 @@
-"""What `/metrics` says of the v2 API's store, once somebody has used it."""
+"""Metrics of the v2 store, exported once the v2 API has been used."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 
 def v2_families(shm: SharedTable) -> Iterator[Metric]:
-    """Yield etcd's families of that store; requests that were refused count too."""
+    """Yield etcd's `etcd_debugging_store_*` families. Failed requests are counted too."""
     gateways = [name for name in shm.names if name.startswith("gateway-")]
 
-    def of_gateways(word: GatewayMetric) -> int:
-        return sum(shm.get(name, Cell.METRICS + word) for name in gateways)
+    def of_gateways(slot: GatewayMetric) -> int:
+        return sum(shm.get(name, Cell.METRICS + slot) for name in gateways)
 
     first = shm.block("applier") + Cell.METRICS + ApplierMetric.V2_COUNTS
     counts = shm.slots[first : first + 2 * len(COUNTED) + 1]
@@ -28,12 +28,12 @@ def v2_families(shm: SharedTable) -> Iterator[Metric]:
     reads.add_metric(("get",), gets - recursive)
     reads.add_metric(("getRecursive",), recursive)
     yield reads
-    writes = CounterMetricFamily(f"{prefix}writes", "Changes asked for.", labels=("action",))
-    for place, action in enumerate(COUNTED):
-        writes.add_metric((ACTIONS[action],), counts[place] + counts[place + len(COUNTED)])
+    writes = CounterMetricFamily(f"{prefix}writes", "Write requests.", labels=("action",))
+    for position, action in enumerate(COUNTED):
+        writes.add_metric((ACTIONS[action],), counts[position] + counts[position + len(COUNTED)])
     yield writes
     yield CounterMetricFamily(f"{prefix}expires", "Nodes that expired.", value=counts[-1])
     watches = of_gateways(GatewayMetric.V2_WATCHES)
-    yield CounterMetricFamily(f"{prefix}watch_requests", "Watches asked for.", value=watches)
+    yield CounterMetricFamily(f"{prefix}watch_requests", "Watch requests.", value=watches)
     watchers = of_gateways(GatewayMetric.V2_WATCHERS)
-    yield GaugeMetricFamily(f"{prefix}watchers", "Watches that wait.", value=watchers)
+    yield GaugeMetricFamily(f"{prefix}watchers", "Active watchers.", value=watchers)

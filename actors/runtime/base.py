@@ -1,8 +1,8 @@
-"""What every actor shares: one process, one mailbox, typed dispatch, a control mailbox.
+"""The base class of all actors: one process with one mailbox and dispatch by message type.
 
-The pykka actor loop runs on the main thread of its process; the control mailbox runs on a thread
-of its own, so a busy or stuck actor can still be inspected. An exception in a handler ends the
-process: the supervisor decides what happens next.
+pykka's actor loop runs on the process's main thread. The control socket is served by a separate
+thread, so a busy or stuck actor can still be inspected. An exception in a handler exits the
+process, and the supervisor decides whether to restart it.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlServer, Handler
 from trouped.transport.local.log import Logger
 from trouped.transport.local.mailbox import Flush, Mailbox, Tick
+from trouped.transport.local.run_directory import SHM_FILE
 from trouped.transport.local.streams import Links, Welcome
 from trouped.transport.shm.table import Cell, SharedTable, State
 
@@ -57,7 +58,7 @@ def handles(message_type: type[Any]) -> Callable[[H], H]:
 
 
 class Actor(pykka.ThreadingActor):
-    """Dispatches a message to the method that @handles its exact type."""
+    """An actor that passes each message to the method marked with @handles for its exact type."""
 
     tick_seconds: ClassVar[float] = 1.0
     actor_inbox: Mailbox
@@ -75,7 +76,7 @@ class Actor(pykka.ThreadingActor):
     def __init__(self, context: ActorContext) -> None:
         self.context = context
         self.name = context.name
-        self.shm = SharedTable(context.run_dir / "board")
+        self.shm = SharedTable(context.run_dir / SHM_FILE)
         self.log = Logger(context.log_fd, context.name)
         self._shm_slots = self.shm.slots
         self._block = self.shm.block(context.name)
@@ -111,27 +112,27 @@ class Actor(pykka.ThreadingActor):
         return Mailbox(self.links, self.shm, self.name, tick_seconds=self.tick_seconds)
 
     def have(self, sender: str) -> int:
-        """Return what this actor already holds of `sender`'s stream, for a Hello."""
+        """Return this actor's position in `sender`'s stream, for the Hello that opens it."""
         return 0
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Return the info of a Welcome; a stream to `receiver`, which has `have`, opens now."""
+        """Return the Welcome's `info` for a stream to `receiver` that opens at `have`."""
         return []
 
     def send(self, receiver: str, message: object, items: int = 1) -> bool:
-        """Send to a neighbour, never waiting; False if it was dropped."""
+        """Send a message to a neighbour without blocking; return False if it was dropped."""
         return self.links.send(receiver, message, items)
 
-    def metric(self, word: int, value: int) -> None:
-        """Set one metric word of this actor."""
-        self._shm_slots[self._metrics + word] = value
+    def metric(self, metric_slot: int, value: int) -> None:
+        """Set one of this actor's metric slots in shared memory."""
+        self._shm_slots[self._metrics + metric_slot] = value
 
-    def count(self, word: int, amount: int = 1) -> None:
-        """Add to one metric word of this actor."""
-        self._shm_slots[self._metrics + word] += amount
+    def count(self, metric_slot: int, amount: int = 1) -> None:
+        """Add to one of this actor's metric slots in shared memory."""
+        self._shm_slots[self._metrics + metric_slot] += amount
 
     def _handle_receive(self, message: Any) -> Any:
-        """See pykka: what an actor handles is none of the proxies' messages it asks after first."""
+        """Dispatch known messages directly, skipping pykka's checks for its own proxy messages."""
         if type(message) in self._bound:
             return self.on_receive(message)
         return super()._handle_receive(message)
@@ -142,9 +143,9 @@ class Actor(pykka.ThreadingActor):
         if bound is None:
             raise UnexpectedMessageError(f"{type(self).__name__}: {type(message).__name__}")
         handler, tag = bound
-        words, observer = self._shm_slots, self.observer
-        words[self._since] = began = time.monotonic_ns()
-        words[self._tag] = tag
+        slots, observer = self._shm_slots, self.observer
+        slots[self._since] = began = time.monotonic_ns()
+        slots[self._tag] = tag
         slot = observer.begins(message, tag, began) if self.links.taken is not None else 0
         if self.troubled:
             self.faults.before(tag)
@@ -152,16 +153,16 @@ class Actor(pykka.ThreadingActor):
         observer.ends(slot, tag, began)
         if tag == TICK_TAG:
             self.collect_garbage(message.now)
-        words[self._handled] += 1
-        words[self._tag] = 0
+        slots[self._handled] += 1
+        slots[self._tag] = 0
 
     def note_progress(self) -> None:
-        """Tell root that a long wait is not a stuck actor."""
+        """Signal progress to the watchdog, so that a long wait is not mistaken for a hang."""
         self._shm_slots[self._block + Cell.SINCE_NS] = time.monotonic_ns()
         self._shm_slots[self._block + Cell.LOOPS] += 1
 
     def collect_garbage(self, now: float) -> None:
-        """Collect cycles now and then, all of them when idle; never in the middle of a batch."""
+        """Collect cycles periodically, between batches; do a full collection only when idle."""
         if now < self._next_collection:
             return
         self._next_collection = now + COLLECTION_SECONDS
@@ -172,39 +173,39 @@ class Actor(pykka.ThreadingActor):
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
-        """The batch is over; override to commit, sync and send what it produced."""
+        """Called after each batch of messages. Override to commit, sync and send its results."""
 
     @handles(Tick)
     def tick(self, _: Tick) -> None:
-        """Time has passed; override for timers."""
+        """Called every `tick_seconds`. Override to run timers."""
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """A neighbour's stream has begun (again); override to ask for what is missing."""
+        """Called when a neighbour's stream (re)opens. Override to request what was missed."""
 
     @handles(Fault)
-    def suffer(self, message: Fault) -> None:
-        """A fault was ordered that happens on this thread."""
-        self.faults.suffer(message)
+    def run_fault(self, message: Fault) -> None:
+        """Execute an injected fault that must run on the actor's thread."""
+        self.faults.run_fault(message)
 
     @handles(Noise)
     def ignore(self, _: Noise) -> None:
-        """A flood that was ordered."""
+        """Discard a message of an injected flood."""
 
     def inject(self, message: Any) -> None:
-        """Queue a local message; any thread may."""
+        """Queue a local message. Thread-safe."""
         self.actor_inbox.put(Envelope(message))
 
     def stats(self) -> dict[str, Any]:
-        """Return a read-only summary for the control mailbox; runs on its thread."""
+        """Return a summary for `troupectl state`. Runs on the control thread; must not mutate."""
         return {}
 
     def control_verbs(self) -> dict[str, Handler]:
-        """Return this actor's own requests of the control mailbox; they run on its thread."""
+        """Return this actor's extra control commands. Their handlers run on the control thread."""
         return {}
 
     def queued(self) -> list[dict[str, Any]]:
-        """Return what is drained and not yet handled, oldest first; at most QUEUED_SHOWN."""
+        """Return up to QUEUED_SHOWN messages that were received but not handled, oldest first."""
         now = time.monotonic_ns()
         return [
             {
@@ -235,7 +236,7 @@ class Actor(pykka.ThreadingActor):
         super()._handle_failure(exception_type, exception_value, traceback)
 
     def _start_actor_loop(self) -> None:
-        """Run on the caller's thread: a process has one actor, and it is the main thread's."""
+        """Run the loop on the caller's thread, since each process has just one actor."""
         self._actor_loop()
 
     def _actor_loop_setup(self) -> None:
@@ -255,7 +256,7 @@ class Actor(pykka.ThreadingActor):
                 "tap-stop": self.observer.taps.stop,
                 "observe": self._observe,
                 "fault": self.faults.order,
-                "stop": lambda _: self._ask_stop(),
+                "stop": lambda _: self._request_stop(),
                 **self.control_verbs(),
             },
         )
@@ -265,7 +266,7 @@ class Actor(pykka.ThreadingActor):
         if self.failure is not None:
             raise self.failure
 
-    def _ask_stop(self) -> dict[str, Any]:
+    def _request_stop(self) -> dict[str, Any]:
         self.actor_inbox.put(Envelope(pykka.messages._ActorStop()))
         return {}
 
@@ -275,12 +276,12 @@ def _tag_of(message_type: type[Any]) -> int:
         return FLUSH_TAG
     if message_type is Tick:
         return TICK_TAG
-    # One that has none is the actor's own, such as an order of its control mailbox.
+    # A type without a wire tag is local to the process, such as a control command.
     return codec.tags.get(message_type, LOCAL_TAG)
 
 
 def run(actor_class: type[Actor], context: ActorContext) -> None:
-    """Run one actor until it is stopped; raises what made it fail."""
+    """Run one actor until it is stopped. Re-raises the exception that crashed it, if any."""
     gc.disable()
     try:
         actor_class.start(context)
@@ -293,7 +294,7 @@ def run(actor_class: type[Actor], context: ActorContext) -> None:
             error=f"{type(error).__name__}: {error}",
         )
         raise SystemExit(STORAGE_EXIT_CODE) from error
-    except MemberRemovedError as error:  # etcd's words
+    except MemberRemovedError as error:  # the messages are etcd's
         log = Logger(context.log_fd, context.name)
         log.warning("server error", error=str(error))
         log.warning("data-dir used by this member must be removed", data_dir=str(context.data_dir))

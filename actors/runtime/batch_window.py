@@ -1,16 +1,16 @@
-"""What clients ask for comes in pieces and goes on together.
+"""An adaptive batching window that merges concurrent client requests into one message.
 
-Clients that wait for their answers ask again when they have them: all at about the same time, but
-on many connections, so that a turn of the loop sees a few of them. Each piece sent on by itself
-would cost the raft node, and a leader elsewhere with all that is between, as much as the whole. So
-a piece waits for the others: until as many have asked as were answered since the last went on.
+Clients that wait for each response send their next requests at about the same time, but on many
+connections, so one event-loop iteration sees only a few of them. A small batch costs the raft node,
+the network and a remote leader as much as a large one. A batch therefore waits until it has as many
+requests as were answered since the previous batch was sent.
 
-It waits no longer than half of what the last answer took, nor than 5 ms. Where the CPUs are busy
-(cpu_pressure.py) that is time well spent whatever comes of it. Elsewhere it is worth it only if they do
-come: when they did not, as with clients that have other things to do, so many of the next pieces do
-not wait, twice as many each time; it takes as many that did come to forget it.
+The wait is at most half of the last response time, and at most 5 ms. When the CPUs are saturated
+(cpu_pressure.py), waiting always pays off, so the batch may wait for `spacing` instead. Otherwise
+it pays off only if the clients do return. After a wait that timed out, the next batches skip
+waiting; their number doubles with each timeout and halves with each successful wait.
 
-Never waits: who is alone, or was not answered before.
+A single client never waits, and neither does a batch that follows no responses.
 """
 
 from __future__ import annotations
@@ -18,56 +18,68 @@ from __future__ import annotations
 from typing import Final
 
 WAIT_SECONDS_MAX: Final = 0.005
-PASSED_MAX: Final = 1023
+SKIPS_MAX: Final = 1023
 
 
 class BatchWindow:
-    """Pieces of one kind. Knows no clock.
+    """The batching window for one kind of request. The caller supplies the time.
 
-    Invariant: what waits goes on within WAIT_SECONDS_MAX, if `pause` is asked again when it said.
+    Invariant: a batch is released within WAIT_SECONDS_MAX, provided that `pause` is called again
+    when the delay it returned has passed.
     """
 
-    __slots__ = ("_answered", "_may_take", "_owed", "_pass", "_passed", "_since", "_took", "_went")
+    __slots__ = (
+        "_answered",
+        "_expected",
+        "_response_seconds",
+        "_sent_at",
+        "_skips",
+        "_skips_left",
+        "_wait_seconds",
+        "_waiting_since",
+    )
 
     def __init__(self) -> None:
-        self._owed = 0  # answered, and not seen again yet
+        self._expected = 0  # responses sent since the last batch
         self._answered = False
-        self._went = 0.0
-        self._took = 0.0  # from the last that went on to the first answer after it
-        self._since: float | None = None
-        self._may_take = 0.0
-        self._pass = 0  # pieces that do not wait although others are owed
-        self._passed = 0  # how many those were the last time
+        self._sent_at = 0.0
+        self._response_seconds = 0.0  # time from the last batch to the first response after it
+        self._waiting_since: float | None = None
+        self._wait_seconds = 0.0
+        self._skips_left = 0  # upcoming batches that skip waiting
+        self._skips = 0  # the current backoff: how many skipped last time
 
     def answered(self, count: int) -> None:
-        """So many were answered: they may ask again."""
-        self._owed += count
+        """Record that `count` responses were sent, so as many new requests are expected."""
+        self._expected += count
         self._answered = True
 
     def pause(self, waiting: int, now: float, spacing: float) -> float:
-        """Return for how long `waiting` should wait for more, in seconds; 0.0: it goes on now.
+        """Return how many seconds a batch of `waiting` requests should wait; 0.0 to send it now.
 
-        To be asked at the end of each turn. `spacing`: how long things may wait for others on CPUs
-        as busy as these.
+        Call this at the end of each event-loop iteration. `spacing` is the delay that the current
+        CPU pressure justifies.
         """
         if self._answered:
             self._answered = False
-            self._took = now - self._went
+            self._response_seconds = now - self._sent_at
         if not waiting:
             return 0.0
-        if waiting < self._owed:
-            if self._since is None:
-                self._since = now
-                self._may_take = 0.0 if self._pass else self._took / 2
-                self._pass = max(0, self._pass - 1)
-            left = self._since + min(WAIT_SECONDS_MAX, max(spacing, self._may_take)) - now
+        if waiting < self._expected:
+            if self._waiting_since is None:
+                self._waiting_since = now
+                self._wait_seconds = 0.0 if self._skips_left else self._response_seconds / 2
+                self._skips_left = max(0, self._skips_left - 1)
+            left = (
+                self._waiting_since + min(WAIT_SECONDS_MAX, max(spacing, self._wait_seconds)) - now
+            )
             if left > 0:
                 return left
-            if self._may_take:
-                self._pass = self._passed = min(PASSED_MAX, 2 * self._passed + 1)
-        elif self._since is not None:
-            self._passed //= 2
-        self._owed = 0
-        self._since = None
-        self._went = now
+            if self._wait_seconds:
+                self._skips_left = self._skips = min(SKIPS_MAX, 2 * self._skips + 1)
+        elif self._waiting_since is not None:
+            self._skips //= 2
+        self._expected = 0
+        self._waiting_since = None
+        self._sent_at = now
         return 0.0

@@ -1,4 +1,4 @@
-"""The clock of grants and leases: it goes on while the machine sleeps."""
+"""The clock for client leases and leader leases. It keeps running while the machine sleeps."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""How long this thread waits for a CPU: what Linux tells of the run queue, by /proc/.../schedstat.
+"""Measures CPU pressure as the share of time that this thread waits in Linux's run queue.
 
-On a machine with CPUs to spare it is next to nothing. Where all are busy, whatever a process does
-keeps others waiting, of this member and of the others on the machine: then it is time to do more at
-once, less often. The share is 0.05 for one sequential client of a cluster whose three members have
-two cores, and 0.25 under a load that fills these.
+The share is near zero on a machine with idle CPUs. When all CPUs are busy, any work delays other
+processes, so it pays to send larger batches less often. With three members on two cores, the share
+is about 0.05 for one sequential client and 0.25 at saturation.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-LOOK_SECONDS: Final = 0.1
+POLL_SECONDS: Final = 0.1
 SPACING_MAX: Final = 0.01
 BUSY_SHARE: Final = 0.1
 SPACING_PER_SHARE: Final = 0.125
@@ -19,32 +18,32 @@ _PATH: Final = "/proc/thread-self/schedstat"
 
 
 class CpuWait:
-    """Of the thread that looks. Where the kernel keeps no such figures it is 0."""
+    """The run-queue wait of the polling thread. It stays 0 if the kernel has no schedstat."""
 
     def __init__(self) -> None:
         self.share = 0.0
-        """Of the time, over the last two looks or so, this thread could run and had no CPU."""
-        self._looked = 0.0
+        """The share of time that this thread was runnable without a CPU, as a moving average."""
+        self._polled_at = 0.0
         self._waited_ns: int | None = None
-        self._descriptor = -1  # stays open: to open it anew costs ten times as much as to read it
+        self._descriptor = -1  # kept open, because opening costs ten times as much as reading
 
     @property
     def spacing(self) -> float:
-        """For how long to gather what many ask for, in seconds: 0 to SPACING_MAX."""
+        """The batching delay that this CPU pressure justifies: 0 to SPACING_MAX seconds."""
         return min(SPACING_MAX, max(0.0, self.share - BUSY_SHARE) * SPACING_PER_SHARE)
 
     def look(self, now: float) -> None:
-        """Read the clock of the run queue, every LOOK_SECONDS; `now` is CLOCK_MONOTONIC."""
-        past = now - self._looked
-        if past < LOOK_SECONDS:
+        """Update `share`, at most once per interval. `now` is CLOCK_MONOTONIC."""
+        elapsed = now - self._polled_at
+        if elapsed < POLL_SECONDS:
             return
-        self._looked = now
+        self._polled_at = now
         try:
             if self._descriptor < 0:
                 self._descriptor = os.open(_PATH, os.O_RDONLY | os.O_CLOEXEC)
             waited_ns = int(os.pread(self._descriptor, 64, 0).split()[1])
-        except OSError:  # no such figures, or no descriptor left
+        except OSError:  # schedstat is unavailable, or the process is out of descriptors
             return
         if self._waited_ns is not None:
-            self.share = (self.share + (waited_ns - self._waited_ns) / past / 1e9) / 2
+            self.share = (self.share + (waited_ns - self._waited_ns) / elapsed / 1e9) / 2
         self._waited_ns = waited_ns

@@ -1,12 +1,12 @@
-"""Disk space held in reserve.
+"""Reserves disk space so that committed entries can be applied when the disk is full.
 
-When the disk is full, committed entries must still be applied: a ballast file is kept beside the
-database and given back at that moment. It is made again when there is room for it twice over.
+A ballast file is kept beside the database and deleted when the disk fills up. It is recreated once
+twice its size is free.
 
-While there is no ballast a quarter of it (ROOM_BYTES_MAX at most) is kept allocated at the end of
-the database's own log: what a member has to apply when it starts, before it can serve linearizable
-reads, is a term's first entry and its gateways' sessions, some ten pages, and the rest of the disk
-may be anybody's by then.
+While there is no ballast, a quarter of its size (at most WAL_RESERVE_BYTES_MAX) stays allocated at
+the end of the SQLite WAL. Before a restarted member can serve linearizable reads, it must apply a
+term's first entry and its gateways' sessions, about ten pages. By then other processes may have
+taken all remaining space.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from trouped.storage.fs.files import default_files
 from trouped.transport.local.log import Logger
 
 BALLAST_BYTES: Final = 64 << 20
-ROOM_BYTES_MAX: Final = 1 << 20
-SHARE_OF_DISK: Final = 50  # at most a fiftieth of the file system: small disks get a small ballast
+WAL_RESERVE_BYTES_MAX: Final = 1 << 20
+SHARE_OF_DISK: Final = 50  # the ballast takes at most 1/50 of the file system
 
 
 class Ballast:
@@ -32,25 +32,25 @@ class Ballast:
     def __init__(self, directory: Path) -> None:
         self._files = default_files()
         self._path = directory / "ballast"
-        # One that is shorter was being made by a process that was killed: it holds nothing back.
+        # A shorter file was left by a process killed while creating it, and does not count.
         least = self._size(os.statvfs(directory))
         self._present = self._path.exists() and self._path.stat().st_size >= least
 
     @property
     def present(self) -> bool:
-        """Whether the reserve is there."""
+        """Whether the ballast file exists at its full size."""
         return self._present
 
     @property
     def room_bytes(self) -> int:
-        """How much is kept at the end of the database's log while there is no reserve."""
-        return min(ROOM_BYTES_MAX, self._size(os.statvfs(self._path.parent)) // 4)
+        """The bytes to preallocate at the end of the SQLite WAL while there is no ballast."""
+        return min(WAL_RESERVE_BYTES_MAX, self._size(os.statvfs(self._path.parent)) // 4)
 
     def _size(self, disk: os.statvfs_result) -> int:
         return min(BALLAST_BYTES, disk.f_blocks * disk.f_frsize // SHARE_OF_DISK)
 
     def keep(self) -> bool:
-        """Make the file if it is missing and twice its size is free; tell if it is there."""
+        """Create the file if it is missing and twice its size is free; return whether it exists."""
         if self._present:
             return True
         disk = os.statvfs(self._path.parent)
@@ -64,14 +64,14 @@ class Ballast:
             self._path.unlink()
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            return False  # what looked free was promised to others
+            return False  # the space that appeared free was not available to this process
         finally:
             os.close(descriptor)
         self._present = True
         return True
 
     def release(self) -> int:
-        """Give the space back; return how many bytes that freed (0: there was none)."""
+        """Delete the file; return the number of bytes freed, or 0 if there was no ballast."""
         if not self._present:
             return 0
         size = self._path.stat().st_size
@@ -81,12 +81,12 @@ class Ballast:
 
 
 class LogSpace:
-    """What is told while the log waits for space on a full disk."""
+    """Reports, in shared memory and in the log output, that the Raft log is out of disk space."""
 
     def __init__(
         self, shared: RaftStateWriter, note_progress: Callable[[], None], log: Logger
     ) -> None:
-        """`note_progress()` says that whoever waits is not stuck."""
+        """`note_progress` keeps the watchdog from killing the actor while it waits for space."""
         self._shared = shared
         self._note_progress = note_progress
         self._log = log
@@ -94,7 +94,7 @@ class LogSpace:
         shared.no_space = 0
 
     def __call__(self, error: str) -> None:
-        """Note one try in vain, for this reason; empty: the last one succeeded."""
+        """Record a failed attempt to get space; an empty `error` means that it succeeded."""
         full = bool(error)
         if full:
             self._note_progress()

@@ -1,18 +1,18 @@
-"""Failpoints as in gofail: named places in the actors where a test may make something happen.
+"""gofail-compatible failpoints: named points in the actors at which a test can inject an action.
 
-Root arms them (supervisor.faults.gofail), only when it was started with --enable-faults and GOFAIL_HTTP or
-GOFAIL_FAILPOINTS; every actor reads them from a file in the run directory. The file has a word that
-grows with every change, and how often each term has acted: so `3*panic` acts three times in all,
-across the restarts it causes. An actor that nobody armed pays for a function call and one
-comparison at each point, and there are a few points in a batch, none in a request.
+The supervisor (supervisor.faults.gofail) enables them only with --enable-faults and either
+GOFAIL_HTTP or GOFAIL_FAILPOINTS. Actors read them from the run directory. A shared file holds a
+generation number, which grows with every change, and a counter for each term. So `3*panic` fires
+three times in total, across the restarts that it causes. When failpoints are disabled, each point
+costs a function call and a comparison; there are a few per batch and none per request.
 
-Every point ends by itself: with its terms stands the moment (CLOCK_MONOTONIC, the same for all
-processes) after which each actor passes it over and wakes from its sleep, root or no root.
+Every failpoint expires. Its terms are stored with a CLOCK_MONOTONIC deadline, after which actors
+ignore it and wake from its sleep, even if the supervisor is gone.
 
-Terms are gofail's: `<modifier>* action [(value)]`, chained by `->`; a modifier is a count `3*` or a
-chance `25.0%`, an action one of panic, sleep, return, print, break, off. The first term whose
-modifiers allow it acts. `break` does what gofail's does: it starts gdb on the process with that
-process's descriptors, and panics where there is no gdb.
+Terms use gofail's syntax: `<modifier>* action [(value)]`, chained by `->`. A modifier is a count
+(`3*`) or a probability (`25.0%`). An action is panic, sleep, return, print, break or off. The first
+term that its modifiers allow fires. As in gofail, `break` attaches gdb to the process, using that
+process's descriptors, and panics if gdb is not installed.
 """
 
 from __future__ import annotations
@@ -62,30 +62,30 @@ POINTS: Final = (
     "walAfterSync",
     "walBeforeSync",
 )
-"""The names there are; all of them etcd's, for the same places. New ones go to the end."""
+"""The failpoints, named after etcd's at the equivalent places. Add new ones at the end."""
 TERMS_MAX: Final = 14
 SLOT_WORDS: Final = 16
-"""Of a point: how often it acted, then how often each term did."""
+"""Slots per failpoint: its total count, followed by one count for each term."""
 SLEEP_SLICE_SECONDS: Final = 0.2
 DEBUGGER: Final = "gdb"
 DEBUGGER_SECONDS: Final = 3.0
-"""What gofail gives gdb to attach itself."""
+"""The time that gofail allows gdb to attach."""
 _MODIFIER: Final = r"(\d{1,18}(?:\.\d*)?)(%|\*)"
 _ACTION: Final = r"off|return|sleep|panic|break|print"
 _VALUE: Final = r'\(\s*("(?:[^"\\]|\\.)*"|-?\d+|true|false)?\s*\)'
 
 
 class FailpointTermError(ValueError):
-    """A term that gofail could not parse either."""
+    """A failpoint's terms are not valid gofail syntax."""
 
 
 class FailpointPanicError(Exception):
-    """A failpoint was told to panic."""
+    """Raised by a failpoint's `panic` action."""
 
 
 @frozen
 class Term:
-    """One term. `times` and `chances` are its modifiers: at most so often, with this likelihood."""
+    """One gofail term. It fires at most `times` times, subject to each probability in `chances`."""
 
     action: str
     value: str | int | bool | None
@@ -94,44 +94,44 @@ class Term:
 
 
 def parse_terms(text: str) -> tuple[Term, ...]:
-    """Return the chain of terms. Raises FailpointTermError with gofail's words."""
-    terms, place = [], 0
+    """Parse a chain of terms. Raises FailpointTermError with gofail's message."""
+    terms, offset = [], 0
     while True:
         times: int | None = None
         chances: list[float] = []
-        while found := re.compile(_MODIFIER).match(text, place):
+        while found := re.compile(_MODIFIER).match(text, offset):
             if found[2] == "%":
                 chances.append(float(found[1]) / 100)
             elif "." in found[1]:
                 break
             else:
                 times = min(int(found[1]), int(found[1]) if times is None else times)
-            place = found.end()
-        action = re.compile(_ACTION).match(text, place)
+            offset = found.end()
+        action = re.compile(_ACTION).match(text, offset)
         if action is None:
             break
-        place = action.end()
+        offset = action.end()
         value: str | int | bool | None = None
-        if given := re.compile(_VALUE).match(text, place):
+        if given := re.compile(_VALUE).match(text, offset):
             try:
                 value = json.loads(given[1]) if given[1] else None
-            except ValueError:  # an escape that is none, thousands of digits
+            except ValueError:  # an invalid escape, or a number with thousands of digits
                 break
-            place = given.end()
+            offset = given.end()
         terms.append(Term(action[0], value, times, tuple(chances)))
-        if place == len(text) and len(terms) <= TERMS_MAX:
+        if offset == len(text) and len(terms) <= TERMS_MAX:
             return tuple(terms)
-        if not text.startswith("->", place):
+        if not text.startswith("->", offset):
             break
-        place += 2
+        offset += 2
     raise FailpointTermError("failpoint: could not parse terms")
 
 
 class Counts:
-    """The shared words: which change is the newest, and how often what has acted."""
+    """The failpoints' shared counters: the generation number, and how often each term has fired."""
 
     def __init__(self, path: Path, *, create: bool = False) -> None:
-        """Map the file. Raises FileNotFoundError if nobody has made it."""
+        """Map the file. Raises FileNotFoundError if it does not exist and `create` is False."""
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         descriptor = os.open(path, flags, 0o600)
         try:
@@ -143,12 +143,12 @@ class Counts:
             os.close(descriptor)
 
     def slot(self, name: str) -> int:
-        """Return the place of a point's first word."""
+        """Return the index of a failpoint's first slot."""
         return 1 + POINTS.index(name) * SLOT_WORDS
 
 
 class Failpoints:
-    """The points of one process, armed by another one."""
+    """Evaluates, in one actor, the failpoints that the supervisor has activated."""
 
     def __init__(
         self,
@@ -160,7 +160,7 @@ class Failpoints:
         clock: Callable[[], float] = time.monotonic,
         debugger: str = DEBUGGER,
     ) -> None:
-        """`progress` is called while a point sleeps: that is on purpose, the actor isn't stuck."""
+        """`progress` is called during a `sleep` action, so that the watchdog does not intervene."""
         self._counts = Counts(run_dir / FILE)
         self._path = run_dir / TERMS_FILE
         self._progress = progress
@@ -170,10 +170,13 @@ class Failpoints:
         self._debugger = debugger
         self._generation = 0
         self._terms: dict[str, tuple[tuple[Term, ...], float]] = {}
-        """Of each active point its terms, and until when it is active."""
+        """The terms and the deadline of each active failpoint."""
 
     def hit(self, name: str) -> Any:
-        """Do what is ordered here. Raises FailpointPanicError; returns the value of a `return`."""
+        """Evaluate a failpoint; return the value of a `return` action.
+
+        Raises FailpointPanicError.
+        """
         generation = self._counts.words[0]
         if generation != self._generation:
             self._generation = generation
@@ -199,8 +202,8 @@ class Failpoints:
 
     def _do(self, name: str, term: Term, until: float) -> Any:
         if term.action == "panic":
-            said = name if term.value is None else term.value
-            raise FailpointPanicError(f"failpoint panic: {said}")
+            message = name if term.value is None else term.value
+            raise FailpointPanicError(f"failpoint panic: {message}")
         if term.action == "print":
             os.write(1, f"failpoint print: {name}\n".encode())
         elif term.action == "sleep":
@@ -217,13 +220,13 @@ class Failpoints:
         self._progress()
 
     def _break(self) -> None:
-        """Start the debugger on this process and wait until it may have attached itself."""
+        """Start the debugger on this process and give it time to attach."""
         import shutil
         import subprocess
 
         if shutil.which(self._debugger) is None:
-            said = f'exec: "{self._debugger}": executable file not found in $PATH'
-            raise FailpointPanicError(said)
+            message = f'exec: "{self._debugger}": executable file not found in $PATH'
+            raise FailpointPanicError(message)
         started = subprocess.Popen([self._debugger, sys.executable, str(os.getpid())])
         threading.Thread(target=started.wait, name="debugger", daemon=True).start()
         self._wait(DEBUGGER_SECONDS)
@@ -233,7 +236,7 @@ _armed: Failpoints | None = None
 
 
 def arm(run_dir: Path, progress: Callable[[], None]) -> None:
-    """Let points of this process act, if root has made the file for it."""
+    """Enable failpoints in this process, if the supervisor has created their file."""
     global _armed
     try:
         _armed = Failpoints(run_dir, progress)
@@ -242,5 +245,5 @@ def arm(run_dir: Path, progress: Callable[[], None]) -> None:
 
 
 def hit(name: str) -> Any:
-    """Pass a point: nothing happens unless it was armed and activated."""
+    """Evaluate a failpoint. Does nothing unless failpoints are enabled and this one is active."""
     return None if _armed is None else _armed.hit(name)

@@ -1,8 +1,9 @@
-"""Breaking an actor on purpose: `troupectl fault`, on members started with --enable-faults.
+"""The actor's side of `troupectl fault`, for members started with --enable-faults.
 
-Orders come by the control mailbox. What has to happen on the actor's own thread goes into its
-mailbox as a Fault; edges are broken in transport.local.edge_faults. Every fault ends by itself, after
-FOR_SECONDS unless the order says `for`, and at most after FOR_SECONDS_MAX.
+Fault requests arrive on the control socket. A fault that must run on the actor's own thread is
+queued in its mailbox as a Fault. Edge faults are implemented in transport.local.edge_faults. Every
+fault expires: after the request's `for` seconds (at most FOR_SECONDS_MAX), or by default after
+FOR_SECONDS.
 """
 
 from __future__ import annotations
@@ -31,24 +32,24 @@ HOG_BYTES_MAX: Final = 64 << 30
 HOG_STEP_BYTES: Final = 4 << 20
 NOISE_BYTES: Final = 100
 FLOOD_STEP: Final = 256
-"""A flooding actor says that it lives after so many messages."""
+"""A flooding actor signals progress to the watchdog after this many messages."""
 SLOW_SECONDS_MAX: Final = 1.0
 DELAY_SECONDS_MAX: Final = 60.0
 SLOW_ONE_IN: Final = 50
-"""Of so many messages one is slow when a p99 was ordered: twice as many as lie above it.
+"""With --p99, one message in this many is delayed: 2%, twice the share above the p99.
 
-Of other actors' messages: a Flush or Tick is no part of the work that is shown.
+Only messages from other actors count, because the work histogram excludes Flush and Tick.
 """
 REFUSED: Final = "start the member with --enable-faults"
 _TAGS: Final = {cls.__name__: tag for tag, cls in WIRE.items()}
 
 
 class BadFaultError(ValueError):
-    """An order that makes no sense; the text says why."""
+    """A fault request is invalid. The error text gives the reason."""
 
 
 def seconds_of(request: Mapping[str, Any]) -> float:
-    """Return how long an order's fault lasts. Raises BadFaultError."""
+    """Return the duration of a requested fault. Raises BadFaultError."""
     given = request.get("for")
     seconds = FOR_SECONDS if given is None else float(given)
     if not 0 < seconds <= FOR_SECONDS_MAX:
@@ -57,7 +58,7 @@ def seconds_of(request: Mapping[str, Any]) -> float:
 
 
 def number_of(request: Mapping[str, Any], name: str, default: float, most: float) -> float:
-    """Return a number of an order, above 0 and at most `most`. Raises BadFaultError."""
+    """Return a request's numeric argument, which must be in (0, most]. Raises BadFaultError."""
     given = request.get(name)
     number = default if given is None else float(given)
     if not 0 < number <= most:
@@ -73,12 +74,12 @@ def _tag_of(request: Mapping[str, Any]) -> int:
 
 
 class InjectedFaultError(Exception):
-    """An actor was told to crash."""
+    """Raised in an actor by the `crash` fault."""
 
 
 @message
 class Fault:
-    """Local: suffer `verb` for `seconds`; a flood sends `count` messages `to` a neighbour."""
+    """A local message that runs a fault for `seconds`. A flood sends `count` messages to `to`."""
 
     verb: str
     seconds: float = 0.0
@@ -86,30 +87,30 @@ class Fault:
     count: int = 0
 
 
-class Victim(Protocol):
-    """What a fault is done to: actors.runtime.base.Actor."""
+class FaultTarget(Protocol):
+    """The parts of an Actor that fault injection needs."""
 
     links: Links
     troubled: bool
-    """Whether `ActorFaults.before` wants to be called before each message."""
+    """Whether `ActorFaults.before` must be called before each message."""
 
     def inject(self, message: Any) -> None:
-        """Queue a local message; any thread may."""
+        """Queue a local message. Thread-safe."""
 
     def note_progress(self) -> None:
-        """Stamp the board."""
+        """Signal progress to the supervisor's watchdog."""
 
 
-def hold_memory(size: int, until: float, let_go: threading.Event) -> None:
-    """Take `size` bytes, touch each page, and give them back at `until` (CLOCK_MONOTONIC).
+def hold_memory(size: int, until: float, release: threading.Event) -> None:
+    """Allocate and touch `size` bytes, and free them at `until` (CLOCK_MONOTONIC) or on `release`.
 
-    Taken in steps, so that the actor's own thread gets on meanwhile. If there is no more the rest
-    is left: who ends then is for the kernel to say.
+    Memory is allocated in steps, so that the actor's thread keeps running. If an allocation fails,
+    the rest is skipped. The kernel decides whether to kill any process.
     """
     areas: list[mmap.mmap] = []
     kind = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
     try:
-        while size > 0 and not let_go.is_set() and time.monotonic() < until:
+        while size > 0 and not release.is_set() and time.monotonic() < until:
             step = min(size, HOG_STEP_BYTES)
             try:
                 area = mmap.mmap(-1, step, flags=kind)
@@ -118,20 +119,20 @@ def hold_memory(size: int, until: float, let_go: threading.Event) -> None:
             areas.append(area)
             area[:: mmap.PAGESIZE] = b"\1" * -(-step // mmap.PAGESIZE)
             size -= step
-        let_go.wait(max(0.0, until - time.monotonic()))
+        release.wait(max(0.0, until - time.monotonic()))
     finally:
         for area in areas:
             area.close()
 
 
 class ActorFaults:
-    """The faults of one actor."""
+    """Accepts fault requests for one actor and tracks its active faults."""
 
-    def __init__(self, victim: Victim, *, enabled: bool) -> None:
-        self._victim = victim
+    def __init__(self, actor: FaultTarget, *, enabled: bool) -> None:
+        self._actor = actor
         self._enabled = enabled
         self._resumed = threading.Event()
-        self._let_go = threading.Event()
+        self._release_memory = threading.Event()
         self._hang_until = 0.0
         self._hang_tag = 0
         self._slow_until = 0.0
@@ -151,7 +152,7 @@ class ActorFaults:
         }
 
     def order(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Answer `fault`: {verb, for, ...}. Runs on the control thread."""
+        """Handle the control command `fault`: {verb, for, ...}. Runs on the control thread."""
         if not self._enabled:
             return {"error": REFUSED}
         verb = self._verbs.get(str(request.get("verb")))
@@ -162,69 +163,69 @@ class ActorFaults:
         except BadFaultError as error:
             return {"error": str(error)}
 
-    def suffer(self, fault: Fault) -> None:
-        """Carry out what must happen on the actor's own thread."""
+    def run_fault(self, fault: Fault) -> None:
+        """Execute a fault on the actor's own thread."""
         if fault.verb == "crash":
             raise InjectedFaultError("told to crash")
         until = time.monotonic() + fault.seconds
         if fault.verb == "suspend":
             while time.monotonic() < until and not self._resumed.wait(0.02):
-                self._victim.note_progress()
+                self._actor.note_progress()
         elif fault.verb == "hang":
-            self._loop(until)
+            self._spin(until)
         elif fault.verb == "flood":
             noise = Noise(b"\0" * NOISE_BYTES)
             for number in range(fault.count):
                 if number % FLOOD_STEP == 0:
                     if self._resumed.is_set():
                         break
-                    self._victim.note_progress()
-                self._victim.links.send(fault.to, noise)
+                    self._actor.note_progress()
+                self._actor.links.send(fault.to, noise)
 
     def before(self, tag: int) -> None:
-        """Do what was ordered for messages of `tag`, at the beginning of such a one's handler."""
+        """Apply an active `hang` or `slow` fault before a message with this tag is handled."""
         now = time.monotonic()
         if now >= max(self._slow_until, self._hang_until):
-            self._victim.troubled = False
+            self._actor.troubled = False
             return
         if tag == self._hang_tag and now < self._hang_until:
             until, self._hang_until = self._hang_until, 0.0
-            self._loop(until)
+            self._spin(until)
         if now < self._slow_until and (tag < FLUSH_TAG or self._slow_one_in == 1):
             if self._slow_seen % self._slow_one_in == 0:
                 time.sleep(self._slow_seconds)
             self._slow_seen += 1
 
-    def _loop(self, until: float) -> None:
+    def _spin(self, until: float) -> None:
         while time.monotonic() < until and not self._resumed.is_set():
             pass
 
-    # --- orders -----------------------------------------------------------------------------------
+    # --- fault requests ---------------------------------------------------------------------------
 
-    def _suffered(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
-        self._victim.inject(Fault(request["verb"], seconds))
+    def _queue_fault(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
+        self._actor.inject(Fault(request["verb"], seconds))
         return {"for": seconds}
 
     def _crash(self, _: dict[str, Any], __: float) -> dict[str, Any]:
-        """Crash once the answer to this order has left."""
-        timer = threading.Timer(CRASH_SECONDS, self._victim.inject, (Fault("crash"),))
+        """Crash after a short delay, so that the response to this request is sent first."""
+        timer = threading.Timer(CRASH_SECONDS, self._actor.inject, (Fault("crash"),))
         timer.daemon = True
         timer.start()
         return {"in": CRASH_SECONDS}
 
     def _suspend(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
         self._resumed.clear()
-        return self._suffered(request, seconds)
+        return self._queue_fault(request, seconds)
 
     def _hang(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
-        """Loop at once; or, given a type, when the next such message comes."""
+        """Spin now or, if a type is given, when the next message of that type arrives."""
         tag = _tag_of(request)
         self._resumed.clear()
         if not tag:
-            return self._suffered(request, seconds)
+            return self._queue_fault(request, seconds)
         self._hang_tag = tag
         self._hang_until = time.monotonic() + seconds
-        self._victim.troubled = True
+        self._actor.troubled = True
         return {"for": seconds, "type": request["type"]}
 
     def _resume(self, _: dict[str, Any], __: float) -> dict[str, Any]:
@@ -239,7 +240,7 @@ class ActorFaults:
         self._slow_one_in = 1 if name == "ms" else SLOW_ONE_IN
         self._slow_seen = 0
         self._slow_seconds = wait / 1000
-        self._victim.troubled = True
+        self._actor.troubled = True
         return {"for": seconds, name: wait}
 
     def _flood(self, request: dict[str, Any], _: float) -> dict[str, Any]:
@@ -248,7 +249,7 @@ class ActorFaults:
             raise BadFaultError("a flood needs a receiver: FROM:TO")
         count = int(number_of(request, "count", FLOOD_COUNT, FLOOD_MAX))
         self._resumed.clear()
-        self._victim.inject(Fault("flood", to=to, count=count))
+        self._actor.inject(Fault("flood", to=to, count=count))
         return {"count": count}
 
     def _hog(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
@@ -256,22 +257,22 @@ class ActorFaults:
         size = HOG_BYTES if given is None else int(given)
         if not 0 < size <= HOG_BYTES_MAX:
             return {"error": f"a hog takes between 1 and {HOG_BYTES_MAX} bytes, not {size}"}
-        held = (size, time.monotonic() + seconds, self._let_go)
+        held = (size, time.monotonic() + seconds, self._release_memory)
         threading.Thread(target=hold_memory, args=held, name="hog", daemon=True).start()
         return {"for": seconds, "bytes": size}
 
     def _heal(self, _: dict[str, Any], __: float) -> dict[str, Any]:
-        self._let_go.set()
-        self._let_go = threading.Event()
+        self._release_memory.set()
+        self._release_memory = threading.Event()
         self._resumed.set()
         self._hang_until = self._slow_until = 0.0
-        faults = self._victim.links.faults
+        faults = self._actor.links.faults
         if faults is not None:
             faults.rules = ()
         return {}
 
     def _edge(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
-        links = self._victim.links
+        links = self._actor.links
         now = time.monotonic()
         rule = Rule(
             verb=request["verb"],
@@ -287,8 +288,8 @@ class ActorFaults:
         return {"for": seconds}
 
     def _neighbour(self, request: dict[str, Any]) -> str:
-        """Return the other end of an edge, "" for all. Raises BadFaultError."""
+        """Return the receiver that a request names, or "" for all. Raises BadFaultError."""
         to = str(request.get("to") or "")
-        if to and not self._victim.links.has(to):
+        if to and not self._actor.links.has(to):
             raise BadFaultError(f"{to!r} is no neighbour of this actor")
         return to

@@ -1,10 +1,10 @@
-"""What is written down of every message an actor handles: how long it waited, how long it took.
+"""Records how long each message waited in an actor's mailbox and how long its handler took.
 
-One Observer per actor, used by its own thread. Everything goes to the board, where anyone reads it
-without asking: histograms of waiting and working, the flight recorder, and what ties messages to
-each other so that a request can be followed through the mailboxes (`observe.explain`).
+Each actor has one Observer, used only by the actor's thread. It writes latency histograms and the
+flight recorder to shared memory, where tools read them without involving the actor. Records carry
+correlation numbers, by which `observe.explain` follows a request from actor to actor.
 
-What a message costs here: about a microsecond for each end of it, and nothing per request.
+The cost is about a microsecond per message at each end, and nothing per request.
 """
 
 from __future__ import annotations
@@ -23,30 +23,30 @@ from trouped.transport.shm.table import Cell, SharedTable
 FLUSH_TAG: Final = 250
 TICK_TAG: Final = 251
 LOCAL_TAG: Final = 252
-"""Any other message that never leaves its process."""
+"""The tag of any other message that never leaves its process."""
 SYNC_TAG: Final = 249
-"""No message: a sync of the log, on whichever thread."""
+"""The tag of a sync of the Raft log, which is not a message and may run on another thread."""
 MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in WIRE.items()} | {
     FLUSH_TAG: "Flush",
     TICK_TAG: "Tick",
     LOCAL_TAG: "local message",
     SYNC_TAG: "Sync",
 }
-"""What an actor is doing, in words, by the tag on the board."""
+"""The display name of each tag in shared memory."""
 NOTED_NS: Final = 1_000_000
-"""A Tick, or a Flush of no messages, that took this long is worth a record."""
+"""A Tick, or a Flush without messages, is recorded only if it takes at least this long."""
 _APPLIED: Final = codec.tags[messages.Applied]
 _IN: Final = int(Kind.IN)
 _LOCAL: Final = int(Kind.LOCAL)
 
 
 def _sender(message: messages.PeerReceived) -> int:
-    """Return the member whose message came last in one delivery."""
+    """Return the member that sent the last payload in a delivery."""
     return message.senders[-1] if message.senders else 0
 
 
 def _applied(message: messages.Applied) -> int:
-    """Return the first of the receiving gateway's own requests, 0 if there is none."""
+    """Return the ID of the first request that an Applied answers, or 0 if it answers none."""
     return message.batches[0][1] if message.batches else 0
 
 
@@ -62,18 +62,18 @@ CORRELATIONS: Final[Correlations] = {
     messages.Durable: lambda message: message.applied_index,
     messages.PeerReceived: _sender,
 }
-"""By class: the number by which observe.explain finds the messages of one request."""
+"""For each message class, the function that returns its correlation number."""
 
 
 class Observer:
-    """Watches one actor at work. `begins` and `ends` stand around every handler."""
+    """Measures one actor's handlers. `begins` and `ends` are called around each of them."""
 
     def __init__(self, links: Links, shm: SharedTable, name: str) -> None:
         self._links = links
         self._recorder = links.recorder
         self._shm_slots = shm.slots
         first = shm.latency(name)
-        # Plain numbers: an enum's member costs a tenth of all this each time it is used.
+        # Plain ints: each use of an enum member would add a tenth to the cost per message.
         self._wait = first + int(Latency.WAIT)
         self._work = first + int(Latency.WORK)
         self._flush = first + int(Latency.FLUSH)
@@ -90,11 +90,11 @@ class Observer:
         self.taps = Taps(links, self._position)
 
     def switch(self, *, on: bool) -> None:
-        """Turn recorder and histograms on or off; counters of the edges are always on."""
+        """Turn the flight recorder and histograms on or off. Edge counters are always on."""
         self._recorder.enabled = on
 
     def begins(self, message: Any, tag: int, began: int) -> int:
-        """Note that a handler begins at `began`; return what `ends` wants back."""
+        """Record that a handler starts at `began`; return the slot to pass to `ends`."""
         links = self._links
         taken, links.taken = links.taken, None
         if taken is None or not self._recorder.enabled:
@@ -102,9 +102,9 @@ class Observer:
         self._pending = True
         sender, _, items, sent_ns, sequence, size = taken
         wait = max(0, began - sent_ns)
-        words = self._shm_slots
-        words[self._wait + wait.bit_length()] += 1
-        words[self._wait_ns] += wait
+        slots = self._shm_slots
+        slots[self._wait + wait.bit_length()] += 1
+        slots[self._wait_ns] += wait
         correlate = self._correlations.get(type(message))
         if self.taps.open:
             self.taps.received(sender, message, items, began, sequence, size, wait)
@@ -121,35 +121,35 @@ class Observer:
         )
 
     def ends(self, slot: int, tag: int, began: int) -> None:
-        """Note that the handler is over; `slot` is what `begins` returned."""
+        """Record that a handler has returned. `slot` is the result of `begins`."""
         if not self._recorder.enabled:
             return
         work = time.monotonic_ns() - began
-        words = self._shm_slots
+        slots = self._shm_slots
         if slot:
-            words[slot] = work or 1
-            words[self._work + work.bit_length()] += 1
-            words[self._work_ns] += work
+            slots[slot] = work or 1
+            slots[self._work + work.bit_length()] += 1
+            slots[self._work_ns] += work
             return
         if tag == FLUSH_TAG:
-            words[self._flush_ns] += work
+            slots[self._flush_ns] += work
             if self._pending:
-                words[self._flush + work.bit_length()] += 1
+                slots[self._flush + work.bit_length()] += 1
         else:
-            words[self._tick_ns] += work
+            slots[self._tick_ns] += work
         if work >= NOTED_NS or (self._pending and tag == FLUSH_TAG):
-            self.note(tag, began, work, words[self._operations])
+            self.note(tag, began, work, slots[self._operations])
         if tag == FLUSH_TAG:
             self._pending = False
-            if words[self._operations]:
-                words[self._operations] = 0
+            if slots[self._operations]:
+                slots[self._operations] = 0
 
     def found(self, correlation: int, items: int) -> None:
-        """Record that an answer was looked up, whose message (Applied) may never come."""
+        """Record that results were read from the database, since their Applied may never arrive."""
         if self._recorder.enabled:
             now, own = time.monotonic_ns(), self._position
             self._recorder.note(_LOCAL, _APPLIED, own, 0, items, 0, correlation, now, work_ns=1)
 
     def note(self, tag: int, began: int, work: int, operations: int = 0) -> None:
-        """Record something this actor did by itself."""
+        """Record work that no incoming message triggered, such as a Flush or a sync."""
         self._recorder.note(_LOCAL, tag, self._position, 0, 0, 0, 0, began, 0, work, operations)

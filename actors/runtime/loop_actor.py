@@ -1,7 +1,7 @@
-"""An actor whose loop is an event loop: pykka's actor loop *is* uvloop, on the main thread.
+"""The base class of actors that run an asyncio event loop (uvloop) instead of pykka's loop.
 
-The mailbox's socket is one more reader in it. Whatever is read in one turn is handled before
-`end_turn`, so that a turn's work leaves as one batch.
+The mailbox socket is one more reader in that loop. All input of one event-loop iteration is handled
+before `end_turn` is called, so the iteration's output is sent as one batch.
 """
 
 from __future__ import annotations
@@ -19,41 +19,41 @@ from trouped.transport.local.streams import has_more
 from trouped.transport.shm.table import Cell
 
 TIMER_SECONDS: Final = 0.001
-"""What the event loop's timers can tell apart."""
+"""The resolution of the event loop's timers."""
 
 
 class LoopActor(Actor):
-    """See the module docstring."""
+    """An actor that handles its mailbox, sockets and timers in one event loop."""
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
         self.loop = uvloop.new_event_loop()
         self._flush_scheduled = False
-        self._coming_back = False
+        self._flush_timer_set = False
 
     def begin(self) -> None:
-        """Start to work; runs once, in the loop."""
+        """Start the actor's work. Called once, inside the event loop."""
         raise NotImplementedError
 
     def run_timers(self, now: float) -> float:
-        """Do what is due; return the seconds until it wants to be called again."""
+        """Run the timers that are due; return the seconds until the next call."""
         raise NotImplementedError
 
     def end_turn(self) -> float:
-        """A turn of the loop is over: send what it produced.
+        """Send what this event-loop iteration has produced.
 
-        Returns in how many seconds the next is to end at the latest; 0.0 when something comes.
+        Returns the seconds after which it must be called again, or 0.0 to wait for further input.
         """
         raise NotImplementedError
 
     def schedule_flush(self) -> None:
-        """Have `end_turn` called once what is under way in this turn is done."""
+        """Schedule one call of `end_turn`, after the callbacks of this event-loop iteration."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self.loop.call_soon(self._flush_turn)
 
     def later(self, seconds: float, callback: Any) -> None:
-        """Call back after a while, and end the turn after it."""
+        """Call `callback` after a delay, and then schedule `end_turn`."""
 
         def due() -> None:
             callback()
@@ -62,7 +62,7 @@ class LoopActor(Actor):
         self.loop.call_later(seconds, due)
 
     def inject(self, message: Any) -> None:
-        """Have the event loop handle a local message; any thread may."""
+        """Pass a local message to the event loop. Thread-safe."""
         self.loop.call_soon_threadsafe(self.on_receive, message)
 
     def _actor_loop_running(self) -> None:
@@ -71,7 +71,7 @@ class LoopActor(Actor):
         loop.add_reader(self.links.socket.getsockopt(zmq.FD), self._readable)
         loop.call_soon(self._readable)
         loop.call_soon(self.begin)
-        loop.call_soon(self._look)
+        loop.call_soon(self._on_timer)
         loop.set_exception_handler(self._loop_failed)
         try:
             loop.run_forever()
@@ -79,13 +79,13 @@ class LoopActor(Actor):
             loop.close()
 
     def _loop_failed(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """A callback raised: that is a crash of this actor, as in any other."""
+        """Crash the actor because a callback raised, as an exception in any handler does."""
         error = context.get("exception")
         self.failure = error if error is not None else RuntimeError(str(context.get("message")))
         loop.stop()
 
     def _readable(self) -> None:
-        """Handle what has come; its turn ends before the socket is asked whether it is dry."""
+        """Handle incoming messages. Output is flushed before the socket is checked for more."""
         links = self.links
         socket = links.socket
         more = True
@@ -104,24 +104,24 @@ class LoopActor(Actor):
             self._flush_turn()
             more = has_more(socket)
 
-    def _look(self) -> None:
-        """Timers: Hellos, and whatever the actor is to look after."""
+    def _on_timer(self) -> None:
+        """Run the timers: stream handshakes, garbage collection and the actor's own."""
         now = time.monotonic()
         self.links.tick(now)
         self.collect_garbage(now)
         pause = self.run_timers(now)
         self._shm_slots[self._block + Cell.LOOPS] += 1
-        self.loop.call_later(pause, self._look)
+        self.loop.call_later(pause, self._on_timer)
 
     def _flush_turn(self) -> None:
         self._flush_scheduled = False
         began = time.monotonic_ns()
         pause = self.end_turn()
-        if pause and not self._coming_back:
-            self._coming_back = True
-            self.later(max(TIMER_SECONDS, pause), self._came_back)
+        if pause and not self._flush_timer_set:
+            self._flush_timer_set = True
+            self.later(max(TIMER_SECONDS, pause), self._clear_flush_timer)
         self._shm_slots[self._block + Cell.BATCHES] += 1
         self.observer.ends(0, FLUSH_TAG, began)
 
-    def _came_back(self) -> None:
-        self._coming_back = False
+    def _clear_flush_timer(self) -> None:
+        self._flush_timer_set = False

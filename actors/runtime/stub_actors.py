@@ -1,7 +1,8 @@
-"""All neighbours of one actor, played by one thread: for running an actor alone.
+"""Stubs for all neighbours of one actor, so that it can run in isolation.
 
-They speak the real links (transport.local.streams): the actor finds their mailboxes on the board and can't
-tell them from processes. What it says is kept in order; what is said to it is the caller's.
+One thread drives the stubs. They use the real mailbox streams (transport.local.streams), so the
+actor cannot distinguish them from real processes. The caller sends messages through them and
+receives the actor's messages in order.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from trouped.transport.shm.table import Cell, SharedTable, State
 
 @frozen
 class Heard:
-    """One message of the actor: to which neighbour, what, and when (CLOCK_MONOTONIC, seconds)."""
+    """A message that the actor sent: its receiver, body and time (CLOCK_MONOTONIC, in seconds)."""
 
     to: str
     message: Any
@@ -38,10 +39,10 @@ class _Neighbour:
 
 
 class Neighbours:
-    """The scripted neighbours of the actor `name`. One thread uses it.
+    """The stub neighbours of the actor `name`. Not thread-safe.
 
-    `have` (what a neighbour says it holds in its Hello) and `info` (what it says in its Welcome)
-    are by neighbour; a gateway's `have` is its session, for an applier.
+    `have` gives each stub's stream position for its Hello, and `info` the contents of its Welcome.
+    Towards an applier, a gateway's `have` is its session.
     """
 
     def __init__(
@@ -57,19 +58,19 @@ class Neighbours:
         self._shm = shm
         self._poller = zmq.Poller()
         self._sockets: dict[Any, str] = {}
-        self._players: dict[str, _Neighbour] = {}
+        self._stubs: dict[str, _Neighbour] = {}
         self.welcomes: dict[str, list[int]] = {}
-        """Info of the actor's last Welcome to each neighbour."""
+        """The `info` of the actor's last Welcome to each neighbour."""
         for peer in neighbours(name, shm.names):
             shm.set(peer, Cell.INCARNATION, 1)
             shm.set(peer, Cell.STATE, State.RUNNING)
-            self._players[peer] = self._player(run_dir, peer)
+            self._stubs[peer] = self._create_stub(run_dir, peer)
         for peer, value in (have or {}).items():
             self.player(peer).have = value
-        for peer, words in (info or {}).items():
-            self.player(peer).info = list(words)
+        for peer, values in (info or {}).items():
+            self.player(peer).info = list(values)
 
-    def _player(self, run_dir: Path, peer: str) -> _Neighbour:
+    def _create_stub(self, run_dir: Path, peer: str) -> _Neighbour:
         links = Links(
             shm=self._shm,
             name=peer,
@@ -77,8 +78,8 @@ class Neighbours:
             run_dir=run_dir,
             neighbours=[self._name],
             codec=codec,
-            have=lambda _: self._players[peer].have,
-            welcome=lambda *_: self._players[peer].info,
+            have=lambda _: self._stubs[peer].have,
+            welcome=lambda *_: self._stubs[peer].info,
             clock=time.monotonic,
             correlations=CORRELATIONS,
         )
@@ -89,16 +90,16 @@ class Neighbours:
     @property
     def names(self) -> tuple[str, ...]:
         """The neighbours' names, in start order."""
-        return tuple(self._players)
+        return tuple(self._stubs)
 
     def player(self, name: str) -> _Neighbour:
-        """Return one neighbour. Raises LookupError if the actor has none of that name."""
-        if name not in self._players:
+        """Return one stub. Raises LookupError if the actor has no neighbour of that name."""
+        if name not in self._stubs:
             raise LookupError(f"{self._name} has no neighbour {name!r}: {', '.join(self.names)}")
-        return self._players[name]
+        return self._stubs[name]
 
     def says(self, name: str, *, have: int | None = None, info: list[int] | None = None) -> None:
-        """Change what a neighbour says of itself; a new `have` opens its stream anew."""
+        """Change a stub's handshake values. A new `have` reopens its stream."""
         player = self.player(name)
         if info is not None:
             player.info = info
@@ -107,13 +108,13 @@ class Neighbours:
             player.links.reopen(self._name)
 
     def begin(self) -> None:
-        """Say Hello, from every neighbour to the actor's incarnation on the board."""
+        """Send a Hello from every stub to the actor's current incarnation."""
         self.welcomes.clear()
-        for player in self._players.values():
+        for player in self._stubs.values():
             player.links.start()
 
     def is_open(self, sender: str) -> bool:
-        """Whether the actor listens to a neighbour already."""
+        """Return whether the stream from a stub to the actor is open."""
         return self.player(sender).links.is_open(self._name)
 
     @property
@@ -122,13 +123,13 @@ class Neighbours:
         return all(map(self.is_open, self.names)) and len(self.welcomes) == len(self.names)
 
     def send(self, sender: str, message: Any, items: int = 1) -> bool:
-        """Send to the actor; False if its stream is not open or full."""
+        """Send a message to the actor; return False if the stream is closed or full."""
         return self.player(sender).links.send(self._name, message, items)
 
     def hear(self, seconds: float, descriptors: Iterable[int] = ()) -> list[Heard]:
-        """Return what the actor has said, waiting for it up to `seconds`.
+        """Return the messages that the actor has sent, waiting up to `seconds` for the first.
 
-        Comes back earlier when one of the `descriptors` can be read.
+        Returns early if one of `descriptors` becomes readable.
         """
         now = time.monotonic()
         until = now + seconds
@@ -140,7 +141,7 @@ class Neighbours:
                 hello = self._tick(now)
                 pause = max(0.0, min(until, hello) - now)
                 ready = dict(self._poller.poll(int(pause * 1000) + bool(pause)))
-                heard = [one for socket in ready for one in self._take(socket)]
+                heard = [one for socket in ready for one in self._drain(socket)]
                 now = time.monotonic()
                 if heard or now >= until or any(descriptor in ready for descriptor in extra):
                     return heard
@@ -149,20 +150,20 @@ class Neighbours:
                 self._poller.unregister(descriptor)
 
     def _tick(self, now: float) -> float:
-        """Repeat Hellos that are due; return when the next is."""
+        """Resend the Hellos that are due; return the time of the next one."""
         times = [now + 60.0]
-        for player in self._players.values():
+        for player in self._stubs.values():
             player.links.tick(now)
             due = player.links.next_hello()
             if due is not None:
                 times.append(due)
         return min(times)
 
-    def _take(self, socket: Any) -> list[Heard]:
+    def _drain(self, socket: Any) -> list[Heard]:
         peer = self._sockets.get(socket)
         if peer is None:
             return []
-        links = self._players[peer].links
+        links = self._stubs[peer].links
         found: list[Heard] = []
         while True:
             try:
@@ -180,14 +181,14 @@ class Neighbours:
 
     def close(self) -> None:
         """Close every socket."""
-        for player in self._players.values():
+        for player in self._stubs.values():
             player.links.close()
 
 
 def senders(cls: type[Any]) -> tuple[str, ...]:
     """Return the kinds of actors that send a message class, as its docstring declares.
 
-    The first line of every message in actors.messages is `sender, sender -> receiver: what`.
+    Every docstring in actors.messages starts with `sender, sender -> receiver:`.
     """
     route = (cls.__doc__ or "").strip().partition("->")
     names = tuple(name.strip() for name in route[0].split(",")) if route[1] else ()
@@ -195,10 +196,10 @@ def senders(cls: type[Any]) -> tuple[str, ...]:
 
 
 def sender_of(message: Any, among: Iterable[str]) -> str:
-    """Return the neighbour a message comes from. Raises LookupError unless one is the first."""
+    """Return the first actor in `among` that sends this type of message. Raises LookupError."""
     kinds = senders(type(message))
     found = [name for name in among if kind(name) in kinds]
     if found:
         return found[0]
-    said = ", ".join(kinds) or "nobody"
-    raise LookupError(f"{type(message).__name__} is sent by {said}, none of which is a neighbour")
+    listed = ", ".join(kinds) or "nobody"
+    raise LookupError(f"{type(message).__name__} is sent by {listed}, none of which is a neighbour")

@@ -1,12 +1,13 @@
-"""Taps: a live copy of what an actor receives and sends, for people.
+"""The actor's side of `troupectl tap`: a live copy of the messages it receives and sends.
 
-While nobody taps this costs one look at an attribute. A tap keeps references to messages, within
-TAP_MESSAGES and TAP_BYTES, and puts them into words only when it is read (on the control thread); a
-tap that nobody reads ends by itself, and what does not fit is counted.
+With no tap open, the cost is one attribute check per message. A tap buffers references to messages,
+up to TAP_MESSAGES and TAP_BYTES, and counts those that do not fit. Messages are formatted only when
+they are read, on the control thread. A tap that is not read expires.
 
-Values, passwords and tokens: bytes and texts in messages are told by their length. Asked for
-values, a tap shows the requests in a batch, but only of the kinds that can hold no secret; and the
-`message` whole, so that it can be replayed into an isolated actor.
+To protect values, passwords and tokens, bytes and strings are shown only as their length. If the
+user asks for values, a tap shows the requests in a batch, but only kinds that cannot hold
+credentials. It then also includes the whole `message`, which can be replayed into an isolated
+actor.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from trouped.kv.batch import BatchDecodeError, Op, decode_batch
 TAP_MESSAGES: Final = 2000
 TAP_BYTES: Final = 8 << 20
 TAPS_MAX: Final = 4
-"""For troupectl, and as many again for HTTP clients, so that those cannot lock the operator out."""
+"""The limit for troupectl. HTTP clients have a separate one, so they cannot lock it out."""
 UNREAD_SECONDS: Final = 3.0
 READ_MAX: Final = 100
 LIST_MAX: Final = 8
@@ -32,22 +33,22 @@ TEXT_MAX: Final = 300
 NAMES: Final = ("gateway", "sender", "to_actor")
 """Fields whose text is the name of an actor."""
 REPLAY_BYTES_MAX: Final = 64 << 10
-"""Greater messages are not shown whole: the control thread has other things to do."""
+"""Larger messages are not shown in full, which would occupy the control thread for too long."""
 
 Seen = tuple[str, str, Any, int, int, int, int, int]
 
 
 class Tapped(Protocol):
-    """What a tap hangs on: transport.local.streams.Links."""
+    """The part of transport.local.streams.Links through which a tap sees sent messages."""
 
     on_sent: Callable[[str, Any, int, int, int, int], None] | None
 
 
 class Tap:
-    """One reader's copy. Filled by the actor's thread, read on the control thread."""
+    """One reader's message buffer, filled by the actor's thread and read on the control thread."""
 
     def __init__(self, *, types: set[str], peers: set[str], values: bool, remote: bool) -> None:
-        """`types` and `peers` let only these through; empty sets let all."""
+        """`types` and `peers` filter the messages; an empty set matches all."""
         self._types = types
         self._peers = peers
         self._values = values
@@ -59,11 +60,11 @@ class Tap:
         self.read_at = time.monotonic()
 
     def __len__(self) -> int:
-        """Return how many copies wait to be read."""
+        """Return the number of unread messages."""
         return len(self._seen)
 
     def offer(self, seen: Seen) -> None:
-        """Take a copy if it is wanted and there is room."""
+        """Buffer a message if it matches the filters and fits."""
         if self._types and type(seen[2]).__name__ not in self._types:
             return
         if self._peers and seen[1] not in self._peers:
@@ -76,7 +77,7 @@ class Tap:
         self._seen.append(seen)
 
     def read(self) -> list[dict[str, Any]]:
-        """Take the oldest copies, in words; at most READ_MAX."""
+        """Remove and format the oldest messages, at most READ_MAX."""
         self.read_at = time.monotonic()
         found = []
         for _ in range(min(READ_MAX, len(self._seen))):
@@ -104,7 +105,7 @@ class Tap:
 
 
 class Taps:
-    """All taps of one actor. `open` is what the hot path looks at."""
+    """All taps of one actor. The hot path checks only `open`."""
 
     def __init__(self, links: Tapped, position: int) -> None:
         self._links = links
@@ -116,11 +117,11 @@ class Taps:
     def received(
         self, peer: str, body: Any, items: int, when: int, sequence: int, size: int, wait: int
     ) -> None:
-        """Offer what the actor is about to handle."""
+        """Pass the taps a message that the actor is about to handle."""
         self._offer(("in", peer, body, items, when, sequence, size, wait))
 
     def sent(self, peer: str, body: Any, items: int, when: int, sequence: int, size: int) -> None:
-        """Offer what the actor has sent."""
+        """Pass the taps a message that the actor has sent."""
         self._offer(("out", peer, body, items, when, sequence, size, 0))
 
     def _offer(self, seen: Seen) -> None:
@@ -133,15 +134,15 @@ class Taps:
         for number, tap in tuple(self._taps.items()):
             if now - tap.read_at > UNREAD_SECONDS:
                 self._taps.pop(number, None)
-                self._settle()
+                self._update_hook()
         return list(self._taps.values())
 
-    def _settle(self) -> None:
+    def _update_hook(self) -> None:
         self.open = len(self._taps) > 0
         self._links.on_sent = self.sent if self.open else None
 
     def start(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Answer `tap`: {types, from, values, remote} -> {tap: its number}."""
+        """Handle the control command `tap`: {types, from, values, remote} -> {tap: its number}."""
         remote = bool(request.get("remote"))
         if sum(tap.remote == remote for tap in self._drop_abandoned()) >= TAPS_MAX:
             return {"error": f"{TAPS_MAX} taps are open already"}
@@ -152,25 +153,25 @@ class Taps:
             values=bool(request.get("values")),
             remote=remote,
         )
-        self._settle()
+        self._update_hook()
         return {"tap": self._number}
 
     def read(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Answer `tap-read`: {tap} -> {messages, dropped, more}; `more` are there already."""
+        """Handle the control command `tap-read`: {tap} -> {messages, dropped, more}."""
         tap = self._taps.get(request["tap"])
         if tap is None:
             return {"error": "there is no such tap (any more)"}
         return {"messages": tap.read(), "dropped": tap.dropped, "more": len(tap) > 0}
 
     def stop(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Answer `tap-stop`: {tap} -> {}."""
+        """Handle the control command `tap-stop`: {tap} -> {}."""
         self._taps.pop(request["tap"], None)
-        self._settle()
+        self._update_hook()
         return {}
 
 
 def described(body: Any, *, values: bool = False) -> dict[str, Any]:
-    """Return a message's fields for people, without what might be a secret."""
+    """Return a message's fields for display, with possible secrets redacted."""
     found: dict[str, Any] = {}
     for name in field_names(type(body)):
         value = getattr(body, name)

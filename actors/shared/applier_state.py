@@ -1,7 +1,8 @@
-"""The applier's coordination state: how far the database has got.
+"""The applier's coordination state: the progress of the database.
 
 The slots that describe the database are stored after COMMIT and before any `Applied` message is
-sent. The database is the authority; no read is served and no write is acknowledged from a slot.
+sent. The database is the source of truth; no read is served and no write is acknowledged from a
+slot.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class ApplierState(SharedState):
             "The reader stays on the previous file, whose applied index is too low to serve a "
             "linearizable read. The CURRENT file, synced earlier, names the file to open."
         ),
-        why_shared="Polled per turn of a gateway's loop.",
+        why_shared="Polled in every iteration of a gateway's event loop.",
     )
     """The Raft index in the name of the database file in use."""
 
@@ -124,8 +125,8 @@ class ApplierState(SharedState):
         if_stale="The reset is retried. SQLite's own locks protect the readers.",
         why_shared="Polled between the slices of a long read.",
     )
-    """Until when long reads pause so that the SQLite WAL can be reset (CLOCK_MONOTONIC); 0 after a
-    reset."""
+    """Long reads pause until this time (CLOCK_MONOTONIC) to allow a SQLite WAL reset; 0 after it.
+    """
 
 
 class ApplierStateWriter(ApplierState, Writer):

@@ -32,8 +32,7 @@ class CompactorState(SharedState):
         if_stale="Defragment is answered one tick later.",
         why_shared="The result must survive a restart of the compactor.",
     )
-    """The number of finished runs and the outcome of the last, packed so that they are read
-    together."""
+    """The count of finished runs and the last outcome, packed so that one load reads both."""
 
     @property
     def defrags_ended(self) -> int:

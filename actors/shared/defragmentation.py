@@ -1,12 +1,11 @@
-"""The compactor's other job: paces a defragmentation, which all who ask meanwhile share.
+"""Paces online defragmentation in the compactor. Concurrent Defragment calls share one run.
 
-Gateways ask by a word of theirs: the number of the run whose end their callers wait for. So nothing
-is lost with an actor that is killed: a run goes on to its end though nobody waits any more, and a
-new compactor begins the one that is still asked for.
+A gateway requests a run by storing, in shared memory, the number of the run that its clients wait
+for. So killing an actor loses nothing: a run continues if its clients are gone, and a restarted
+compactor starts any run that is still requested.
 
-What a compaction has left to prune is pruned first: it is what the space is to be got from. The
-file is shortened now and then, so that a disk which is told what is freed (`discard`) is not busy
-with all of it at once.
+Compacted history is pruned first, because that is what frees the space. The file is truncated in
+stages, so that a disk mounted with `discard` does not have to trim all of it at once.
 """
 
 from __future__ import annotations
@@ -22,32 +21,38 @@ from trouped.transport.local.log import Logger
 from trouped.transport.shm.table import SharedTable
 
 CHECKPOINT_PAUSE_SECONDS: Final = 0.05
-PIECE_SLICES: Final = 32
-"""Slices, of a megabyte at most, after which the file is shortened."""
-PIECE_WAITS_MAX: Final = 4
-"""For a checkpoint: whoever holds it up then, more pages are moved first."""
-STANDING_SECONDS_MAX: Final = 30.0
-"""How long to wait for a checkpoint that a reader holds up, or a disk."""
+STEPS_PER_TRUNCATION: Final = 32
+"""The number of steps, each moving at most a megabyte, after which the file is truncated."""
+TRUNCATION_WAITS_MAX: Final = 4
+"""How often a truncation waits for a checkpoint before more pages are moved instead."""
+STALLED_SECONDS_MAX: Final = 30.0
+"""How long a run waits for a checkpoint that is blocked by a reader or a slow disk."""
 
 
 class Defragmentation:
-    """One run at a time, in slices the applier does between two batches. Times are monotonic."""
+    """Drives one run at a time, in steps that the applier executes between batches.
+
+    All times are CLOCK_MONOTONIC.
+    """
 
     def __init__(
         self, shm: SharedTable, order: Callable[[Vacuum], bool], log: Logger, pause: float
     ) -> None:
-        """`order` sends to the applier; `pause` in seconds after each slice."""
+        """`order` sends a Vacuum to the applier.
+
+        `pause` is the delay after each step, in seconds.
+        """
         self._shared = CompactorStateWriter(shm)
         self._gateways = gateway_states(shm)
-        self._order = order
+        self._send = order
         self._log = log
         self._pause = pause
         self._took = defragmentations(shm)
         self._running = False
         self._in_flight = False
         self._shorten = False
-        self._is_moved = False  # no free page is left
-        self._slices = 0  # since the file was shortened
+        self._is_moved = False  # True once no free page is left
+        self._slices = 0  # steps since the last truncation
         self._waits = 0
         self._began = 0.0
         self._moved = 0.0
@@ -56,26 +61,26 @@ class Defragmentation:
 
     @property
     def running(self) -> bool:
-        """Whether a run is under way."""
+        """Whether a run is in progress."""
         return self._running
 
     def look(self, now: float, *, prunes: bool) -> None:
-        """Begin a run that is asked for; order the next slice unless history is being pruned."""
-        if not self._running and self._is_asked_for():
+        """Start a requested run, and send the next step unless history is being pruned."""
+        if not self._running and self._is_requested():
             self._begin(now)
         if not self._running or self._in_flight:
             return
         if prunes:
             self._moved = now
         elif now >= self._next:
-            self._in_flight = self._order(Vacuum(self._shorten))
+            self._in_flight = self._send(Vacuum(self._shorten))
 
     def lost(self) -> None:
-        """The applier is new, or a message was lost: the slice in flight is asked for again."""
+        """Resend the step in flight, because the applier restarted or a message was lost."""
         self._in_flight = False
 
     def vacuumed(self, outcome: Vacuuming, now: float) -> float:
-        """One slice is over; return when the next is due."""
+        """Handle the outcome of a step; return the time at which the next is due."""
         self._in_flight = False
         self._next = now + self._pause
         if not self._running:
@@ -84,19 +89,19 @@ class Defragmentation:
             self._next = now + max(self._pause, CHECKPOINT_PAUSE_SECONDS)
             self._waits += 1
             if self._shorten and not self._is_moved:
-                if self._waits >= PIECE_WAITS_MAX:
-                    self._move_on()
-            elif now - self._moved >= STANDING_SECONDS_MAX:
+                if self._waits >= TRUNCATION_WAITS_MAX:
+                    self._resume_moving()
+            elif now - self._moved >= STALLED_SECONDS_MAX:
                 self._end(outcome, now)
             return self._next
         self._moved = now
         if outcome == Vacuuming.GOES_ON:
             self._slices += 1
-            if self._slices >= PIECE_SLICES:
+            if self._slices >= STEPS_PER_TRUNCATION:
                 self._shorten, self._waits = True, 0
         elif outcome == Vacuuming.DONE and not self._is_moved:
             if self._shorten:
-                self._move_on()
+                self._resume_moving()
             else:
                 self._is_moved = self._shorten = True
             self._next = now
@@ -104,17 +109,17 @@ class Defragmentation:
             self._end(outcome, now)
         return self._next
 
-    def _move_on(self) -> None:
+    def _resume_moving(self) -> None:
         self._shorten, self._slices = False, 0
 
-    def _is_asked_for(self) -> bool:
+    def _is_requested(self) -> bool:
         ended = self._shared.defrags_ended
         return any(gateway.defrag_awaited > ended for gateway in self._gateways)
 
     def _begin(self, now: float) -> None:
         self._running = True
         self._is_moved = False
-        self._move_on()
+        self._resume_moving()
         self._began = self._moved = now
         self._shared.defrag_inflight = 1
         self._log.info("starting defragment")

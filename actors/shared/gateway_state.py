@@ -13,10 +13,10 @@ class GatewayState(SharedState):
 
     ready = Slot(
         Cell.SHARED + 0,
-        readers="other gateways, root",
+        readers="other gateways, supervisor",
         ordering=Ordering.NONE,
         if_stale="Readiness is reported one poll later.",
-        why_shared="Gateways have no streams to each other or to root.",
+        why_shared="Gateways have no streams to each other or to the supervisor.",
     )
     """1 once the gateway's session is open and the member is published."""
 
@@ -27,7 +27,7 @@ class GatewayState(SharedState):
         if_stale="Another gateway accepts connections that this one could have taken.",
         why_shared="It reveals that the writer is frozen.",
     )
-    """Advances ten times a second while the gateway accepts connections."""
+    """A heartbeat that advances ten times a second while the gateway accepts connections."""
 
     connections = Slot(
         Cell.CONNECTIONS,
@@ -40,9 +40,9 @@ class GatewayState(SharedState):
 
     accepted = Slot(
         Cell.ACCEPTED,
-        readers="root",
+        readers="supervisor",
         ordering=Ordering.NONE,
-        if_stale="Root judges a gateway by it only after that gateway has exited.",
+        if_stale="The supervisor uses it only after that gateway has exited.",
         why_shared="Must outlive the process that wrote it.",
     )
     """The newest incarnation that has begun to accept clients."""
@@ -57,7 +57,7 @@ class GatewayState(SharedState):
         ),
         why_shared="Polled per commit, and needs no replay when the applier restarts.",
     )
-    """1 while watchers or reads wait here, so that the applier reports every commit."""
+    """1 while this gateway has watchers or waiting reads, so the applier reports every commit."""
 
     unread_revision = Slot(
         Cell.SHARED + 3,
@@ -78,16 +78,16 @@ class GatewayState(SharedState):
         if_stale="The defragmentation starts one tick later.",
         why_shared="The request must survive a restart of the compactor.",
     )
-    """The number of the defragmentation whose end clients wait for."""
+    """The number of the defragmentation run that this gateway's clients are waiting for."""
 
     answers_until = Slot(
         Cell.SHARED + 5,
-        readers="root",
+        readers="supervisor",
         ordering=Ordering.NONE,
-        if_stale="Root applies its ordinary stop timeout.",
-        why_shared="Gateways have no stream to root, and root never waits for a child.",
+        if_stale="The supervisor applies its ordinary stop timeout.",
+        why_shared="Gateways have no stream to the supervisor, which never waits for a child.",
     )
-    """Until when a graceful stop waits for responses in flight (CLOCK_MONOTONIC, ns), or 0."""
+    """The deadline (CLOCK_MONOTONIC, ns) of a graceful stop's wait for responses, or 0."""
 
 
 class GatewayStateWriter(GatewayState, Writer):

@@ -1,10 +1,10 @@
-"""Counters: what each kind of actor counts in its block of the board.
+"""The layout of each actor's counters in shared memory, and histograms stored there.
 
-Other processes read them only for display. A value that another process decides by is coordination
-state, and belongs in actors/shared/.
+Other processes read counters only for display. A value on which another process bases a decision is
+coordination state, and belongs in one of the `*_state.py` modules.
 
-One writer per word, so whichever gateway is asked can answer `/metrics` for the whole member, and
-the figures of a dead actor stay readable. Words restart at zero with the board, not with an actor.
+Each slot has one writer. Any gateway can serve `/metrics` for the whole member, and a dead actor's
+counters stay readable. Counters are reset when the member restarts, not when an actor does.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 
 class RaftMetric(IntConstants):
-    """Words of the raft node. Gauges first, then counters, then the histograms of the disk."""
+    """The raft node's counter slots: gauges, then counters, then disk latency histograms."""
 
     LAST_INDEX = 3
     LEADER_CHANGES = 5
@@ -39,7 +39,7 @@ class RaftMetric(IntConstants):
 
 
 class ApplierMetric(IntConstants):
-    """Words of the applier."""
+    """The applier's counter slots."""
 
     COMPACT_REVISION = 2
     PUTS = 3
@@ -57,13 +57,13 @@ class ApplierMetric(IntConstants):
     SLOW_APPLIES = 20
     PUT_BYTES = 22
     COMMIT = 32
-    V2_COUNTS = 48  # 13 words: requests of the v2 API, in the order of kv.v2.tree.COUNTED
-    LEASE_TTL = 64  # lease.py
-    TIMES = 128  # Timings by op, see apply.py
+    V2_COUNTS = 48  # 13 slots: v2 API requests, in the order of kv.v2.tree.COUNTED
+    LEASE_TTL = 64  # see actors/metrics/lease.py
+    TIMES = 128  # Timings by operation, see actors/metrics/apply.py
 
 
 class GatewayMetric(IntConstants):
-    """Words of a gateway."""
+    """A gateway's counter slots. The modules named below are in actors/metrics/."""
 
     PENDING = 1
     RECEIVED_BYTES = 2
@@ -72,20 +72,20 @@ class GatewayMetric(IntConstants):
     HEALTH_FAILURES = 5
     SLOW_READ_INDEXES = 6
     REPROPOSED = 7
-    EXPIRED = 9  # requests given up because their time was over
-    SCANS = 12  # reads in slices under way
-    SCRAPES = 13  # of /metrics
+    EXPIRED = 9  # requests that timed out
+    SCANS = 12  # incremental scans in progress
+    SCRAPES = 13  # requests for /metrics
     CONTAINED_EXCEPTIONS = 15  # see net/containment.py
     WATCHERS = 16
     WATCH_STREAMS = 17
     SLOW_WATCHERS = 18
     WATCH_EVENTS = 19
     READ_INDEXES_FAILED = 21
-    V2_GETS = 24  # of keys by the v2 API
+    V2_GETS = 24  # key reads through the v2 API
     V2_GETS_FAILED = 25
     V2_WATCHERS = 26
-    V2_GETS_RECURSIVE = 27  # of both kinds
-    V2_WATCHES = 28  # ever asked for
+    V2_GETS_RECURSIVE = 27  # successful or failed
+    V2_WATCHES = 28  # watch requests in total
     CLIENT_REQUESTS = 40  # pairs, see client_versions.py
     CALLS = 64  # pairs, see grpc_counts.py
     REQUEST_TIMES = 512  # these three are Timings, see request.py
@@ -97,25 +97,28 @@ class GatewayMetric(IntConstants):
 
 
 class TransportMetric(IntConstants):
-    """Words of the transport. PEERS are gauges of living links; what is before counts on."""
+    """The transport's counter slots.
+
+    PEERS describes current links; the slots before it only grow.
+    """
 
     SENT_BYTES = 2
     RECEIVED_BYTES = 3
-    DROPPED = 4  # payloads that found no room or waited too long
-    LOST_FRAMES = 5  # gaps seen in what came from peers
-    INBOUND_CLOSED = 6  # connections of others that ended, as those that sent too big a frame
-    UNDELIVERED = 7  # payloads that came and whose actor had no open stream
-    REJECTED = 16  # one word for each transport.peers.frame.Reason
+    DROPPED = 4  # payloads dropped because a queue was full or they waited too long
+    LOST_FRAMES = 5  # gaps in the sequence of frames from peers
+    INBOUND_CLOSED = 6  # inbound connections that closed, for example after an oversized frame
+    UNDELIVERED = 7  # received payloads whose actor had no open stream
+    REJECTED = 16  # one slot for each transport.peers.frame.Reason
     PEERS = 32  # PEER_SLOTS times PeerMetric
-    ROUND_TRIPS = 256  # Timings by peer, see peer.py
+    ROUND_TRIPS = 256  # Timings by peer, see actors/metrics/peer.py
     PEER_NAMES = 640  # PEER_SLOTS times PEER_NAME_SLOTS, in the order of PEERS
 
 
 class PeerMetric(IntConstants):
-    """Words of one peer within TransportMetric.PEERS; ID 0 is an empty slot."""
+    """The slots of one peer's row in TransportMetric.PEERS. ID 0 marks an unused row."""
 
     ID = 0
-    ACTIVE_SINCE_NS = 1  # CLOCK_MONOTONIC; 0 while it does not answer
+    ACTIVE_SINCE_NS = 1  # CLOCK_MONOTONIC; 0 while the peer is not responding
     ROUND_TRIP_NS = 2
     SENT_BYTES = 3
     RECEIVED_BYTES = 4
@@ -123,20 +126,20 @@ class PeerMetric(IntConstants):
     DROPPED = 6
     VERSION = 7
     APPLIED_INDEX = 8
-    DISCONNECTED = 9  # how often it has stopped to answer
+    DISCONNECTED = 9  # how often the peer has stopped responding
 
 
 class DirectMetric(IntConstants):
-    """Words of the raft node's own connections with one peer; ID 0 is an empty slot."""
+    """The slots of one peer's row in RaftMetric.DIRECT. ID 0 marks an unused row."""
 
     ID = 0
-    OUTBOUND = 1  # connections that stand
+    OUTBOUND = 1  # established connections
     INBOUND = 2
     SENT_BYTES = 3
     RECEIVED_BYTES = 4
     DROPPED = 5
     FAILURES = 6
-    SENT = 7  # times that something was sent, on whichever lane
+    SENT = 7  # sends, on any lane
     SENT_ITEMS = 8
     HANDLED = 9
     HANDLED_ITEMS = 10
@@ -144,32 +147,32 @@ class DirectMetric(IntConstants):
 
 PEER_SLOTS: Final = 16
 PEER_NAME_SLOTS: Final = 8
-"""So much of another member's name is on the board, in UTF-8."""
+"""The number of slots that hold a peer's name, in UTF-8. Longer names are truncated."""
 
 
 class LessorMetric(IntConstants):
-    """Words of the lessor."""
+    """The lessor's counter slots."""
 
-    LEASES = 0  # clocks; 0 while not primary
+    LEASES = 0  # leases being timed; 0 unless this lessor is the primary
     PRIMARY = 1
     RENEWED = 2
     EXPIRED = 3
     FORWARDED = 4
-    REFUSED = 5  # payloads of other members that could not be read
+    REFUSED = 5  # malformed payloads from peers
 
 
 class CompactorMetric(IntConstants):
-    """Words of the compactor."""
+    """The compactor's counter slots."""
 
-    LAST_SECONDS = 0  # Unix time at which history was pruned last
+    LAST_SECONDS = 0  # Unix time of the last pruning
     PAUSE = 16
     TOTAL = 32
     DEFRAG = 48
-    NOTES = 64  # how many words, then those: kv.auto_compaction's, for the next incarnation
+    NOTES = 64  # a length, then kv.auto_compaction's state, saved for the next incarnation
 
 
 class SnapshotterMetric(IntConstants):
-    """Words of the snapshotter."""
+    """The snapshotter's counter slots."""
 
     CHECKPOINTS = 0
     DURABLE_INDEX = 1
@@ -185,12 +188,12 @@ class SnapshotterMetric(IntConstants):
     REJECTED = 11
     PURGED = 12
     CHECKPOINT = 32
-    MAKE = 48  # what follows is written and read by snapshot.py
+    MAKE = 48  # the slots from here on are used by actors/metrics/snapshot.py
     SEND = 72
     RECEIVE = 96
-    SENDER = 111  # who is sending a snapshot to this member, 0: nobody
-    RECEIVERS = 112  # PEER_SLOTS words: whom it is sending one to
-    PEERS = 128  # Timings by peer and what happened
+    SENDER = 111  # the ID of the member that is sending a snapshot to this one, or 0
+    RECEIVERS = 112  # PEER_SLOTS slots: the IDs of the members that are being sent one
+    PEERS = 128  # Timings by peer, for each direction and outcome
 
 
 # etcd's buckets for disk latencies: 1 ms doubling 14 times.
@@ -199,10 +202,10 @@ _BUCKET_NS: Final = tuple(int(bound * 1e9) for bound in BUCKET_SECONDS)
 
 
 class Histogram:
-    """Durations in words of the board: 15 buckets (the last is +Inf), then the sum in ns."""
+    """A disk latency histogram in shared memory: 15 buckets (the last is +Inf), then the sum."""
 
     def __init__(self, shm: SharedTable, name: str, first: int) -> None:
-        """`first` is a metric word, such as RaftMetric.FSYNC."""
+        """`first` is the histogram's first slot, such as RaftMetric.FSYNC."""
         self._shm_slots = shm.slots
         self._first = shm.block(name) + Cell.METRICS + first
 
@@ -218,10 +221,10 @@ class Histogram:
 
 
 class Timing:
-    """A histogram with bounds of its own: a word for each bucket, the last +Inf, then the sum."""
+    """A shared-memory histogram with custom bounds: one slot per bucket, +Inf, then the sum."""
 
     def __init__(self, shm: SharedTable, name: str, first: int, bounds: Sequence[float]) -> None:
-        """`first` is a metric word, `bounds` in seconds."""
+        """`first` is the histogram's first slot. `bounds` are in seconds."""
         self._shm_slots = shm.slots
         self._first = shm.block(name) + Cell.METRICS + first
         self._bounds = bounds
@@ -242,40 +245,41 @@ SLOT_WORDS: Final = 24
 
 
 class Timings:
-    """Histograms of one kind, made as they are needed: one for each number that says what it is of.
+    """A set of shared-memory histograms with the same bounds, each identified by a non-zero key.
 
-    Each takes SLOT_WORDS: that number, not 0, the counts, and last the sum in ns. A successor goes
-    on with its predecessor's. What finds no free slot is not counted.
+    A histogram is allocated on first use. It holds its key, its bucket counts and, in its last
+    slot, the sum in ns. A restarted actor continues the stored histograms. If the set is full, new
+    keys are not counted.
     """
 
     def __init__(
         self, shm: SharedTable, name: str, first: int, slots: int, bounds: Sequence[float]
     ) -> None:
-        """`first` is a metric word; `bounds` in seconds, without the last, +Inf."""
+        """`first` is the first slot, `slots` the capacity; `bounds` are seconds, without +Inf."""
         assert len(bounds) <= SLOT_WORDS - 3
         self.bounds = bounds
         self._shm_slots = shm.slots
         begin = shm.block(name) + Cell.METRICS + first
         self._slots = range(begin, begin + slots * SLOT_WORDS, SLOT_WORDS)
-        self._places: dict[int, int] = {}
+        self._first_slots: dict[int, int] = {}
 
-    def observe(self, what: int, seconds: float, count: int = 1) -> None:
-        """Count so many durations."""
-        slot = self._places.get(what) or self._find(what)
+    def observe(self, key: int, seconds: float, count: int = 1) -> None:
+        """Add `count` observations of a duration to the histogram with this key."""
+        slot = self._first_slots.get(key) or self._find(key)
         if slot:
             self._shm_slots[slot + 1 + bisect_left(self.bounds, seconds)] += count
             self._shm_slots[slot + SLOT_WORDS - 1] += int(seconds * 1e9) * count
 
-    def _find(self, what: int) -> int:
+    def _find(self, key: int) -> int:
         for slot in self._slots:
-            if self._shm_slots[slot] in (0, what):
-                self._shm_slots[slot] = what
-                self._places[what] = slot
+            if self._shm_slots[slot] in (0, key):
+                self._shm_slots[slot] = key
+                self._first_slots[key] = slot
                 return slot
         return 0
 
     def read(self) -> dict[int, tuple[list[int], float]]:
-        """Return, by what they are of, the counts (not cumulative) and the sum in seconds."""
+        """Return the bucket counts (not cumulative) and the sum in seconds, by key."""
         found = {}
         for slot in self._slots:
             if not self._shm_slots[slot]:

@@ -1,16 +1,17 @@
-"""The lessor's clocks in a mapped file of the run directory: what outlives its process.
+"""Keeps lease deadlines in a memory-mapped file, so that they survive a restart of the lessor.
 
-A lessor that starts again on the same leader goes on with these clocks; what was
-renewed is not stored anywhere else. They are good for one term only: another leader has promised
-other things meanwhile, so a promotion in another term begins anew.
+Renewals are not stored anywhere else. A lessor that restarts on the same leader continues with
+these deadlines. They are valid for one term only, because another leader may have renewed the
+leases since; a promotion in a different term clears the file.
 
-Layout, in 8-byte words: MAGIC, term, when a lessor was last at work, reserved; then for each slot
-lease id, granted index, expiry (0: the slot is free). Times are CLOCK_BOOTTIME in ns. The expiry is
-written last when a slot is taken and first when it is freed, so no half of a slot is believed.
+The file consists of 8-byte values. The header is MAGIC, the term, the time at which a lessor last
+ran, and a reserved value. Each slot after it has a lease ID, its granted index and its expiry (0 if
+the slot is free). Times are CLOCK_BOOTTIME in ns.
 
-That order protects against a kill between two stores; it needs no memory fence, because a successor
-reads the file only after the writer has exited. Gateways read it while it changes, but only to sort
-the list of leases, where a torn slot is harmless.
+The expiry is written last when a slot is allocated and first when it is freed, so a kill between
+two stores never leaves a half-written slot that looks valid. This needs no memory fence, because a
+successor reads the file only after the writer has exited. Gateways read it while it changes, but
+only to sort the list of leases, where a torn slot is harmless.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ FIRST_SLOTS: Final = 1024
 
 
 class ClockFile:
-    """Implements kv.lease.Keeper."""
+    """The file of lease deadlines. Implements kv.lease.Keeper."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file, or make it."""
+        """Open the file, creating it if necessary."""
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._free: list[int] = []
         self._slots = 0
@@ -46,7 +47,7 @@ class ClockFile:
             self._shm_slots[0] = MAGIC
 
     def _resize(self, slots: int) -> None:
-        """Raises OSError where there is no room: a store into a hole there would be a SIGBUS."""
+        """Allocate and map the file. Raises OSError on a full disk, avoiding a later SIGBUS."""
         size = 8 * (HEADER_SLOTS + slots * SLOT_WORDS)
         os.posix_fallocate(self._descriptor, 0, size)
         if self._map is not None:
@@ -57,26 +58,26 @@ class ClockFile:
         self._slots = slots
 
     def close(self) -> None:
-        """Let go of the file; it stays."""
+        """Unmap and close the file, without deleting it."""
         self._shm_slots.release()
         if self._map is not None:
             self._map.close()
         os.close(self._descriptor)
 
     def load(self, term: int) -> tuple[dict[tuple[int, int], int], int]:
-        """Return expiries by (lease id, granted index) of a term, and when they were last kept.
+        """Return a term's expiries by (lease ID, granted index), and when a lessor last ran.
 
-        Nothing, and 0, if the file is of another term.
+        Returns ({}, 0) if the file belongs to another term.
         """
-        words = self._shm_slots
-        if words[1] != term:
+        values = self._shm_slots
+        if values[1] != term:
             return {}, 0
-        return _expiries(words), words[2]
+        return _expiries(values), values[2]
 
     def begin(self, term: int) -> None:
-        """Forget everything: a lessor is promoted in `term`."""
+        """Clear the file, because the lessor is being promoted in `term`."""
         self._shm_slots[1] = 0
-        # No shorter than it was when it was made: on a full disk somebody else would take the room.
+        # Keep the initial size allocated: on a full disk, another process could take the space.
         os.ftruncate(self._descriptor, 8 * (HEADER_SLOTS + FIRST_SLOTS * SLOT_WORDS))
         self._resize(FIRST_SLOTS)
         self._shm_slots[HEADER_SLOTS:] = memoryview(bytes(8 * FIRST_SLOTS * SLOT_WORDS)).cast("q")
@@ -84,31 +85,31 @@ class ClockFile:
         self._shm_slots[1] = term
 
     def at_work(self, now: int) -> None:
-        """Say that a lessor is alive."""
+        """Record the time at which the lessor was last running."""
         self._shm_slots[2] = now
 
     def keep(self, clock: Clock) -> None:
-        """See Keeper."""
-        words = self._shm_slots
+        """Store a lease's deadline, allocating a slot for it if it has none."""
+        values = self._shm_slots
         if clock.slot >= 0:
-            words[HEADER_SLOTS + clock.slot * SLOT_WORDS + 2] = clock.expiry
+            values[HEADER_SLOTS + clock.slot * SLOT_WORDS + 2] = clock.expiry
             return
         if not self._free:
             slots = self._slots
             try:
                 self._resize(2 * slots)
-            except OSError:  # not kept: the next lessor gives such a lease its whole time
+            except OSError:  # not stored: the next lessor gives this lease its full TTL
                 return
             self._free = list(range(2 * slots - 1, slots - 1, -1))
-            words = self._shm_slots
+            values = self._shm_slots
         clock.slot = self._free.pop()
-        place = HEADER_SLOTS + clock.slot * SLOT_WORDS
-        words[place] = clock.id
-        words[place + 1] = clock.granted_index
-        words[place + 2] = clock.expiry
+        offset = HEADER_SLOTS + clock.slot * SLOT_WORDS
+        values[offset] = clock.id
+        values[offset + 1] = clock.granted_index
+        values[offset + 2] = clock.expiry
 
     def drop(self, clock: Clock) -> None:
-        """See Keeper."""
+        """Free a lease's slot."""
         if clock.slot >= 0:
             self._shm_slots[HEADER_SLOTS + clock.slot * SLOT_WORDS + 2] = 0
             self._free.append(clock.slot)
@@ -116,20 +117,20 @@ class ClockFile:
 
 
 def read_expiries(path: Path, term: int) -> dict[int, int]:
-    """Return when leases expire, by id, as the lessor of a term keeps it; empty without one."""
+    """Return the expiry of each lease by ID; empty if there is no file for this term."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:
         return {}
-    words = memoryview(data[: len(data) // 8 * 8]).cast("q")
-    if len(words) < HEADER_SLOTS or (words[0], words[1]) != (MAGIC, term):
+    values = memoryview(data[: len(data) // 8 * 8]).cast("q")
+    if len(values) < HEADER_SLOTS or (values[0], values[1]) != (MAGIC, term):
         return {}
-    return {lease_id: expiry for (lease_id, _), expiry in _expiries(words).items()}
+    return {lease_id: expiry for (lease_id, _), expiry in _expiries(values).items()}
 
 
-def _expiries(words: memoryview[int]) -> dict[tuple[int, int], int]:
+def _expiries(values: memoryview[int]) -> dict[tuple[int, int], int]:
     found: dict[tuple[int, int], int] = {}
-    for place in range(HEADER_SLOTS, len(words) - SLOT_WORDS + 1, SLOT_WORDS):
-        if words[place + 2]:
-            found[words[place], words[place + 1]] = words[place + 2]
+    for offset in range(HEADER_SLOTS, len(values) - SLOT_WORDS + 1, SLOT_WORDS):
+        if values[offset + 2]:
+            found[values[offset], values[offset + 1]] = values[offset + 2]
     return found

@@ -1,4 +1,4 @@
-"""What a gateway knows of its member without asking anyone: the words of the board."""
+"""A gateway's view of its member's status, from shared memory and without any messages."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from trouped.kv.auth.state import FRESH
 from trouped.storage.read.reader import Reader
 from trouped.transport.shm.table import SharedTable
 
-STANDS_NS: Final = 1_000_000_000
-"""A log that has been written or synced for so long stands still, as far as clients can tell."""
+STALL_NS: Final = 1_000_000_000
+"""The Raft log counts as stalled once a write or sync has been running for this long."""
 
 
 class SharedMemberStatus:
-    """Implements api.backend.MemberStatus over the board; readable while any actor is dead."""
+    """Implements api.backend.MemberStatus on shared memory, so it works while any actor is dead."""
 
     def __init__(self, shm: SharedTable, quota_bytes: int) -> None:
         self.raft = RaftState(shm)
@@ -28,22 +28,22 @@ class SharedMemberStatus:
         self._verified_index = 0  # the gateway's own database connection has reached this index
         self.peers = PeerStatus(shm)
         self.quota_bytes = quota_bytes
-        self.is_learner = False  # these seven as of the last `refresh`
-        self.members: tuple[int, ...] = ()  # ids of all, this one too
-        self.alarms: tuple[tuple[int, int], ...] = ()  # (member id, type) of those raised
+        self.is_learner = False  # this and the following attributes are as of the last `refresh`
+        self.members: tuple[int, ...] = ()  # the IDs of all members, including this one
+        self.alarms: tuple[tuple[int, int], ...] = ()  # (member ID, type) of each active alarm
         self.cluster_version = ""  # empty while undecided
         self.auth_revision = 1
         self.db_bytes = 0
         self.db_in_use_bytes = 0
 
     def verify_sole_voter(self, reader: Reader) -> None:
-        """Check the raft node's sole-voter claim against the database; call it every turn."""
+        """Check the raft node's sole-voter claim against the database, in every loop iteration."""
         if self.raft.sole_voter > self._verified_index:
             with reader.view() as view:
                 self._verified_index = view.applied_index
 
     def refresh(self, reader: Reader) -> None:
-        """Look up what only the database knows: its size, its version, what this member is."""
+        """Reload the values that only the database has: size, membership, alarms and versions."""
         self.db_bytes, self.db_in_use_bytes = reader.sizes()
         own = self.member_id
         with reader.view() as view:
@@ -81,17 +81,17 @@ class SharedMemberStatus:
 
     @property
     def applied_index(self) -> int:
-        """The applied index; a hint, the truth is in a view."""
+        """The applied index. It is only a hint; a database view has the authoritative value."""
         return self.applier.applied_index
 
     @property
     def revision(self) -> int:
-        """The store's revision; a hint, the truth is in a view."""
+        """The store's revision. It is only a hint; a database view has the authoritative value."""
         return self.applier.revision
 
     @property
     def asks_for_users(self) -> bool:
-        """Whether authentication is on, as of what is applied."""
+        """Whether authentication is enabled, as of the last applied entry."""
         return bool(self.applier.auth & 1)
 
     @property
@@ -106,34 +106,36 @@ class SharedMemberStatus:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member leads."""
+        """Whether this member is the leader."""
         return bool(self.raft.is_leader)
 
     @property
     def is_sole_voter(self) -> bool:
-        """Whether everything ever acknowledged in the cluster is in this member's database.
+        """Whether this member's database holds every write that the cluster has acknowledged.
 
-        The raft node says so while it leads as the only voter, without learners, and the database
-        has caught up with its term. Nobody else can acknowledge anything then, and what this
-        member acknowledges it has committed before, so a view opened now is linearizable without
-        asking for an index. The claim counts once `verify_sole_voter` has found that the gateway's
-        own connection has caught up too.
-        True outlives the raft node: without it no voter can be added either.
+        The raft node claims this while it leads as the only voter, without learners, and the
+        database has caught up with its term. No other member can acknowledge a write then, and this
+        one acknowledges only what it has committed. So a view opened now is linearizable without a
+        ReadIndex. The claim counts once `verify_sole_voter` has found that the gateway's own
+        connection has caught up too.
+
+        The claim stays valid while the raft node is down, since no voter can be added without it.
         """
         return 0 < self.raft.sole_voter <= self._verified_index
 
     def log_stands(self, now_ns: int) -> bool:
-        """Tell whether the disk has held up the log for so long that puts are likely to time out.
+        """Return whether the disk has stalled the Raft log so long that puts will likely time out.
 
-        The raft node is in one message then, or its thread in one sync. While it waits for space
-        it says that it gets on: puts are refused, and reads need no log.
+        That is the case if the raft node is stuck in one message, or its sync thread in one sync.
+        Waiting for disk space does not count: the raft node then signals progress, puts are
+        rejected, and reads do not need the Raft log.
         """
         process = self._raft_process
         message = process.since_ns if process.tag else 0
         sync = self.raft.sync_since_ns
-        return any(since and since + STANDS_NS < now_ns for since in (message, sync))
+        return any(since and since + STALL_NS < now_ns for since in (message, sync))
 
     @property
     def no_space(self) -> bool:
-        """Whether the disk is full: somebody waits for space, or the reserve is used up."""
+        """Whether the disk is full: an actor is waiting for space, or the reserve is used up."""
         return bool(self.applier.no_space or self.raft.no_space)

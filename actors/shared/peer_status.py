@@ -1,4 +1,4 @@
-"""What a member's transport, and its raft node, tell of the others: a slot of words for each."""
+"""Reads the per-peer status that the transport and the raft node publish in shared memory."""
 
 from __future__ import annotations
 
@@ -15,35 +15,38 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 
 class PeerStatus:
-    """See the module docstring. Readable by every process, and while the transport is dead."""
+    """The peers' liveness and progress.
+
+    Any process can read it, even while the transport is dead.
+    """
 
     def __init__(self, shm: SharedTable) -> None:
         self._transport = TransportState(shm)
 
     def active_since(self) -> dict[int, int]:
-        """Return since when (CLOCK_MONOTONIC, ns) each other member answers; 0: it does not."""
+        """Return since when (CLOCK_MONOTONIC, ns) each peer has been responding; 0 if it is not."""
         return {peer.id: peer.active_since_ns for peer in self._transport.peers()}
 
     def longest_active(self, members: Collection[int]) -> int:
-        """Return which of these members has answered for longest; 0 if none of them answers."""
+        """Return the one of these members that has been responding longest; 0 if none is."""
         since = self.active_since()
         return min(filter(since.get, members), key=lambda member: since[member], default=0)
 
     def index_of(self, member: int) -> int:
-        """Return the applied index of another member as it told last; 0 while it is silent."""
+        """Return the applied index that a peer last reported; 0 while it is not responding."""
         indexes = {peer.id: peer.applied_index for peer in self._transport.peers()}
         return indexes.get(member, 0)
 
     def longest_round_trip(self) -> float:
-        """Return the seconds to the farthest peer and back, as the transport has measured it."""
+        """Return the longest round-trip time to any peer, in seconds."""
         return max((peer.round_trip_ns for peer in self._transport.peers()), default=0) / 1e9
 
 
 class DirectStatus:
-    """What the raft node tells of its own connections (raft_node/direct.py), for the transport.
+    """The counters of the raft node's direct peer connections, as the transport reads them.
 
-    These are counters: the transport adds them to its own, for display only.
-    Bytes and drops count from when this was made: so do the transport's own.
+    The transport adds them to its own counters, for display only. Like its own, bytes and drops
+    count from the creation of this object.
     """
 
     def __init__(self, shm: SharedTable) -> None:
@@ -60,22 +63,22 @@ class DirectStatus:
                 yield self._shm_slots[slot : slot + size].tolist()
 
     def of(self, member: int) -> list[int]:
-        """Return the words of a member's connections, by DirectMetric; zeros if there were none."""
+        """Return one peer's counters, indexed by DirectMetric; zeros if it has none."""
         for slot in self._slots():
             if slot[DirectMetric.ID] == member:
                 if member in self._before:
-                    for word in _COUNTERS:
-                        slot[word] = max(0, slot[word] - self._before[member][word])
+                    for field in _COUNTERS:
+                        slot[field] = max(0, slot[field] - self._before[member][field])
                 return slot
         return [0] * len(DirectMetric)
 
     def totals(self) -> list[int]:
-        """Return the counters of all members together, by DirectMetric; former members too."""
+        """Return the counters summed over all current and former peers, indexed by DirectMetric."""
         now = {slot[DirectMetric.ID]: slot for slot in self._slots()}
         for member, slot in now.items():
             seen = self._seen.get(member)
-            for word in _COUNTERS:
-                self._totals[word] += max(0, slot[word] - (seen[word] if seen else 0))
+            for field in _COUNTERS:
+                self._totals[field] += max(0, slot[field] - (seen[field] if seen else 0))
         self._seen = now
         return self._totals
 

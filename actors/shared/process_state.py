@@ -1,9 +1,9 @@
 """The state of an actor's process: whether it runs, and whether it makes progress.
 
 These slots are the header of every actor's block (`transport.shm.table.Cell`). They have no writer
-view, because the supervisor and the message loop write them directly. Root writes `incarnation`,
-`pid` and `state`, except that the actor itself changes STARTING to RUNNING. The actor's own thread
-writes the rest.
+view, because the supervisor and the message loop write them directly. The supervisor writes
+`incarnation`, `pid` and `state`, except that the actor itself changes STARTING to RUNNING. The
+actor's own thread writes the rest.
 """
 
 from __future__ import annotations
@@ -28,25 +28,25 @@ class ProcessState(SharedState):
 
     pid = Slot(
         Cell.PID,
-        readers="gateways, root",
+        readers="gateways, supervisor",
         ordering=Ordering.NONE,
-        if_stale="A dead gateway counts as alive until its turns stop advancing.",
+        if_stale="A dead gateway counts as alive until its heartbeat stops.",
         why_shared="Must be readable while the writer is down or frozen.",
     )
     """The process ID, or 0 while the actor is down."""
 
     state = Slot(
         Cell.STATE,
-        readers="gateways, root",
+        readers="gateways, supervisor",
         ordering=Ordering.NONE,
         if_stale="It is polled again one tick later.",
         why_shared="Must be readable while the writer is down or frozen.",
     )
-    """A `transport.shm.table.State`."""
+    """The lifecycle state, as a `transport.shm.table.State`."""
 
     tag = Slot(
         Cell.TAG,
-        readers="root, gateways",
+        readers="supervisor, gateways",
         ordering=Ordering.NONE,
         if_stale="See since_ns.",
         why_shared="It reveals that the writer is frozen.",
@@ -55,28 +55,28 @@ class ProcessState(SharedState):
 
     since_ns = Slot(
         Cell.SINCE_NS,
-        readers="root, gateways",
+        readers="supervisor, gateways",
         ordering=Ordering.NONE,
         if_stale=(
             "Paired with a newer tag, it is the start of the previous message. A gateway then "
-            "delays a retry or uses ReadIndex; root counts from its previous poll at most."
+            "delays a retry or uses ReadIndex; the supervisor counts from its last poll at most."
         ),
         why_shared="It reveals that the writer is frozen.",
     )
-    """When the current message was begun (CLOCK_MONOTONIC)."""
+    """When the handler of the current message started (CLOCK_MONOTONIC)."""
 
     loops = Slot(
         Cell.LOOPS,
-        readers="root",
+        readers="supervisor",
         ordering=Ordering.NONE,
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
     )
-    """Turns of the actor's loop."""
+    """The number of iterations of the actor's loop."""
 
     handled = Slot(
         Cell.HANDLED,
-        readers="root",
+        readers="supervisor",
         ordering=Ordering.NONE,
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
@@ -85,7 +85,7 @@ class ProcessState(SharedState):
 
     batches = Slot(
         Cell.BATCHES,
-        readers="root",
+        readers="supervisor",
         ordering=Ordering.NONE,
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",

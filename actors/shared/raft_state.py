@@ -87,8 +87,10 @@ class RaftState(SharedState):
         ),
         why_shared="Polled per read, and keeps reads available while the raft node is down.",
     )
-    """0, unless this member leads a cluster that has no other member. Then it is an applied index:
-    a database that has reached it holds every acknowledged write, so reads skip ReadIndex."""
+    """An applied index if this member is the leader and the only member; otherwise 0.
+
+    A database that has reached that index holds every acknowledged write, so reads skip ReadIndex.
+    """
 
     no_space = Slot(
         Cell.SHARED + 7,

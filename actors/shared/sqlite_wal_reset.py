@@ -1,12 +1,12 @@
-"""When the database's log begins anew, and what long reads do for it.
+"""Resets the SQLite WAL when it has grown too large, pausing long reads to make that possible.
 
-SQLite writes to the start of its log again once all of it is copied to the database and nobody
-reads from it. Long reads let go of it every two seconds, but hardly ever together. So when the log
-has outgrown its limit all of them are asked to rest, by a word on the board: until it has begun
-anew, or for a second.
+SQLite can reuse its WAL from the start only when all of it is checkpointed and no reader uses it.
+Long reads release their transaction every two seconds, but rarely at the same moment. So when the
+WAL exceeds its limit, the applier asks all of them, through shared memory, to pause until the reset
+or for one second.
 
-A v2 listing cannot rest, because it must be read in one transaction. While a reset is overdue no
-new listing starts, so that those in progress end and leave a gap.
+A v2 listing cannot pause, because it must be read in one transaction. While a reset is overdue no
+new listing starts, so that those in progress finish and leave a gap.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 LOG_BYTES_MAX: Final = scaled(256 << 20)
 REST_BYTES: Final = LOG_BYTES_MAX * 5 // 4
 BYTES_LEFT_MAX: Final = 4 << 20
-"""What is not copied yet is copied at once, while clients wait."""
+"""The most uncheckpointed WAL that a reset may copy itself, during which clients wait."""
 PAUSE_SECONDS: Final = 1.0
 REST_NS: Final = 1_000_000_000
 REST_EVERY_SECONDS: Final = 4.0
@@ -36,22 +36,22 @@ HOLD_EVERY_SECONDS: Final = 60.0
 
 
 class LogRestarts:
-    """The applier's side."""
+    """The applier's side of a WAL reset: it decides when to try one and when to pause readers."""
 
     def __init__(self, shared: ApplierStateWriter, ask_for_checkpoint: Callable[[], None]) -> None:
         self._ask_for_checkpoint = ask_for_checkpoint
         self._shared = shared
         self._next = self._next_rest = 0.0
         self.bytes_left: int | None = None
-        """What the last checkpoint has left to copy, until `go_on` has seen it."""
+        """The bytes that the last checkpoint left uncopied; None once they have been acted on."""
 
     def go_on(self, store: SqliteStore) -> None:
-        """Begin anew if the log is long and almost all is copied. No transaction is open."""
+        """Reset the WAL if it is large and nearly checkpointed. No transaction may be open."""
         bytes_left, self.bytes_left = self.bytes_left, None
         if bytes_left is None or store.wal_bytes() < LOG_BYTES_MAX:
             return
-        now, rests = monotonic(), self._shared.long_reads_rest_until_ns > monotonic_ns()
-        if bytes_left <= BYTES_LEFT_MAX and (rests or now >= self._next):
+        now, is_paused = monotonic(), self._shared.long_reads_rest_until_ns > monotonic_ns()
+        if bytes_left <= BYTES_LEFT_MAX and (is_paused or now >= self._next):
             if store.restart_wal():
                 self._shared.long_reads_rest_until_ns = 0
                 return
@@ -59,13 +59,13 @@ class LogRestarts:
         if store.wal_bytes() >= REST_BYTES and now >= self._next_rest:
             self._next_rest = now + REST_EVERY_SECONDS
             self._shared.long_reads_rest_until_ns = monotonic_ns() + REST_NS
-            rests = True
-        if rests:
+            is_paused = True
+        if is_paused:
             self._ask_for_checkpoint()
 
 
 def long_reads_rest(shm: SharedTable) -> Callable[[], bool]:
-    """Return what tells whether long reads are to let go of the database."""
+    """Return a function that reports whether long reads must release the database now."""
     applier = ApplierState(shm)
     return lambda: applier.long_reads_rest_until_ns > monotonic_ns()
 
@@ -82,7 +82,7 @@ class ListingGate:
         self._closed_at = -inf
 
     def is_closed(self) -> bool:
-        """Tell whether a listing has to wait before it starts."""
+        """Return whether a listing has to wait before it starts."""
         now, rest_until_ns = self._clock(), self._rest_until_ns()
         if not rest_until_ns or now > rest_until_ns / 1e9 + REST_EVERY_SECONDS:
             self._closed_at = -inf

@@ -36,7 +36,7 @@ class TransportState(SharedState):
         if_stale="The first election starts one tick earlier or later.",
         why_shared="Polled per Raft tick; a message would need a replay after every restart.",
     )
-    """How many peers answer."""
+    """The number of peers that are responding."""
 
     standing = Slot(
         Cell.SHARED + 1,
@@ -45,7 +45,7 @@ class TransportState(SharedState):
         if_stale="Admission, or the stop of a removed member, comes one poll later.",
         why_shared="Must be readable while the writer is down or frozen.",
     )
-    """This member's `transport.peers.frame.Standing` with the first peer that answered."""
+    """This member's membership status, as reported by the first peer that responded."""
 
     lowest_version = Slot(
         Cell.SHARED + 2,
@@ -69,9 +69,9 @@ class TransportState(SharedState):
         Cell.SHARED + 4,
         readers="raft node",
         ordering=Ordering.NONE,
-        if_stale="An injected fault takes effect one turn later.",
+        if_stale="An injected fault takes effect one loop iteration later.",
         why_shared=(
-            "Polled per turn of the raft node; a message would need a replay after every restart."
+            "Polled per loop iteration; a message would need a replay after every restart."
         ),
     )
     """1 while link faults are injected. All peer traffic then passes through the transport."""

@@ -32,7 +32,7 @@ STALE_TOKEN: Final = (errors.INVALID_AUTH_TOKEN.text, errors.AUTH_OLD_REVISION.t
 
 
 class RpcError(CommandError):
-    """A call ended with a gRPC error. It is worded as by etcd's client."""
+    """A call failed with a gRPC status. The message matches that of etcd's client."""
 
     def __init__(self, code: int, text: str) -> None:
         name = Code(code).name if code in list(Code) else f"CODE({code})"
@@ -43,7 +43,7 @@ class RpcError(CommandError):
 
 
 class _Inbox:
-    """Queues what a call receives. It stays short because its reader never awaits anything else."""
+    """Queues the messages of one call. It stays short because its reader awaits nothing else."""
 
     def __init__(self) -> None:
         self.queue: asyncio.Queue[bytes | tuple[int, str]] = asyncio.Queue()
@@ -58,7 +58,7 @@ class _Inbox:
 
 
 class Client:
-    """Holds at most one connection, to one of the endpoints."""
+    """A client that holds at most one connection and fails over between endpoints."""
 
     def __init__(self, config: ClientConfig) -> None:
         self.config = config
@@ -74,7 +74,10 @@ class Client:
         self.disconnect()
 
     async def connect(self) -> None:
-        """Connect and log in, unless connected. Raises DialError, and RpcError of the login."""
+        """Connect and log in, unless connected.
+
+        Raises DialError, or RpcError if the login fails.
+        """
         if self._connection is not None and not self._connection.lost:
             return
         config = self.config
@@ -101,7 +104,8 @@ class Client:
                 response = await self._unary("Auth/Authenticate", login, AuthenticateResponse)
                 self._token = response.token
             except RpcError as error:
-                if error.text != errors.AUTH_NOT_ENABLED.text:  # scripts may always name a user
+                # scripts may pass --user even when auth is off
+                if error.text != errors.AUTH_NOT_ENABLED.text:
                     self.disconnect()
                     if self.may_retry(error, is_read=True):
                         return False
@@ -117,7 +121,7 @@ class Client:
         self._connection = self._keepalive = None
 
     def may_retry(self, error: RpcError, *, is_read: bool) -> bool:
-        """Tell whether repeating a request on a new connection is safe and may help."""
+        """Return whether retrying a request on a new connection is safe and may help."""
         if error.text in STALE_TOKEN:
             return bool(self.config.user)
         if error.text == errors.NOT_SUPPORTED_FOR_LEARNER.text:
@@ -185,7 +189,7 @@ class Client:
 
 
 def with_client(config: ClientConfig, work: Callable[[Client], Awaitable[T]]) -> T:
-    """Connect, and return what `work` makes of the client. Raises CommandError as etcdctl fails."""
+    """Connect and return the result of `work(client)`. Raises CommandError with etcdctl's codes."""
 
     async def run() -> T:
         with Client(config) as client:

@@ -41,7 +41,7 @@ class Arguments:
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One command. `run` raises CommandError."""
+    """The definition of one command: its help, flags and handler. `run` raises CommandError."""
 
     name: str
     usage: str
@@ -84,7 +84,7 @@ def run_command(program: str, commands: Sequence[Command], argv: Sequence[str]) 
 def _find_command(
     program: str, commands: Sequence[Command], argv: Sequence[str]
 ) -> tuple[Command, list[str]]:
-    """Return the command named by the first word that belongs to no flag, and the other words."""
+    """Return the command, which is the first positional argument, and the other arguments."""
     flags = [*GLOBAL_FLAGS, *(flag for command in commands for flag in command.flags)]
     booleans = {f"--{flag.name}" for flag in flags if flag.kind == "bool"}
     position = 0
@@ -103,7 +103,7 @@ def _find_command(
 
 
 def parse(command: Command, argv: Sequence[str], environ: Mapping[str, str]) -> Arguments:
-    """Parse what belongs to one command. Raises OptionError and HelpRequested."""
+    """Parse one command's arguments. Raises OptionError and HelpRequested."""
     known = {flag.name: flag for flag in (*GLOBAL_FLAGS, *command.flags)}
     positional: list[str] = []
     settings: list[str] = []  # each as --name or --name=value

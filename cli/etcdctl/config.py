@@ -50,7 +50,7 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class ClientConfig:
-    """All that a client needs. An empty `user` or `password` means that it does not log in."""
+    """A client's settings. If `user` or `password` is empty, the client does not log in."""
 
     endpoints: tuple[Endpoint, ...]
     tls: ssl.SSLContext | None
@@ -99,9 +99,10 @@ def client_config(arguments: Arguments) -> ClientConfig:
 
 
 def parse_endpoint(text: str, *, prefers_tls: bool) -> Endpoint:
-    """Parse HOST:PORT or a URL; `prefers_tls` decides if the scheme does not. Raises CommandError.
+    """Parse HOST:PORT or a URL. Raises CommandError.
 
-    As in etcd's client, `http://` means plaintext even if certificates are given.
+    `prefers_tls` applies if the scheme does not determine whether to use TLS. As in etcd's client,
+    `http://` means plaintext even if certificates are given.
     """
     scheme, _, path = text.partition(":")
     if scheme in ("unix", "unixs") and (path := path.removeprefix("//")):

@@ -1,4 +1,4 @@
-"""Connects to whichever of several endpoints answers first, and notices when it goes silent."""
+"""Connects to the first of several endpoints that responds, and detects dead connections."""
 
 from __future__ import annotations
 
@@ -31,8 +31,10 @@ async def dial(
     """
     reasons = dict.fromkeys(endpoints, "connection timed out")
     attempts = {
-        asyncio.create_task(_retry(config, endpoint, place * HEAD_START_SECONDS, reasons)): endpoint
-        for place, endpoint in enumerate(endpoints)
+        asyncio.create_task(
+            _retry(config, endpoint, position * HEAD_START_SECONDS, reasons)
+        ): endpoint
+        for position, endpoint in enumerate(endpoints)
     }
     pending = set(attempts)
     deadline = asyncio.get_running_loop().time() + seconds
@@ -55,7 +57,7 @@ async def dial(
 async def _retry(
     config: ClientConfig, endpoint: Endpoint, delay: float, reasons: dict[Endpoint, str]
 ) -> GrpcClientConnection | None:
-    """Dial until it succeeds, noting each failure; return None if retrying cannot help."""
+    """Dial until it succeeds, recording each failure; return None if retrying cannot help."""
     await asyncio.sleep(delay)
     backoff = BACKOFF_SECONDS
     while True:
@@ -99,7 +101,7 @@ async def _open(config: ClientConfig, endpoint: Endpoint) -> GrpcClientConnectio
 
 
 async def keep_alive(config: ClientConfig, connection: GrpcClientConnection) -> None:
-    """Ping a silent connection, and close it if the member does not answer."""
+    """Ping an idle connection, and close it if the member does not respond."""
     while True:
         heard = connection.heard
         await asyncio.sleep(config.keepalive_seconds)

@@ -20,7 +20,7 @@ class CommandError(Exception):
 
 
 class UsageError(CommandError):
-    """The arguments do not fit together."""
+    """The command's arguments are invalid or conflict with each other."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text, BAD_ARGUMENTS)

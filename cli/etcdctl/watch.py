@@ -38,7 +38,10 @@ class Watcher:
         self._has_warned = False
 
     async def run(self, client: Client) -> NoReturn:
-        """Print events, across connections. Raises CommandError when the watch cannot go on."""
+        """Print events, reconnecting as needed.
+
+        Raises CommandError if the watch cannot continue.
+        """
         while True:
             try:
                 await client.connect()
@@ -58,7 +61,7 @@ class Watcher:
             warn(f"Warning: the watch was interrupted and will resume: {error}")
 
     async def _follow(self, client: Client) -> None:
-        """Print what one stream brings. Raises RpcError, and CommandError if it is canceled."""
+        """Print one stream's events. Raises RpcError, or CommandError if the watch is canceled."""
         request = self._request
         async for response in client.stream(
             "Watch/Watch",
@@ -74,7 +77,8 @@ class Watcher:
                 request.start_revision = request.start_revision or response.header.revision + 1
             else:
                 self._printer.print(response)
-                # The header of events may be ahead of them; that of a progress notification is not.
+                # A response's header revision may be later than its events, so it is used only for
+                # progress notifications.
                 events = response.events
                 seen = events[-1].kv.mod_revision if events else response.header.revision
                 request.start_revision = max(request.start_revision, seen + 1)

@@ -1,4 +1,4 @@
-"""An actor's state, in its colour."""
+"""The terminal colour of each actor state."""
 
 from __future__ import annotations
 
@@ -12,5 +12,5 @@ COLOURS: Final = {"": "", "running": "green"} | dict.fromkeys(
 
 
 def coloured(state: str) -> Text:
-    """Return a state's name; what is wrong is red."""
+    """Return a state's name in its colour. Failure states are red."""
     return Text(state, style=COLOURS.get(state, "red"))

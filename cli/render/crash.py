@@ -1,4 +1,4 @@
-"""`troupectl crash` for people."""
+"""Renders the output of `troupectl crash`."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ COLUMNS: Final = (
     Column("incarnation", right=True, rank=4),
     Column("reason"),
     Column("doing", rank=1),
-    Column("decision", wraps=True, room=10),
+    Column("decision", wraps=True, min_width=10),
 )
 
 
 def listing(rows: list[dict[str, Any]], width: int) -> RenderableType:
-    """Draw a line for each report, the newest last."""
+    """Render one line per crash report, newest last."""
     if not rows:
         return Text("no actor has crashed")
     return table(COLUMNS, [_cells(row) for row in rows], width)
 
 
 def _cells(row: dict[str, Any]) -> tuple[str, ...]:
-    who = _local(row["time"]), row["actor"], str(row["incarnation"])
-    return row["name"], *who, row["reason"], row["doing"] or "-", row["decision"]
+    origin = _local(row["time"]), row["actor"], str(row["incarnation"])
+    return row["name"], *origin, row["reason"], row["doing"] or "-", row["decision"]
 
 
 def _local(time: str) -> str:
@@ -42,7 +42,7 @@ def _local(time: str) -> str:
 
 
 def report(found: dict[str, Any], width: int, traceback: Sequence[str] = ()) -> RenderableType:
-    """Draw one report, with the lines of its traceback and the last messages of the actor."""
+    """Render one crash report, with its traceback and the actor's last messages."""
     doing = found["doing"] or "nothing"
     if found["doing_seconds"]:
         doing += f" for {seconds(found['doing_seconds'])}"
@@ -66,4 +66,4 @@ def report(found: dict[str, Any], width: int, traceback: Sequence[str] = ()) -> 
     if traceback:
         parts += [Text(), *map(Text, traceback)]
     last = found["recorder"][-LAST_SHOWN:]
-    return Group(*parts, Text(), recorder.drawn(last, width, "last messages"))
+    return Group(*parts, Text(), recorder.render(last, width, "last messages"))

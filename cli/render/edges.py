@@ -1,4 +1,4 @@
-"""`troupectl edges` for people: the busiest first."""
+"""Renders the output of `troupectl edges`."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ COLUMNS: Final = (
 )
 
 
-def drawn(
+def render(
     rows: list[dict[str, Any]], width: int, links: Sequence[dict[str, Any]] = ()
 ) -> RenderableType:
-    """Draw a line for each edge, and below them one for each link to another member."""
+    """Render one line per edge, busiest first, followed by one line per peer link."""
     busiest = sorted(rows, key=lambda row: (-row["per_second"], -row["depth"], -row["sent"]))
     return below(table(COLUMNS, [_cells(row) for row in busiest], width), links, width)
 

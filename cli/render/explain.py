@@ -1,4 +1,4 @@
-"""`troupectl explain` for people: each request as a waterfall over the mailboxes."""
+"""Renders the output of `troupectl explain`: a waterfall chart for each request."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from trouped.cli.render.table import Column, table
-from trouped.observe.explain import IN_MAILBOX, SYNCING
+from trouped.observe.explain_spans import IN_MAILBOX, SYNCING
 from trouped.observe.units import clock, counted, duration
 
 BAR_MAX: Final = 40
-TEXTS: Final = 60
-"""What a line needs besides its bar."""
+TEXT_WIDTH: Final = 60
+"""The number of characters that a line needs besides its bar."""
 
 
-def drawn(found: dict[str, Any], width: int) -> RenderableType:
-    """Draw the requests, the slowest first as they come."""
+def render(found: dict[str, Any], width: int) -> RenderableType:
+    """Render the requests in the order given."""
     if not found["slowest"]:
         return Text("no such request is in the recorders")
     parts: list[RenderableType] = []
@@ -27,19 +27,19 @@ def drawn(found: dict[str, Any], width: int) -> RenderableType:
 
 
 def _waterfall(one: dict[str, Any], width: int) -> list[RenderableType]:
-    room = max(8, min(BAR_MAX, width - TEXTS))
+    bar_width = max(8, min(BAR_MAX, width - TEXT_WIDTH))
     columns = (
-        Column("actor", room=11),
-        Column("for", right=True, room=7),
-        Column("", room=room),
-        Column("what", wraps=True, room=20),
+        Column("actor", min_width=11),
+        Column("for", right=True, min_width=7),
+        Column("", min_width=bar_width),
+        Column("what", wraps=True, min_width=20),
     )
     rows = [
         (
             span["actor"],
             duration(span["length_ns"]),
-            Text(bar(span["start_ns"], span["length_ns"], one["total_ns"], room), "cyan"),
-            _words(span),
+            Text(bar(span["start_ns"], span["length_ns"], one["total_ns"], bar_width), "cyan"),
+            _description(span),
         )
         for span in one["spans"]
     ]
@@ -54,16 +54,16 @@ def _waterfall(one: dict[str, Any], width: int) -> list[RenderableType]:
     ]
 
 
-def _words(span: dict[str, Any]) -> str:
+def _description(span: dict[str, Any]) -> str:
     if not span["behind"] or span["what"] == SYNCING:
         return str(span["what"])
     joint = " behind " if span["what"] == IN_MAILBOX else ": "
     return f"{span['what']}{joint}{span['behind']}"
 
 
-def bar(start_ns: int, length_ns: int, total_ns: int, room: int = BAR_MAX) -> str:
-    """Draw one span of a waterfall that is `room` characters wide."""
+def bar(start_ns: int, length_ns: int, total_ns: int, width: int = BAR_MAX) -> str:
+    """Return the bar of one span in a waterfall that is `width` characters wide."""
     if not total_ns:
         return ""
-    left = min(room - 1, room * start_ns // total_ns)
-    return " " * left + "█" * max(1, min(room - left, round(room * length_ns / total_ns)))
+    left = min(width - 1, width * start_ns // total_ns)
+    return " " * left + "█" * max(1, min(width - left, round(width * length_ns / total_ns)))

@@ -1,4 +1,4 @@
-"""The keyboard of a drawing that goes on: q ends it."""
+"""Keyboard handling for live displays, which quit when q is pressed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from threading import Event
 
 @contextmanager
 def quits() -> Iterator[Callable[[float], bool]]:
-    """Give a function that waits so long, or until q is pressed, and tells whether it was."""
+    """Yield a function that waits up to some seconds and returns whether q was pressed."""
     if not sys.stdin.isatty():
         yield lambda seconds: Event().wait(seconds)
         return
@@ -26,7 +26,7 @@ def quits() -> Iterator[Callable[[float], bool]]:
         until = time.monotonic() + seconds
         while select.select([terminal], [], [], max(0.0, until - time.monotonic()))[0]:
             keys = os.read(terminal, 64)
-            if not keys or b"q" in keys:  # none: the terminal is gone
+            if not keys or b"q" in keys:  # no input means that the terminal was closed
                 return True
         return False
 

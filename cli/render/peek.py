@@ -1,4 +1,4 @@
-"""`troupectl peek` for people."""
+"""Renders the output of `troupectl peek`."""
 
 from __future__ import annotations
 
@@ -23,31 +23,38 @@ COLUMNS: Final = (
 )
 
 
-def drawn(found: dict[str, Any], width: int) -> RenderableType:
-    """Draw what an actor does, what waits for it, and what it says of itself."""
+def render(found: dict[str, Any], width: int) -> RenderableType:
+    """Render an actor's current message, its mailbox and the state that it reports."""
     actor = found["actor"]
     doing = "idle"
     if actor["doing"]:
-        doing = f"at {actor['doing']} for {seconds(actor['doing_seconds'])}"
+        doing = f"handling {actor['doing']} for {seconds(actor['doing_seconds'])}"
     head = Text.assemble((actor["name"], "bold"), "  ", coloured(actor["state"]))
     head.append(f"  pid {actor['pid'] or '-'}  {doing}")
     waiting = ", ".join(f"{count} from {name}" for name, count in found["waiting"].items())
     parts: list[RenderableType] = [head, Text(f"in the mailbox: {waiting or 'nothing'}")]
     if found["messages"]:
         rows = [_cells(one, one["age_seconds"]) for one in found["messages"]]
-        parts += [Text(), table(COLUMNS, rows, width, "waiting, as the senders tell it")]
+        parts += [
+            Text(),
+            table(COLUMNS, rows, width, "queued messages, as recorded by their senders"),
+        ]
     if found["queued"] is None:
         return Group(*parts, Text(f"{actor['name']} {SILENT}", "yellow"))
     if taken := found["queued"].get("queued"):
         parts += [Text(), _taken(taken, width)]
     if found["stats"]:
-        parts += [Text(), Text("its own summary", "bold"), summary(found["stats"], width)]
+        parts += [
+            Text(),
+            Text("state reported by the actor", "bold"),
+            summary(found["stats"], width),
+        ]
     return Group(*parts)
 
 
 def _taken(messages: Sequence[dict[str, Any]], width: int) -> RenderableType:
     rows = [_cells(one, one["age_ms"] / 1000) for one in messages]
-    return table(COLUMNS, rows, width, "taken from the mailbox, not handled yet")
+    return table(COLUMNS, rows, width, "received but not yet handled")
 
 
 def _cells(one: dict[str, Any], age: float) -> tuple[str, ...]:

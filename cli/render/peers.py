@@ -1,4 +1,4 @@
-"""The links to other members, for people: below what there is of actors."""
+"""Renders the table of peer links that `troupectl top` and `edges` show."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from trouped.observe.units import duration, size
 COLUMNS: Final = (
     Column("other member"),
     Column("id", rank=4),
-    Column("state", room=6),
+    Column("state", min_width=6),
     Column("round trip", right=True),
-    Column("out/s", right=True, room=8),
-    Column("in/s", right=True, room=8),
+    Column("out/s", right=True, min_width=8),
+    Column("in/s", right=True, min_width=8),
     Column("dropped", right=True, rank=2),
     Column("failures", right=True, rank=3),
     Column("disconnects", right=True, rank=1),
@@ -26,12 +26,12 @@ COLUMNS: Final = (
 
 
 def below(above: RenderableType, links: Sequence[dict[str, Any]], width: int) -> RenderableType:
-    """Draw links below something else; a lone member has none."""
-    return Group(above, Text(), drawn(links, width)) if links else above
+    """Append the table of peer links to `above`, unless there are no peers."""
+    return Group(above, Text(), render(links, width)) if links else above
 
 
-def drawn(rows: Sequence[dict[str, Any]], width: int) -> Table:
-    """Draw a line for each link."""
+def render(rows: Sequence[dict[str, Any]], width: int) -> Table:
+    """Render one line per peer link."""
     return table(COLUMNS, [_cells(row) for row in rows], width)
 
 

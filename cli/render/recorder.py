@@ -1,4 +1,4 @@
-"""`troupectl recorder` for people."""
+"""Renders the output of `troupectl recorder`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trouped.observe.units import clock, duration
 
 ARROWS: Final = {"in": "◀", "out": "▶", "local": ""}
 COLUMNS: Final = (
-    Column("at"),
+    Column("time"),
     Column(""),
     Column("peer"),
     Column("type"),
@@ -25,23 +25,23 @@ COLUMNS: Final = (
 )
 
 
-def drawn(rows: Sequence[dict[str, Any]], width: int, title: str = "") -> RenderableType:
-    """Draw a line for each message, the oldest first."""
+def render(rows: Sequence[dict[str, Any]], width: int, title: str = "") -> RenderableType:
+    """Render one line per recorded message, oldest first."""
     if not rows:
         return Text("no messages are recorded")
     return table(COLUMNS, [_cells(row) for row in rows], width, title)
 
 
 def _cells(row: dict[str, Any]) -> tuple[str, ...]:
-    passed = row["direction"] != "local"
+    is_remote = row["direction"] != "local"
     return (
         clock(row["ts"]),
         ARROWS[row["direction"]],
         row["peer"],
         row["type"],
-        str(row["items"]) if passed else "",
+        str(row["items"]) if is_remote else "",
         duration(row["wait_ns"]),
         "unfinished" if row["unfinished"] else duration(row["work_ns"]),
-        str(row["sequence"]) if passed else "",
-        str(row["bytes"]) if passed else "",
+        str(row["sequence"]) if is_remote else "",
+        str(row["bytes"]) if is_remote else "",
     )

@@ -1,4 +1,4 @@
-"""`troupectl state` for people: a line for each figure, nested ones by dotted names."""
+"""Renders the output of `troupectl state`: one line per value, with dotted names."""
 
 from __future__ import annotations
 
@@ -9,36 +9,36 @@ from rich.text import Text
 
 from trouped.cli.render.table import Column, table
 
-COLUMNS: Final = (Column(""), Column("", wraps=True, room=16))
-SILENT: Final = "does not answer: frozen, dead or not up yet"
-WORDS: Final = {None: "-", True: "yes", False: "no"}
+COLUMNS: Final = (Column(""), Column("", wraps=True, min_width=16))
+SILENT: Final = "is not responding: it is frozen, dead or still starting"
+LITERALS: Final = {None: "-", True: "yes", False: "no"}
 
 
-def drawn(found: dict[str, Any], width: int) -> RenderableType:
-    """Draw what an actor says of itself."""
+def render(found: dict[str, Any], width: int) -> RenderableType:
+    """Render the state that an actor reports, or a note that it did not respond."""
     if not found["answers"]:
         return Text(f"{found['actor']} {SILENT}")
     return summary(found["state"], width)
 
 
 def summary(state: dict[str, Any], width: int) -> RenderableType:
-    """Draw an answer of an actor."""
+    """Render an actor's state as a table of names and values."""
     rows = flat(state)
-    return table(COLUMNS, rows, width) if rows else Text("nothing to tell")
+    return table(COLUMNS, rows, width) if rows else Text("no state reported")
 
 
 def flat(value: Any, prefix: str = "") -> list[tuple[str, str]]:
-    """Return the leaves of nested maps and lists with dotted names.
+    """Flatten nested maps and lists into (dotted name, text) pairs.
 
-    What stands in a list is known by its name or id if it has one, else by its place.
+    A list item is identified by its name or id if it has one, otherwise by its position.
     """
     if isinstance(value, dict):
         pairs = [(str(key), one) for key, one in value.items()]
     elif isinstance(value, list):
-        pairs = [(_named(one) or str(place), one) for place, one in enumerate(value)]
+        pairs = [(_named(one) or str(position), one) for position, one in enumerate(value)]
     else:
-        word = WORDS[value] if value is None or isinstance(value, bool) else str(value) or "-"
-        return [(prefix, word)]
+        text = LITERALS[value] if value is None or isinstance(value, bool) else str(value) or "-"
+        return [(prefix, text)]
     found: list[tuple[str, str]] = []
     for key, one in pairs:
         found += flat(one, f"{prefix}.{key}" if prefix else key)

@@ -1,4 +1,4 @@
-"""Tables without frames, whose heads are always whole: columns that find no room are left out."""
+"""Borderless tables that omit whole columns, rather than truncate headings, to fit a width."""
 
 from __future__ import annotations
 
@@ -12,70 +12,74 @@ from rich.text import Text
 from trouped.base.records import frozen
 
 TIGHT: Final = 100
-"""Below this width one space parts the columns, from here on two do."""
+"""Columns are separated by one space in narrower tables, and by two in wider ones."""
 
 
 @frozen
 class Column:
-    """One column. Of those with a `rank` the highest go first when there is no room for all.
+    """The definition of one table column.
 
-    It is at least `room` characters wide, so that a table that is drawn again does not jump. Only
-    texts of a column that `wraps` are broken when there is still no room, others are cut.
+    If the table is too wide, columns are omitted in order of descending `rank`; rank 0 is never
+    omitted. `min_width` keeps the layout of a live table stable. If the table is still too wide,
+    cells are wrapped in columns with `wraps` and truncated in the others.
     """
 
     head: str
     right: bool = False
     rank: int = 0
-    room: int = 0
+    min_width: int = 0
     wraps: bool = False
 
 
 def table(
     columns: Sequence[Column], rows: Sequence[Sequence[str | Text]], width: int, title: str = ""
 ) -> Table:
-    """Return the rows with as many of the columns as fit into `width`."""
+    """Return a table of the rows, with as many columns as fit into `width`."""
     gap = 1 if width < TIGHT else 2
     shown = fitting(columns, rows, width, gap)
-    made = Table(
+    result = Table(
         title=Text(title, style="bold") if title else None,
         title_justify="left",
         box=None,
         pad_edge=False,
         padding=(0, gap, 0, 0),
-        show_header=any(columns[place].head for place in shown),
+        show_header=any(columns[position].head for position in shown),
     )
-    for place in shown:
-        column = columns[place]
-        made.add_column(
+    for position in shown:
+        column = columns[position]
+        result.add_column(
             Text(column.head, style="bold"),
             justify="right" if column.right else "left",
-            min_width=max(column.room, cell_len(column.head)),
+            min_width=max(column.min_width, cell_len(column.head)),
             no_wrap=not column.wraps,
             overflow="fold" if column.wraps else "ellipsis",
         )
     for row in rows:
-        made.add_row(*(_text(row[place]) for place in shown))
-    return made
+        result.add_row(*(_text(row[position]) for position in shown))
+    return result
 
 
 def fitting(
     columns: Sequence[Column], rows: Sequence[Sequence[str | Text]], width: int, gap: int
 ) -> list[int]:
-    """Return the places of the columns that there is room for."""
-    needs = [_need(column, [row[place] for row in rows]) for place, column in enumerate(columns)]
+    """Return the positions of the columns that fit into `width`."""
+    needs = [
+        _needed_width(column, [row[position] for row in rows])
+        for position, column in enumerate(columns)
+    ]
     shown = list(range(len(columns)))
-    while sum(needs[place] + gap for place in shown) - gap > width:
-        last = max(shown, key=lambda place: columns[place].rank)
+    while sum(needs[position] + gap for position in shown) - gap > width:
+        last = max(shown, key=lambda position: columns[position].rank)
         if not columns[last].rank:
             break
         shown.remove(last)
     return shown
 
 
-def _need(column: Column, cells: Sequence[str | Text]) -> int:
-    return max([column.room, cell_len(column.head), *(_text(cell).cell_len for cell in cells)])
+def _needed_width(column: Column, cells: Sequence[str | Text]) -> int:
+    return max([column.min_width, cell_len(column.head), *(_text(cell).cell_len for cell in cells)])
 
 
 def _text(cell: str | Text) -> Text:
-    """Return a cell; what stands in it is no markup."""
+    """Return a cell as literal text, so that rich does not interpret markup in it."""
     return cell if isinstance(cell, Text) else Text(cell)

@@ -1,4 +1,4 @@
-"""`troupectl top` for people: one table, or one that goes on until `q` or Ctrl-C."""
+"""Renders the output of `troupectl top`, once or live."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ from trouped.observe.units import duration, seconds
 
 SECOND: Final = 1.0
 
-# The rank says what goes first where there is no room: 80 characters hold all below 5, 120 the
-# waits and the work as well.
+# Columns with higher ranks are omitted first. Ranks below 5 fit into 80 characters; 120 characters
+# also fit the wait and work times.
 COLUMNS: Final = (
-    Column("actor", room=11),
-    Column("state", room=7),
-    Column("pid", right=True, rank=4, room=5),
+    Column("actor", min_width=11),
+    Column("state", min_width=7),
+    Column("pid", right=True, rank=4, min_width=5),
     Column("inc", right=True, rank=13),
     Column("restarts", right=True, rank=3),
     Column("mailbox", right=True),
-    Column("oldest", right=True, rank=8, room=7),
-    Column("in/s", right=True, room=5),
-    Column("out/s", right=True, rank=9, room=5),
+    Column("oldest", right=True, rank=8, min_width=7),
+    Column("in/s", right=True, min_width=5),
+    Column("out/s", right=True, rank=9, min_width=5),
     Column("batch", right=True, rank=10),
     Column("wait p50", right=True, rank=11),
     Column("wait p99", right=True, rank=5),
@@ -47,32 +47,32 @@ COLUMNS: Final = (
     Column("dropped", right=True, rank=12),
     Column("lost", right=True, rank=12),
     Column("expired", right=True, rank=13),
-    Column("doing", rank=1, room=12),
+    Column("doing", rank=1, min_width=12),
 )
 
 
-def drawn(
+def render(
     rows: list[dict[str, Any]],
     width: int,
     title: str = "",
     links: Sequence[dict[str, Any]] = (),
 ) -> RenderableType:
-    """Draw a line for each actor, with the columns that there is room for; links below them."""
+    """Render one line per actor, with the columns that fit, followed by the peer links."""
     return below(table(COLUMNS, [_cells(row) for row in rows], width, title), links, width)
 
 
 def follow(view: MemberView) -> None:
-    """Draw every second until the member has ended, or somebody presses q or Ctrl-C."""
-    paper = console()
-    live = Live(console=paper, auto_refresh=False, vertical_overflow="crop")
+    """Refresh the table every second until the member exits or the user presses q or Ctrl-C."""
+    output = console()
+    live = Live(console=output, auto_refresh=False, vertical_overflow="crop")
     links = PeerRates(view)
     before, began, pause = top.samples(view), time.monotonic(), top.INTERVAL_SECONDS
-    with quits() as ended, live:
-        while (view.run_dir / SHM_FILE).exists() and not ended(pause):
+    with quits() as wait_for_quit, live:
+        while (view.run_dir / SHM_FILE).exists() and not wait_for_quit(pause):
             now, at = top.samples(view, memory=True), time.monotonic()
             rows = [top.row(now[name], before[name], at - began) for name in now]
             rows, peers = map_strings(printable, (rows, links.rows()))
-            live.update(Group(_head(view), drawn(rows, paper.width, links=peers)), refresh=True)
+            live.update(Group(_head(view), render(rows, output.width, links=peers)), refresh=True)
             before, began, pause = now, at, SECOND
 
 

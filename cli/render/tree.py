@@ -1,4 +1,4 @@
-"""`troupectl tree` for people."""
+"""Renders the output of `troupectl tree`."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ ZYGOTE: Final = {
     "name": "zygote",
     "state": "",
     "last_exit": "",
-    "reason": "all others are forked from it, so that they start at once",
+    "reason": "forks the actors, so that they start quickly",
 }
 
 
-def drawn(found: dict[str, Any], _width: int) -> Tree:
-    """Draw a line for each actor, and below it how its last process ended and why it stands there.
+def render(found: dict[str, Any], _width: int) -> Tree:
+    """Render one line per actor, followed by its last exit and the reason for its position.
 
-    Names and states are padded, so that what follows stands in columns.
+    Names and states are padded so that the remaining fields line up.
     """
-    head = Text.assemble((found["member"], "bold"), "  root ", coloured(found["state"]))
+    head = Text.assemble((found["member"], "bold"), "  supervisor ", coloured(found["state"]))
     shown = Tree(head.append(f"  pid {found['pid']}  {found['data_dir']}"), guide_style="dim")
     children = [ZYGOTE | found["zygote"]] if found["zygote"] else []
     children += found["children"]

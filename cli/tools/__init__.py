@@ -1,1 +1,1 @@
-"""The `troupectl` commands that need no running local member: `snapshot` and `isolate`."""
+"""The `troupectl` commands that need no running local member: snapshot, defrag and isolate."""

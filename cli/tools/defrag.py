@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import re
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
@@ -28,10 +27,10 @@ FORMATS: Final = ("fields", "json", "protobuf", "simple", "table")
 
 
 class Parser(argparse.ArgumentParser):
-    """Prints what is wrong as etcdutl does."""
+    """An argument parser that reports errors in etcdutl's format."""
 
     def error(self, message: str) -> NoReturn:
-        """End with one line."""
+        """Print a one-line error and exit with code 1."""
         lacking = re.match(r"argument .*?(--[\w-]+): expected one argument", message)
         message = f"flag needs an argument: {lacking[1]}" if lacking else message
         self.exit(1, f"Error: {message}\n")
@@ -48,18 +47,18 @@ def run(argv: Sequence[str]) -> int:
     """Run the command; return the exit code."""
     parser = Parser(
         prog="troupectl defrag",
-        description="Make the database of a member that is down as short as it can be.",
+        description="Defragment the database of a stopped member.",
         allow_abbrev=False,
     )
-    parser.add_argument("--data-dir", metavar="FOLDER", help="required: the member's")
+    parser.add_argument("--data-dir", metavar="DIR", help="the member's data directory (required)")
     parser.add_argument(
         "--timeout",
         type=_duration,
         default=10.0,
         metavar="DURATION",
-        help="wait so long for whoever uses it (10s; 0: for ever)",
+        help="time to wait for the data directory's lock (default: 10s; 0: no limit)",
     )
-    parser.add_argument("-w", "--write-out", choices=FORMATS, help="changes nothing")
+    parser.add_argument("-w", "--write-out", choices=FORMATS, help="no effect")
     arguments, others = parser.parse_known_args(argv)
     for other in others:
         if other.startswith("-"):
@@ -67,31 +66,22 @@ def run(argv: Sequence[str]) -> int:
     if arguments.data_dir is None:
         parser.error('required flag(s) "data-dir" not set')
     try:
-        _defragment_folder(become_data_owner(Path(arguments.data_dir)), arguments.timeout)
+        _defragment_data_dir(become_data_owner(Path(arguments.data_dir)), arguments.timeout)
     except (RunDirectoryError, StartError, DatabaseError, TimeoutError, *FAILURES) as error:
         parser.error(f"Failed to defragment etcd data[{arguments.data_dir}] ({error})")
     return 0
 
 
-def _defragment_folder(folder: Path, timeout: float) -> None:
-    check_data_dir(folder)
-    database = folder / "member" / "db"
+def _defragment_data_dir(data_dir: Path, timeout: float) -> None:
+    check_data_dir(data_dir)
+    database = data_dir / "member" / "db"
     if not exists(database):
         raise DatabaseError(f"stat {database}: no such file or directory")
 
-    def waits(seconds: float) -> None:
+    def check_timeout(seconds: float) -> None:
         if timeout and seconds >= timeout:
             raise TimeoutError("timeout: a member uses it")
 
-    when_free(lambda: lock_data_dir(folder), waits)
+    when_free(lambda: lock_data_dir(data_dir), check_timeout)
     mend_database(database)
     defragment(database, LogSink(level="info", log_format="console", outputs=("stderr",)))
-
-
-def main() -> None:
-    """Run the command line."""
-    sys.exit(run(sys.argv[1:]))
-
-
-if __name__ == "__main__":
-    main()

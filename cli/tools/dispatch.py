@@ -1,23 +1,16 @@
-"""The commands of `troupectl` that are programs of their own, and the handover to them.
+"""Routes the `troupectl` commands that parse their own arguments.
 
-They need the layers above this one, so they replace this process instead of being imported.
+Each is imported on demand, so that no command pays for the imports of another.
 """
 
 from __future__ import annotations
 
-import argparse
-import os
-import sys
 from collections.abc import Sequence
-from typing import Final, NoReturn
+from typing import Final
 
-PROGRAMS: Final = {
-    "isolate": "trouped.cli.tools.isolate",
-    "snapshot": "trouped.cli.tools.snapshot",
-    "defrag": "trouped.cli.tools.defrag",
-}
+TOOLS: Final = ("isolate", "snapshot", "defrag")
 KEY_COMMANDS: Final = ("put", "get", "del", "watch")
-KEY_PROGRAM: Final = "trouped.cli.etcdctl"
+KEY_TOOL: Final = "etcdctl"
 BOOLEAN_FLAGS: Final = (
     "--debug",
     "--hex",
@@ -29,9 +22,9 @@ BOOLEAN_FLAGS: Final = (
 
 
 def other_program(argv: Sequence[str]) -> tuple[str, list[str]] | None:
-    """Return the module and the arguments of the program that runs a command line, if any does.
+    """Return the tool that handles a command line and its arguments; None for other commands.
 
-    As with etcdctl and etcdutl, flags may stand before the command's name.
+    As with etcdctl and etcdutl, flags may precede the command's name.
     """
     position = 0
     while position < len(argv) and (word := argv[position]).startswith("-"):
@@ -39,25 +32,29 @@ def other_program(argv: Sequence[str]) -> tuple[str, list[str]] | None:
         position += 1 if is_alone or (word[:2] != "--" and len(word) > 2) else 2
     name = argv[position] if position < len(argv) else ""
     if name in KEY_COMMANDS:
-        return KEY_PROGRAM, list(argv)
-    if name in PROGRAMS:
-        return PROGRAMS[name], [*argv[:position], *argv[position + 1 :]]
+        return KEY_TOOL, list(argv)
+    if name in TOOLS:
+        return name, [*argv[:position], *argv[position + 1 :]]
     return None
 
 
-def add_arguments(command: argparse.ArgumentParser) -> None:
-    """Declare what `troupectl isolate` takes."""
-    command.add_argument("actor", help="such as applier, raft-node, lessor, gateway-0")
-    command.add_argument("--data-dir", default="", help="start on a copy of this (default: empty)")
-    command.add_argument("--script", metavar="FILE", help="lines to carry out; - is standard input")
-    command.add_argument("--replay", metavar="FILE", help="what tap --values --json has printed")
-    command.add_argument("--seconds", type=float, default=0.0, help="end after so long")
-    command.add_argument("--keep", metavar="FOLDER", help="leave data and log there")
-    command.add_argument("--json", action="store_true", help="changes nothing: it is all JSON")
-    command.add_argument("flags", nargs="*", metavar="-- FLAG", help="flags of trouped")
+def run_tool(tool: str, argv: Sequence[str]) -> int:
+    """Run a tool that `other_program` returned; return its exit code."""
+    if tool == "isolate":
+        from trouped.cli.tools import isolate
 
+        return isolate.run(argv)
+    if tool == "defrag":
+        from trouped.cli.tools import defrag
 
-def hand_over(program: str, argv: Sequence[str]) -> NoReturn:
-    """Replace this process by a Python module that is run with these arguments."""
-    sys.stdout.flush()
-    os.execv(sys.executable, [sys.executable, "-P", "-m", program, *argv])
+        return defrag.run(argv)
+    from trouped.supervisor.spawn.process_title import hide_secret_arguments
+
+    hide_secret_arguments()  # the remaining tools accept passwords and tokens
+    if tool == "snapshot":
+        from trouped.cli.tools import snapshot
+
+        return snapshot.run(argv)
+    from trouped.cli.etcdctl import key_commands
+
+    return key_commands.run(argv)

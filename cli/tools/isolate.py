@@ -1,8 +1,7 @@
-"""`troupectl isolate ACTOR`: one actor alone, between scripted neighbours and a prompt.
+"""`troupectl isolate ACTOR`: runs one actor against scripted neighbours or a prompt.
 
-Runs as a process of its own, since it is the actor's root. Exit codes: 0; 1 when an expectation is
-not met, the actor does not start or the data directory is in use; 2 for a line or flag that makes
-no sense.
+This process acts as the actor's supervisor. The exit code is 1 if an expectation is not met, the
+actor does not start or the data directory is in use, and 2 for an invalid script line or flag.
 """
 
 from __future__ import annotations
@@ -20,7 +19,6 @@ from typing import IO, Any, Final
 
 from trouped.base.redaction import printable_lines
 from trouped.cli.privileges import become_data_owner
-from trouped.cli.tools.dispatch import add_arguments
 from trouped.supervisor.config.errors import ConfigError, StartError
 from trouped.supervisor.isolate.isolated_actor import (
     ExpectationError,
@@ -32,34 +30,41 @@ from trouped.transport.local.run_directory import RunDirectoryError
 
 SETTLE_SECONDS: Final = 0.3
 FAILED_EXIT_CODE: Final = 1
-SENSELESS_EXIT_CODE: Final = 2
+USAGE_EXIT_CODE: Final = 2
 READ_BYTES: Final = 64 << 10
 
 
-def main() -> None:
-    """Run the command line that `troupectl isolate` hands over."""
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="troupectl isolate", description=__doc__)
-    add_arguments(parser)
-    sys.exit(run(sys.argv[1:], parser))
+    add = parser.add_argument
+    add("actor", help="the actor to run, such as applier, raft-node, lessor or gateway-0")
+    add("--data-dir", default="", help="start from a copy of this directory (default: no data)")
+    add("--script", metavar="FILE", help="run the commands in this file; - is standard input")
+    add("--replay", metavar="FILE", help="replay the output of troupectl tap --values --json")
+    add("--seconds", type=float, default=0.0, help="exit after this many seconds")
+    add("--keep", metavar="DIR", help="keep the data and the log output in this directory")
+    add("--json", action="store_true", help="no effect: the output is always JSON")
+    add("flags", nargs="*", metavar="-- FLAG", help="trouped flags for the actor")
+    return parser
 
 
-def run(argv: Sequence[str], parser: argparse.ArgumentParser) -> int:
-    """Isolate the actor that is named; return the exit code."""
-    arguments = parser.parse_args(argv)
+def run(argv: Sequence[str]) -> int:
+    """Run the named actor in isolation; return the exit code."""
+    arguments = _parser().parse_args(argv)
     try:
         source = become_data_owner(Path(arguments.data_dir)) if arguments.data_dir else None
     except RunDirectoryError as error:
-        return _refused(str(error), FAILED_EXIT_CODE)
-    with tempfile.TemporaryDirectory(prefix="trouped-isolated-") as folder:
+        return _fail(str(error), FAILED_EXIT_CODE)
+    with tempfile.TemporaryDirectory(prefix="trouped-isolated-") as directory:
         try:
             actor = IsolatedActor(
                 arguments.actor,
-                Path(arguments.keep or folder),
+                Path(arguments.keep or directory),
                 source=source,
                 flags=[flag for flag in arguments.flags if flag != "--"],
             )
         except (StartError, ConfigError, IsolatedActorError) as error:
-            return _refused(str(error), FAILED_EXIT_CODE)
+            return _fail(str(error), FAILED_EXIT_CODE)
         try:
             return _play(actor, arguments)
         except KeyboardInterrupt:
@@ -73,13 +78,13 @@ def _play(actor: IsolatedActor, arguments: argparse.Namespace) -> int:
     deadline = time.monotonic() + arguments.seconds if arguments.seconds else None
     try:
         if arguments.replay:
-            with _opened(arguments.replay) as tapped:
+            with _open(arguments.replay) as tapped:
                 for text in tapped:
                     script.tapped(text)
             script.listen(SETTLE_SECONDS)
             _show({"replayed": script.replayed, "passed_over": script.passed_over})
         if arguments.script:
-            with _opened(arguments.script) as lines:
+            with _open(arguments.script) as lines:
                 for number, text in enumerate(lines, 1):
                     _line(script, text, f"{arguments.script}:{number}")
         if not (arguments.script or arguments.replay):
@@ -90,26 +95,26 @@ def _play(actor: IsolatedActor, arguments: argparse.Namespace) -> int:
         else:
             script.listen(SETTLE_SECONDS)
     except ScriptError as error:
-        return _refused(str(error), SENSELESS_EXIT_CODE)
+        return _fail(str(error), USAGE_EXIT_CODE)
     except (ExpectationError, IsolatedActorError, OSError) as error:
-        return _refused(str(error), FAILED_EXIT_CODE)
+        return _fail(str(error), FAILED_EXIT_CODE)
     return 0
 
 
-def _line(script: Script, text: str, place: str) -> None:
+def _line(script: Script, text: str, location: str) -> None:
     try:
         script.line(text)
     except ScriptError as error:
-        raise ScriptError(f"{place}: {error}") from None
+        raise ScriptError(f"{location}: {error}") from None
     except ExpectationError as error:
-        raise ExpectationError(f"{place}: {error}") from None
+        raise ExpectationError(f"{location}: {error}") from None
 
 
 def _prompt(script: Script, name: str, deadline: float | None) -> None:
-    """Carry out what is typed, and show what the actor says meanwhile, until end of file."""
+    """Execute lines from standard input until end of file, printing the actor's messages."""
     is_terminal = sys.stdin.isatty()
     script.line('{"start": true}')
-    lines = _typed(sys.stdin.fileno())
+    lines = _input_lines(sys.stdin.fileno())
     while True:
         if is_terminal:
             sys.stderr.write(f"{name}> ")
@@ -129,11 +134,11 @@ def _prompt(script: Script, name: str, deadline: float | None) -> None:
             try:
                 script.line(line)
             except (ScriptError, ExpectationError, IsolatedActorError) as error:
-                _refused(str(error), 0)
+                _fail(str(error), 0)
 
 
-def _typed(descriptor: int) -> Iterator[str | None]:
-    """Yield the whole lines that can be read now ("" for none yet), None at the end of file."""
+def _input_lines(descriptor: int) -> Iterator[str | None]:
+    """Yield the complete lines available now ("" if there are none), then None at end of file."""
     rest = b""
     while True:
         if not _readable(descriptor):
@@ -153,7 +158,7 @@ def _readable(descriptor: int) -> bool:
     return bool(select.select([descriptor], [], [], 0.0)[0])
 
 
-def _opened(path: str) -> IO[str]:
+def _open(path: str) -> IO[str]:
     return open(sys.stdin.fileno(), closefd=False) if path == "-" else open(path)
 
 
@@ -162,10 +167,6 @@ def _show(found: dict[str, Any]) -> None:
     sys.stdout.flush()
 
 
-def _refused(text: str, code: int) -> int:
+def _fail(text: str, code: int) -> int:
     sys.stderr.write(f"troupectl: {printable_lines(text)}\n")
     return code
-
-
-if __name__ == "__main__":
-    main()

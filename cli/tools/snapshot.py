@@ -1,7 +1,7 @@
-"""`troupectl snapshot`: backup files, with the flags and texts of `etcdutl` and `etcdctl snapshot`.
+"""`troupectl snapshot`: saves, restores and inspects backup files.
 
-Only `save` needs a running member, and all need parts of the layers above troupectl: so it is
-another program, run in its place.
+Its flags and messages match `etcdutl snapshot` and `etcdctl snapshot`. Only `save` needs a running
+member.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.resolver import resolve_host
 from trouped.supervisor.config.url_compare import difference
-from trouped.supervisor.spawn.process_title import hide_secret_arguments
 from trouped.supervisor.startup.byte_sizes import in_units
 from trouped.supervisor.startup.data_directory import check_path_length
 from trouped.transport.local.log import timestamp
@@ -59,12 +58,6 @@ RESTORE_FLAGS: Final = (
     Option("mark-compacted", "bool", False, "compact to the raised revision; with --bump-revision"),
     Option("initial-memory-map-size", "uint", 0, "no effect"),
 )
-
-
-def main() -> None:
-    """Run the command line."""
-    hide_secret_arguments()
-    sys.exit(run(sys.argv[1:]))
 
 
 def run(argv: Sequence[str]) -> int:
@@ -115,7 +108,7 @@ def _format(arguments: Arguments) -> str:
 def _save(arguments: Arguments) -> None:
     if len(arguments.positional) != 1:
         raise UsageError("snapshot save expects one argument <filename>")
-    # The other commands load no networking.
+    # Imported here so that the other commands load no networking code.
     from trouped.cli.etcdctl.config import client_config
     from trouped.cli.tools.snapshot_save import save
 
@@ -141,8 +134,8 @@ def _restore(arguments: Arguments) -> None:
     founding = _founding(arguments)
     data_dir = Path(flags["data-dir"] or f"{flags['name']}.etcd")
     wal_dir = Path(flags["wal-dir"]) if flags["wal-dir"] else None
-    _check_free(data_dir, wal_dir)
-    places = {
+    _check_directories_unused(data_dir, wal_dir)
+    paths = {
         "path": name,
         "wal-dir": str(wal_dir or data_dir / "member" / "wal"),
         "data-dir": str(data_dir),
@@ -153,14 +146,14 @@ def _restore(arguments: Arguments) -> None:
                 raise BoltError("snapshot missing hash but --skip-hash-check=false")
             file.check_sha()
         check(file)
-        _log("restoring snapshot", places)
+        _log("restoring snapshot", paths)
         restore(file, data_dir, founding, wal_dir=wal_dir, bump=flags["bump-revision"])
     if any(url.startswith("https:") for url in founding.members[founding.name]):
         from trouped.actors.peering.plaintext_fallback import mark
 
         mark(data_dir)
     _log_members(founding)
-    _log("restored snapshot", places)
+    _log("restored snapshot", paths)
 
 
 def _log(message: str, fields: Mapping[str, object]) -> None:
@@ -182,7 +175,7 @@ def _log_members(founding: Founding) -> None:
 
 
 def _founding(arguments: Arguments) -> Founding:
-    """Return the cluster to be. Raises ValueError."""
+    """Return the initial membership of the restored cluster. Raises ValueError."""
     flags = arguments.flags
     name = flags["name"]
     members = parse_initial_cluster(flags["initial-cluster"])
@@ -198,7 +191,7 @@ def _founding(arguments: Arguments) -> Founding:
     return Founding(name, members, flags["initial-cluster-token"])
 
 
-def _check_free(data_dir: Path, wal_dir: Path | None) -> None:
+def _check_directories_unused(data_dir: Path, wal_dir: Path | None) -> None:
     check_path_length(data_dir, "data dir")
     if wal_dir is not None:
         check_path_length(wal_dir, "wal dir")
@@ -262,7 +255,7 @@ def _status(arguments: Arguments) -> None:
 
 
 def shown(status: Status, form: str) -> str:
-    """Return a file's status in one of FORMATS."""
+    """Format a backup's status in one of FORMATS."""
     if form == "json":
         return (
             f'{{"hash":{status.hash},"revision":{status.revision},"totalKey":{status.keys},'
@@ -286,13 +279,9 @@ def shown(status: Status, form: str) -> str:
 
 
 def in_table(heads: Sequence[str], cells: Sequence[str]) -> str:
-    """Return a table of one row."""
+    """Format a table with one row."""
     widths = [max(map(len, pair)) for pair in zip(heads, cells, strict=True)]
     lines = ["─" * (width + 2) for width in widths]
     head = "│".join(f" {text:^{width}} " for text, width in zip(heads, widths, strict=True))
     row = "│".join(f" {text:>{width}} " for text, width in zip(cells, widths, strict=True))
     return f"┌{'┬'.join(lines)}┐\n│{head}│\n├{'┼'.join(lines)}┤\n│{row}│\n└{'┴'.join(lines)}┘"
-
-
-if __name__ == "__main__":
-    main()

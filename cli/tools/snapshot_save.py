@@ -1,7 +1,7 @@
-"""`troupectl snapshot save`: fetch a backup from a running member, with etcdctl's flags and texts.
+"""`troupectl snapshot save`: downloads a backup from a running member, like etcdctl.
 
-It asks by gRPC, as etcdctl does, so etcd and a proxy answer as well. The file gets its name when it
-is complete, its checksum is right and it is on the disk: what was there before stays until then.
+It uses gRPC, so it also works against etcd and proxies. The download is renamed to its final name
+only when it is complete, verified and synced. Until then, any existing file is left intact.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ SHA_BYTES: Final = 32
 def save(config: ClientConfig, path: Path, seconds: float | None) -> str:
     """Write a backup to `path`; return the server's version. Raises CommandError, OSError.
 
-    `seconds` limits the whole transfer; without it, only a long silence ends it.
+    `seconds` limits the whole transfer. Without it, only ANSWER_SECONDS without data abort it.
     """
     if len(config.endpoints) != 1:
         several = " ".join(endpoint.text for endpoint in config.endpoints)
@@ -48,7 +48,7 @@ def save(config: ClientConfig, path: Path, seconds: float | None) -> str:
 
 
 class _Copy:
-    """Writes the pieces of a snapshot, whose last bytes are the checksum of all others."""
+    """Writes a snapshot's chunks to a file and verifies the SHA-256 checksum at its end."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self.version = ""
@@ -57,16 +57,16 @@ class _Copy:
         self._last = b""
         self._left = 1
 
-    def take(self, piece: SnapshotResponse) -> None:
-        """Write a piece. Raises OSError."""
-        self._left, self.version = piece.remaining_bytes, piece.version or self.version
-        self._file.write(piece.blob)
-        data = self._last + piece.blob
+    def add(self, chunk: SnapshotResponse) -> None:
+        """Write one chunk. Raises OSError."""
+        self._left, self.version = chunk.remaining_bytes, chunk.version or self.version
+        self._file.write(chunk.blob)
+        data = self._last + chunk.blob
         self._digest.update(data[:-SHA_BYTES])
         self._last = data[-SHA_BYTES:]
 
     def check(self) -> None:
-        """Raise CommandError unless all has come as it was sent."""
+        """Raise CommandError if the snapshot is incomplete or its checksum is wrong."""
         if self._left:
             raise CommandError(f"snapshot ended {self._left} bytes early")
         if self._digest.digest() != self._last:
@@ -74,14 +74,14 @@ class _Copy:
 
 
 async def _fetch(config: ClientConfig, copy: _Copy, seconds: float | None) -> None:
-    """Have the member send a snapshot. Raises CommandError, OSError."""
+    """Stream a snapshot from the member into `copy`. Raises CommandError, OSError."""
     with Client(config) as client:
         try:
             await client.connect()
             async with asyncio.timeout(seconds), asyncio.timeout(ANSWER_SECONDS) as silence:
                 request = SnapshotRequest()
-                async for piece in client.stream("Maintenance/Snapshot", request, SnapshotResponse):
-                    copy.take(piece)
+                async for chunk in client.stream("Maintenance/Snapshot", request, SnapshotResponse):
+                    copy.add(chunk)
                     silence.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
         except DialError as error:
             raise CommandError(str(error)) from None

@@ -1,4 +1,4 @@
-"""Faults of the disk: what is allocated goes on, what grows fails; syncs of one actor or of all."""
+"""Injected disk faults: a full disk fails only growing writes; syncs fail in one actor or all."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ def faults(tmp_path: Path) -> RootFaults:
 
 @pytest.fixture
 def applier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Be an actor of a member with --enable-faults; return which."""
+    """Make this process an actor of a member with --enable-faults; return the actor's name."""
     monkeypatch.setenv(FAULT_VARIABLE, str(tmp_path / "disk-faults"))
     monkeypatch.setenv(ACTOR_VARIABLE, "applier")
     return "applier"
 
 
-def test_only_writes_that_make_a_file_longer_find_no_space(
+def test_only_writes_that_extend_a_file_fail_on_a_full_disk(
     tmp_path: Path, faults: RootFaults
 ) -> None:
     files = FaultyFiles(tmp_path / "disk-faults")
@@ -63,9 +63,7 @@ def test_only_writes_that_make_a_file_longer_find_no_space(
     assert files.free_bytes(tmp_path) > 0
 
 
-def test_a_file_that_is_removed_leaves_its_space_until_the_next_order(
-    tmp_path: Path, faults: RootFaults
-) -> None:
+def test_removed_file_frees_space_until_the_next_fault(tmp_path: Path, faults: RootFaults) -> None:
     files = FaultyFiles(tmp_path / "disk-faults")
     (tmp_path / "old").write_bytes(bytes(8192))
     (tmp_path / "older").write_bytes(bytes(8192))
@@ -85,7 +83,7 @@ def test_a_file_that_is_removed_leaves_its_space_until_the_next_order(
 
 
 @pytest.mark.usefixtures("applier")
-def test_a_full_disk_refuses_the_databases_commits_until_the_ballast_is_gone(
+def test_full_disk_fails_commits_until_the_ballast_is_released(
     tmp_path: Path, faults: RootFaults
 ) -> None:
     ballast = Ballast(tmp_path)
@@ -107,7 +105,7 @@ def test_a_full_disk_refuses_the_databases_commits_until_the_ballast_is_gone(
     database.close()
 
 
-def test_syncs_of_a_database_fail_in_the_actor_that_was_named_alone(
+def test_database_sync_fails_only_in_the_named_actor(
     tmp_path: Path, faults: RootFaults, applier: str
 ) -> None:
     database = open_or_create(tmp_path / "db")
@@ -130,7 +128,7 @@ def test_syncs_of_a_database_fail_in_the_actor_that_was_named_alone(
     assert open_writer(tmp_path / "db").execute("SELECT value FROM own").fetchall() == [(1,)]
 
 
-def test_what_can_not_be_ordered_is_refused(tmp_path: Path) -> None:
+def test_invalid_disk_fault_is_rejected(tmp_path: Path) -> None:
     faults = RootFaults(tmp_path, {"lessor": 1, "applier": 2}.__getitem__, enabled=True)
 
     assert faults.order({"verb": "fsync-fail", "actor": "lessor"}) == {
@@ -148,10 +146,10 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 
 
 def writes_to(pid: int, folder: Path) -> set[str]:
-    """Return the files below a folder that a process may write to.
+    """Return the files below a directory that a process has open for writing.
 
-    Without the lock, and without a database's -wal and -shm: SQLite opens them for writing in
-    readers too, which have the database itself read-only and so neither write nor sync.
+    The lock file and SQLite's -wal and -shm files are excluded. SQLite opens those for writing even
+    in readers, which neither write nor sync.
     """
     found = set()
     for entry in Path(f"/proc/{pid}/fd").iterdir():
@@ -168,7 +166,7 @@ def writes_to(pid: int, folder: Path) -> set[str]:
 
 
 @pytest.mark.e2e
-def test_the_actors_that_sync_are_those_that_have_a_file_to_write_to(member: Member) -> None:
+def test_exactly_the_actors_with_writable_files_can_sync(member: Member) -> None:
     with Client(member.endpoint) as client:
         client.put(b"colour", b"blue", timeout=20.0)
     eventually(
@@ -184,7 +182,7 @@ def test_the_actors_that_sync_are_those_that_have_a_file_to_write_to(member: Mem
 @pytest.mark.e2e
 @pytest.mark.parametrize("actor", ["gateway-0", "lessor", "compactor", "transport", "zygote"])
 @pytest.mark.parametrize("verb", ["fsync-slow", "fsync-fail"])
-def test_who_syncs_nothing_can_not_be_told_to_fail_at_it(
+def test_sync_fault_is_rejected_for_an_actor_that_never_syncs(
     member: Member, actor: str, verb: str
 ) -> None:
     with pytest.raises(ObserveError, match=f"does not apply to {actor}: it syncs no file"):
@@ -221,7 +219,7 @@ def test_a_full_disk_refuses_puts_serves_reads_and_heals_by_itself(member: Membe
 
 @pytest.mark.long
 @pytest.mark.e2e
-def test_a_checkpoint_that_can_not_be_synced_ends_the_member_and_loses_nothing(
+def test_failed_checkpoint_sync_stops_the_member_without_data_loss(
     tmp_path: Path,
 ) -> None:
     with Member(tmp_path, flags=["--enable-faults"]) as broken:

@@ -1,4 +1,4 @@
-"""Failpoints: gofail's terms, counts that outlive their process, points that are there."""
+"""Failpoints: gofail's term syntax, counts that survive restarts, and the list of points."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ POINT = "beforeCommit"
 
 
 class Slept:
-    """A clock that only counts."""
+    """A fake clock that advances only by sleeping."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
@@ -49,7 +49,7 @@ def table(tmp_path: Path) -> FailpointTable:
 
 
 def points(folder: Path, slept: Slept | None = None, chance: float = 0.0) -> Failpoints:
-    """Return the points as a new process has them."""
+    """Return the failpoints as a newly started process sees them."""
     slept = slept or Slept()
     return Failpoints(folder, slept.note, chance=lambda: chance, sleep=slept.sleep)
 
@@ -95,7 +95,7 @@ def test_a_break_without_a_debugger_is_a_panic(table: FailpointTable, tmp_path: 
         ("2*off->1*print", [Term("off", None, 2), Term("print", None, 1)]),
     ],
 )
-def test_gofails_terms_are_understood(text: str, terms: list[Term]) -> None:
+def test_gofail_terms_are_parsed(text: str, terms: list[Term]) -> None:
     assert list(parse_terms(text)) == terms
 
 
@@ -116,20 +116,18 @@ def test_gofails_terms_are_understood(text: str, terms: list[Term]) -> None:
     ],
     ids=lambda text: text[:20],
 )
-def test_what_gofail_could_not_parse_is_refused(text: str) -> None:
+def test_invalid_gofail_terms_are_rejected(text: str) -> None:
     with pytest.raises(FailpointTermError, match="failpoint: could not parse terms"):
         parse_terms(text)
 
 
-def test_nothing_happens_at_a_point_that_is_not_active(
-    table: FailpointTable, tmp_path: Path
-) -> None:
+def test_inactive_failpoint_does_nothing(table: FailpointTable, tmp_path: Path) -> None:
     table.enable({"afterCommit": "panic"})
 
     assert points(tmp_path).hit(POINT) is None
 
 
-def test_a_chain_acts_in_order_and_its_counts_outlive_the_process(
+def test_chained_terms_fire_in_order_and_counts_survive_a_restart(
     table: FailpointTable, tmp_path: Path
 ) -> None:
     table.enable({POINT: "1*off->1*panic->return(7)"})
@@ -141,7 +139,7 @@ def test_a_chain_acts_in_order_and_its_counts_outlive_the_process(
     assert table.status(POINT) == ("1*off->1*panic->return(7)", 3)
 
 
-def test_a_process_that_runs_hears_of_every_change(table: FailpointTable, tmp_path: Path) -> None:
+def test_running_process_sees_every_change(table: FailpointTable, tmp_path: Path) -> None:
     running = points(tmp_path)
     assert running.hit(POINT) is None
 
@@ -159,7 +157,7 @@ def test_a_process_that_runs_hears_of_every_change(table: FailpointTable, tmp_pa
 @pytest.mark.parametrize(
     ("term", "seconds"), [("sleep(1500)", 1.5), ('sleep("1.5s")', 1.5), ('sleep("x")', 0.0)]
 )
-def test_a_sleeping_actor_says_that_it_lives(
+def test_sleep_action_signals_progress(
     table: FailpointTable, tmp_path: Path, term: str, seconds: float
 ) -> None:
     slept = Slept()
@@ -171,7 +169,7 @@ def test_a_sleeping_actor_says_that_it_lives(
     assert slept.progress >= seconds / 0.2
 
 
-def test_a_point_ends_by_itself_unless_it_is_put_again(tmp_path: Path) -> None:
+def test_failpoint_expires_unless_it_is_set_again(tmp_path: Path) -> None:
     now = Slept()
     table = FailpointTable(tmp_path, 60.0, now.clock)
     running = Failpoints(tmp_path, now.note, clock=now.clock)
@@ -192,7 +190,7 @@ def test_a_point_ends_by_itself_unless_it_is_put_again(tmp_path: Path) -> None:
     assert running.hit(POINT) is None
 
 
-def test_whoever_sleeps_at_a_point_wakes_when_it_ends(tmp_path: Path) -> None:
+def test_sleep_action_ends_when_the_failpoint_expires(tmp_path: Path) -> None:
     now = Slept()
     table = FailpointTable(tmp_path, 2.0, now.clock)
     table.enable({POINT: "sleep(3600000)"})
@@ -202,21 +200,21 @@ def test_whoever_sleeps_at_a_point_wakes_when_it_ends(tmp_path: Path) -> None:
     assert now.seconds == pytest.approx(2.0, abs=0.2)
 
 
-def test_a_chance_is_taken_as_often_as_it_says(table: FailpointTable, tmp_path: Path) -> None:
+def test_probability_modifier_is_honoured(table: FailpointTable, tmp_path: Path) -> None:
     table.enable({POINT: "30.0%return(1)"})
 
     assert points(tmp_path, chance=0.29).hit(POINT) == 1
     assert points(tmp_path, chance=0.31).hit(POINT) is None
 
 
-def test_many_points_are_written_as_gofail_writes_them() -> None:
+def test_multiple_failpoints_use_gofail_syntax() -> None:
     assert parse_failpoints("a=panic;b=sleep(1);") == {"a": "panic", "b": "sleep(1)"}
     for text in ("a", "a=b=c"):
         with pytest.raises(FailpointRefusedError, match="bad failpoint"):
             parse_failpoints(text)
 
 
-def test_every_point_is_somewhere_in_the_actors_and_no_other() -> None:
+def test_listed_failpoints_match_those_in_the_source() -> None:
     hit = set()
     for path in (ROOT / "actors").rglob("*.py"):
         for call in re.findall(r"failpoints\.hit\((.*)\)", path.read_text()):
@@ -225,8 +223,9 @@ def test_every_point_is_somewhere_in_the_actors_and_no_other() -> None:
     assert hit == set(POINTS)
 
 
-def test_passing_a_point_that_nobody_armed_takes_no_time(tmp_path: Path) -> None:
-    failpoints.arm(tmp_path, lambda: None)  # there is no file: as in a member without gofail
+def test_disabled_failpoint_is_nearly_free(tmp_path: Path) -> None:
+    # no failpoint file exists, as in a member without gofail
+    failpoints.arm(tmp_path, lambda: None)
 
     seconds = min(timeit.repeat(lambda: failpoints.hit(POINT), number=10_000, repeat=5)) / 10_000
 

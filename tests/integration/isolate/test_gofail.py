@@ -1,4 +1,4 @@
-"""gofail's HTTP protocol on a real member, and what clients see of a panic: nothing."""
+"""gofail's HTTP protocol on a real member, where an injected panic is invisible to clients."""
 
 from __future__ import annotations
 
@@ -79,9 +79,7 @@ def test_a_panic_ends_one_actor_and_no_client_notices(
     assert ask(member, "DELETE", f"/{point}") == (204, "")
 
 
-def test_a_sleep_takes_as_long_as_it_says_and_ends_with_delete(
-    member: Member, client: Client
-) -> None:
+def test_sleep_lasts_its_duration_and_delete_ends_it(member: Member, client: Client) -> None:
     assert ask(member, "PUT", "/failpoints", 'beforeCommit=sleep("300ms")') == (204, "")
 
     with pytest.raises(Exception, match="DEADLINE_EXCEEDED"):
@@ -104,7 +102,7 @@ def test_a_sleep_takes_as_long_as_it_says_and_ends_with_delete(
         ("POST", "/", "x", 405, "Method not allowed"),
     ],
 )
-def test_refusals_are_gofails(
+def test_errors_match_gofail(
     member: Member, method: str, path: str, body: str | None, code: int, words: str
 ) -> None:
     found, text = ask(member, method, path, body)
@@ -112,21 +110,21 @@ def test_refusals_are_gofails(
     assert (found, words in text) == (code, True), text
 
 
-def test_terms_that_cannot_be_parsed_stop_the_start(tmp_path: Path) -> None:
+def test_unparsable_terms_prevent_startup(tmp_path: Path) -> None:
     environ = {"GOFAIL_FAILPOINTS": "beforeCommit=boom"}
 
     with pytest.raises(MemberError, match="fail to parse failpoint: failpoint: could not parse"):
         Member(tmp_path, environ=environ, flags=["--enable-faults"]).start()
 
 
-def test_without_the_variables_there_is_no_point_to_arm(tmp_path: Path) -> None:
+def test_failpoints_are_disabled_without_the_variables(tmp_path: Path) -> None:
     with Member(tmp_path, flags=["--enable-faults"]) as plain:
         run_dir = plain.view.run_dir
 
         assert not list(run_dir.glob("failpoints*"))
 
 
-def test_without_enable_faults_the_variables_arm_nothing_and_one_line_says_so(
+def test_variables_without_enable_faults_are_ignored_and_logged(
     tmp_path: Path,
 ) -> None:
     port = free_port()
@@ -143,7 +141,7 @@ def test_without_enable_faults_the_variables_arm_nothing_and_one_line_says_so(
 
 
 @pytest.mark.long
-def test_etcds_environment_alone_arms_the_points_and_they_end_by_themselves(
+def test_failpoints_from_the_environment_fire_and_expire(
     tmp_path: Path,
 ) -> None:
     environ = {
@@ -164,7 +162,7 @@ def test_etcds_environment_alone_arms_the_points_and_they_end_by_themselves(
 
 
 @pytest.mark.parametrize("seconds", ["0", "3601", "soon"])
-def test_a_time_that_no_fault_may_last_stops_the_start(tmp_path: Path, seconds: str) -> None:
+def test_invalid_fault_duration_prevents_startup(tmp_path: Path, seconds: str) -> None:
     environ = {"GOFAIL_HTTP": ":0", "TROUPED_FAILPOINT_SECONDS": seconds}
     sink = LogSink(level="info", log_format="json", outputs=(str(tmp_path / "log"),))
 
@@ -173,7 +171,7 @@ def test_a_time_that_no_fault_may_last_stops_the_start(tmp_path: Path, seconds: 
 
 
 @pytest.mark.parametrize("host", ["", "localhost"])
-def test_without_a_host_it_is_served_on_loopback_alone(tmp_path: Path, host: str) -> None:
+def test_address_without_a_host_listens_on_loopback_only(tmp_path: Path, host: str) -> None:
     log = tmp_path / "log"
     sink = LogSink(level="info", log_format="json", outputs=(str(log),))
     served = Gofail(tmp_path, {"GOFAIL_HTTP": f"{host}:{free_port()}"}, sink, enabled=True)

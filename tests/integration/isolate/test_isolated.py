@@ -45,7 +45,7 @@ def applier(tmp_path: Path) -> Iterator[IsolatedActor]:
         yield made
 
 
-def test_an_applier_answers_and_survives_a_kill_with_what_it_had(applier: IsolatedActor) -> None:
+def test_applier_answers_and_keeps_its_state_across_a_kill(applier: IsolatedActor) -> None:
     applier.send("raft-node", entries(1, OPEN, PUT))
     answer = applier.expect(Applied, to="gateway-0", index=2)
     assert answer.batches == [[SESSION, 0, [1]], [SESSION, 1, [2]]]
@@ -61,7 +61,7 @@ def test_an_applier_answers_and_survives_a_kill_with_what_it_had(applier: Isolat
     assert again.revision == 2
 
 
-def test_what_is_expected_and_does_not_come_is_told_with_what_came(
+def test_failed_expectation_lists_the_received_messages(
     applier: IsolatedActor,
 ) -> None:
     applier.send("raft-node", entries(1, OPEN))
@@ -77,7 +77,7 @@ def test_what_is_expected_and_does_not_come_is_told_with_what_came(
         applier.expect_no(Committed, within=0.3)
 
 
-def test_a_message_it_cannot_take_crashes_it_and_the_trace_says_where(
+def test_unexpected_message_crashes_the_actor_with_a_traceback(
     applier: IsolatedActor,
 ) -> None:
     applier.send("gateway-0", ReadIndex("gateway-0", 1))
@@ -89,7 +89,7 @@ def test_a_message_it_cannot_take_crashes_it_and_the_trace_says_where(
         applier.expect(Applied, timeout=0.2)
 
 
-def test_troupectl_looks_at_an_isolated_actor_as_at_a_member(
+def test_troupectl_inspects_an_isolated_actor_like_a_member(
     applier: IsolatedActor, capsys: pytest.CaptureFixture[str]
 ) -> None:
     applier.send("raft-node", entries(1, OPEN, PUT))
@@ -101,7 +101,7 @@ def test_troupectl_looks_at_an_isolated_actor_as_at_a_member(
 
 
 @pytest.mark.long
-def test_faults_reach_it_and_only_it(applier: IsolatedActor) -> None:
+def test_faults_affect_only_the_isolated_actor(applier: IsolatedActor) -> None:
     applier.fault("slow", ms=1000, **{"for": 30.0})
     began = time.monotonic()
     applier.send("raft-node", entries(1, OPEN))
@@ -114,7 +114,7 @@ def test_faults_reach_it_and_only_it(applier: IsolatedActor) -> None:
         applier.fault("kill", to="lessor")
 
 
-def test_a_full_disk_costs_it_the_ballast_and_it_says_so_until_there_is_space(
+def test_full_disk_releases_the_ballast_and_is_reported_until_space_returns(
     applier: IsolatedActor,
 ) -> None:
     applier.fault("disk-full", **{"for": 30.0})
@@ -129,7 +129,7 @@ def test_a_full_disk_costs_it_the_ballast_and_it_says_so_until_there_is_space(
     assert (applier.data_dir / "member" / "ballast").exists()
 
 
-def test_a_dropped_answer_is_a_gap_that_the_gateway_closes_by_asking_anew(
+def test_dropped_response_makes_the_gateway_reopen_its_stream(
     applier: IsolatedActor,
 ) -> None:
     applier.fault("drop", to="gateway-0", type="Applied", ratio=1.0, **{"for": 60.0})
@@ -146,7 +146,7 @@ def test_a_dropped_answer_is_a_gap_that_the_gateway_closes_by_asking_anew(
         applier.send("raft-node", entries(index, PUT))
         try:
             answer = applier.expect(Applied, to="gateway-0", index=index, timeout=2.0)
-        except ExpectationError:  # the gateway has yet to ask anew
+        except ExpectationError:  # the gateway has not reopened its stream yet
             return False
         assert answer.batches == [[SESSION, 1, [2]]]
         return True
@@ -155,7 +155,7 @@ def test_a_dropped_answer_is_a_gap_that_the_gateway_closes_by_asking_anew(
     eventually(is_answered, "the same request is answered")
 
 
-def test_a_raft_node_alone_leads_writes_and_hands_on_what_is_proposed(tmp_path: Path) -> None:
+def test_isolated_raft_node_leads_persists_and_forwards_proposals(tmp_path: Path) -> None:
     with IsolatedActor("raft-node", tmp_path) as node:
         node.expect(Apply, first_index=1)
         node.set_metric("applier", ApplierState.applied_index, 1)
@@ -173,7 +173,7 @@ def test_a_raft_node_alone_leads_writes_and_hands_on_what_is_proposed(tmp_path: 
         assert node.expect(ReadStates, to="gateway-0", id=5).index >= 2
 
 
-def test_a_copy_of_a_data_directory_is_used_never_the_directory(tmp_path: Path) -> None:
+def test_data_directory_is_copied_and_left_unchanged(tmp_path: Path) -> None:
     with IsolatedActor("applier", tmp_path / "a", have={"gateway-0": SESSION}) as one:
         one.send("raft-node", entries(1, OPEN, PUT))
         one.expect(Applied, index=2)
@@ -190,14 +190,14 @@ def test_a_copy_of_a_data_directory_is_used_never_the_directory(tmp_path: Path) 
     os.close(lock_data_dir(one.data_dir))
 
 
-def test_what_is_no_actor_and_what_is_no_data_is_refused(tmp_path: Path) -> None:
+def test_unknown_actor_and_invalid_data_directory_are_rejected(tmp_path: Path) -> None:
     with pytest.raises(IsolatedActorError, match="no actor 'aplier'; there are transport"):
         IsolatedActor("aplier", tmp_path)
     with pytest.raises(StartError, match="no data directory"):
         IsolatedActor("applier", tmp_path, source=tmp_path / "nothing")
 
 
-def test_who_finds_its_port_taken_leaves_its_data_to_others(tmp_path: Path) -> None:
+def test_port_conflict_releases_the_data_directory(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(StartError, match="address already in use"):
@@ -206,8 +206,8 @@ def test_who_finds_its_port_taken_leaves_its_data_to_others(tmp_path: Path) -> N
     os.close(lock_data_dir(tmp_path / "data"))
 
 
-def test_a_proposal_of_the_compactor_can_be_expected_of_it(tmp_path: Path) -> None:
+def test_compactor_proposal_can_be_expected(tmp_path: Path) -> None:
     flags = ["--auto-compaction-mode=revision", "--auto-compaction-retention=10"]
     with IsolatedActor("compactor", tmp_path, flags=flags) as compactor:
-        compactor.expect_no(Propose, within=0.3)  # nobody has granted it anything
+        compactor.expect_no(Propose, within=0.3)  # it has no leader lease
         assert compactor.state()["leader"] is False

@@ -1,4 +1,4 @@
-"""`troupectl isolate`: scripts, the prompt, replays of a tap, and what is refused."""
+"""`troupectl isolate`: scripts, the prompt, replaying a tap, and invalid input."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ APPLY = {
 }
 
 
-def isolate(*arguments: str, said: str = "") -> tuple[int, list[dict[str, Any]], str]:
-    """Run the command; return its exit code, the objects it has printed, and its complaints."""
+def isolate(*arguments: str, stdin: str = "") -> tuple[int, list[dict[str, Any]], str]:
+    """Run the command; return its exit code, the JSON objects it printed, and its error output."""
     ended = subprocess.run(
         [str(TROUPECTL), "isolate", *arguments],
-        input=said,
+        input=stdin,
         capture_output=True,
         text=True,
         timeout=60,
@@ -49,7 +49,7 @@ def having(found: list[dict[str, Any]], key: str) -> list[Any]:
     return [one[key] for one in found if key in one]
 
 
-def test_a_script_says_what_is_sent_and_what_must_come_back(tmp_path: Path) -> None:
+def test_script_sends_messages_and_checks_responses(tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text(
         "# a put, a kill in between, and what the next incarnation knows\n\n"
@@ -83,8 +83,8 @@ def test_an_expectation_that_is_not_met_is_exit_code_1_and_names_its_line(tmp_pa
     assert f"{script}:2: Applied(index=7)" in complaints
 
 
-def test_at_the_prompt_a_slip_is_told_and_the_actor_lives_on() -> None:
-    said = "no json\n" + lines(
+def test_invalid_line_at_the_prompt_is_reported_and_the_actor_survives() -> None:
+    stdin = "no json\n" + lines(
         {"Prune": {"row": 1}},
         {"metrics": {"raft-node": {"TERMS": 1}}},
         {"metrics": {"raft-node": {"TERM": 1}}},
@@ -94,7 +94,7 @@ def test_at_the_prompt_a_slip_is_told_and_the_actor_lives_on() -> None:
         {"expect": "exit"},
     )
 
-    code, found, complaints = isolate("applier", said=said)
+    code, found, complaints = isolate("applier", stdin=stdin)
 
     assert code == 0
     for complaint in ("not JSON", "Prune has no 'row'", "no metric 'TERMS'", "freeze-it"):
@@ -105,7 +105,7 @@ def test_at_the_prompt_a_slip_is_told_and_the_actor_lives_on() -> None:
 
 
 @pytest.mark.long
-def test_what_a_tap_has_seen_can_be_replayed_into_another_actor(tmp_path: Path) -> None:
+def test_tap_output_can_be_replayed_into_another_actor(tmp_path: Path) -> None:
     class Hook:
         on_sent: Any = None
 
@@ -135,7 +135,7 @@ def test_what_a_tap_has_seen_can_be_replayed_into_another_actor(tmp_path: Path) 
         (["applier", "--script=/nowhere/at/all"], 1, "No such file"),
     ],
 )
-def test_what_cannot_be_isolated_is_told_in_a_line(
+def test_invalid_arguments_give_a_one_line_error(
     arguments: list[str], code: int, complaint: str
 ) -> None:
     found, _, complaints = isolate(*arguments)

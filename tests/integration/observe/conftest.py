@@ -10,8 +10,8 @@ from tests.support.observe.chromium import Browser
 
 
 @pytest.fixture(autouse=True)
-def patience(request: pytest.FixtureRequest) -> None:
-    """For all real members: on a busy machine a late answer is no sign of anything."""
+def relaxed_timeouts(request: pytest.FixtureRequest) -> None:
+    """Relax timeouts for real members, since late responses mean nothing on a busy machine."""
     if request.node.get_closest_marker("e2e"):
         request.getfixturevalue("patient")
 
@@ -24,7 +24,7 @@ def chromium_process() -> Iterator[Browser]:
 
 @pytest.fixture
 def browser(chromium_process: Browser) -> Iterator[Browser]:
-    """A browser that knows no page yet, and lets go of a test's page at its end."""
+    """A browser with no page open. The test's page is closed afterwards."""
     chromium_process.begin()
     yield chromium_process
     chromium_process.begin()

@@ -1,4 +1,4 @@
-"""Crash reports: what root writes when a child ends, and what it never writes."""
+"""Crash reports: what the supervisor writes when an actor exits, and what it must omit."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_troupectl_lists_and_shows_reports(
 
 
 @pytest.mark.e2e
-def test_reports_of_a_member_that_has_ended_are_found_by_its_data(
+def test_reports_of_a_stopped_member_are_found_by_data_directory(
     member: ToyMember, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     reports_of(member, 2)
@@ -99,7 +99,7 @@ def test_reports_of_a_member_that_has_ended_are_found_by_its_data(
     assert len(json.loads(capsys.readouterr().out)) == len(crash.names(folder)) >= 2
 
     assert run(["crash", "list", "--data-dir", str(tmp_path / "m2.etcd")]) == 1
-    assert "m2.etcd is no member's data directory" in capsys.readouterr().err
+    assert "m2.etcd is not a member's data directory" in capsys.readouterr().err
 
 
 @pytest.mark.e2e
@@ -154,7 +154,7 @@ def test_a_report_holds_recorder_mailbox_and_current_message(tmp_path: Path) -> 
     assert crash.load(crash.crash_directory(tmp_path), "last") == report
 
 
-def test_only_so_many_reports_are_kept(tmp_path: Path) -> None:
+def test_number_of_reports_is_bounded(tmp_path: Path) -> None:
     paper = Paper(tmp_path)
     reporter = CrashReporter(tmp_path, tmp_path)
 
@@ -166,7 +166,7 @@ def test_only_so_many_reports_are_kept(tmp_path: Path) -> None:
     assert crash.names(crash.crash_directory(tmp_path)) == sorted(made)[3:]
 
 
-def test_a_disk_that_takes_no_report_stops_nothing(tmp_path: Path) -> None:
+def test_failure_to_write_a_report_is_not_fatal(tmp_path: Path) -> None:
     paper = Paper(tmp_path)
     blocked = tmp_path / "file"
     blocked.write_text("")
@@ -178,7 +178,7 @@ def test_a_disk_that_takes_no_report_stops_nothing(tmp_path: Path) -> None:
     assert crash.names(crash.crash_directory(blocked)) == []
 
 
-def test_a_run_directory_that_is_gone_makes_no_report(tmp_path: Path) -> None:
+def test_missing_run_directory_produces_no_report(tmp_path: Path) -> None:
     shm = Paper(tmp_path).shm
     reporter = CrashReporter(tmp_path / "gone", tmp_path)
 
@@ -188,7 +188,7 @@ def test_a_run_directory_that_is_gone_makes_no_report(tmp_path: Path) -> None:
     assert crash.names(crash.crash_directory(tmp_path)) == []
 
 
-def test_a_traceback_keeps_frames_and_loses_values() -> None:
+def test_traceback_keeps_frames_and_redacts_values() -> None:
     def fail(password: str) -> None:
         raise ValueError(f"no such user: {password!r} {password.encode()!r} at 7")
 
@@ -207,7 +207,7 @@ def test_a_traceback_keeps_frames_and_loses_values() -> None:
     assert text.endswith("RuntimeError: <...>\n")
 
 
-def test_a_process_that_is_asked_writes_its_stack_and_goes_on(tmp_path: Path) -> None:
+def test_process_dumps_its_stack_on_request_and_continues(tmp_path: Path) -> None:
     before = signal.getsignal(signal.SIGUSR1)
     trace = TraceFile(tmp_path, "applier", 1)
     try:
@@ -225,7 +225,7 @@ def test_a_process_that_is_asked_writes_its_stack_and_goes_on(tmp_path: Path) ->
     assert take_trace(tmp_path, "applier", 1) == ""
 
 
-def test_decisions_are_told_in_words() -> None:
+def test_restart_decisions_are_described() -> None:
     assert in_words(Restart(0.0)) == "restart at once"
     assert in_words(Escalate(82)) == "stop the member with exit code 82"
 

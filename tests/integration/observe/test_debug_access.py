@@ -1,4 +1,4 @@
-"""Who is served `/debug/*` once authentication or client certificates are required."""
+"""Access control for `/debug/*` when authentication or client certificates are required."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Explanations of real requests: what they are, what they wait behind, and for whom."""
+"""`explain` on a real cluster: it names each request's operations and what it waited for."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KEYS = 20_000
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = tmp_path_factory.mktemp("explained")
-    # No slow disk costs an election here: it would be told of instead.
+    # A slow disk must not cause an election, which would become the verdict.
     flags = ["--enable-faults", "--gateways=1", "--election-timeout=4000"]
     with Cluster(folder, flags=flags) as made:
         yield made
@@ -47,7 +47,7 @@ def slow_disks(cluster: Cluster) -> Iterator[Callable[..., None]]:
 
 
 def is_quick(cluster: Cluster) -> bool:
-    """Whether one of a few puts through every member is quick: with a slow disk none would be."""
+    """Return whether a put is fast through every member, which a slow disk would prevent."""
     took: dict[str, float] = {}
     for member in cluster.members * 3:
         began = time.monotonic()
@@ -61,14 +61,14 @@ def identity(cluster: Cluster, member: ClusterMember) -> str:
 
 
 def explained(view: MemberView, since_ns: int, operation: str) -> dict[str, Any]:
-    """Return the slowest that began after a moment and is of an operation; it has a verdict."""
+    """Return the explanation of the slowest request with this operation since a given time."""
     found: list[dict[str, Any]] = explain.explain(view, limit=1000)["slowest"]
     ours = (one for one in found if one["began_ns"] >= since_ns and operation in one["operations"])
     return next(ours, {"finished": False, "verdict": ""})
 
 
 def slow_put(cluster: Cluster, member: ClusterMember, since_ns: int) -> dict[str, Any]:
-    """Put until one was slow; return what is said of it."""
+    """Send puts until one is slow; return its explanation."""
     with Client(member.endpoint) as client:
 
         def is_slow() -> bool:
@@ -77,7 +77,7 @@ def slow_put(cluster: Cluster, member: ClusterMember, since_ns: int) -> dict[str
             return time.monotonic() - began > 0.9 * SLOW_MS / 1000
 
         eventually(is_slow, "a put is slow")
-    # The client may know of its end before the record of it is there.
+    # The client may get its response before the last record is written.
     eventually(lambda: explained(member.view, since_ns, "Put")["finished"], "its end is recorded")
     one = explained(member.view, since_ns, "Put")
     with timing_checks():
@@ -87,7 +87,7 @@ def slow_put(cluster: Cluster, member: ClusterMember, since_ns: int) -> dict[str
 
 
 @retry_if_starved
-def test_a_slow_disk_of_the_leader_is_the_leaders_own_sync(
+def test_slow_leader_disk_is_explained_as_its_own_sync(
     cluster: Cluster, slow_disks: Callable[..., None]
 ) -> None:
     leader = cluster.leader()
@@ -101,7 +101,7 @@ def test_a_slow_disk_of_the_leader_is_the_leaders_own_sync(
 
 
 @retry_if_starved
-def test_slow_disks_of_followers_are_a_quorum_waited_for(
+def test_slow_follower_disks_are_explained_as_a_quorum_wait(
     cluster: Cluster, slow_disks: Callable[..., None]
 ) -> None:
     leader = cluster.leader()
@@ -112,16 +112,14 @@ def test_slow_disks_of_followers_are_a_quorum_waited_for(
     one = slow_put(cluster, leader, since)
 
     said = one["verdict"].partition(": ")[2]
-    head, _, who = said.partition("in raft-node, waiting for a quorum of followers: ")
+    head, _, named = said.partition("in raft-node, waiting for a quorum of followers: ")
     with timing_checks():
         assert head, one
-    assert who in {f"{identity(cluster, member)} answered last" for member in followers}
+    assert named in {f"{identity(cluster, member)} answered last" for member in followers}
 
 
 @retry_if_starved
-def test_who_has_not_answered_a_leader_yet_is_named(
-    cluster: Cluster, slow_disks: Callable[..., None]
-) -> None:
+def test_lagging_followers_are_named(cluster: Cluster, slow_disks: Callable[..., None]) -> None:
     leader = cluster.leader()
     followers = cluster.others(leader)
     names = {identity(cluster, member) for member in followers}
@@ -136,13 +134,13 @@ def test_who_has_not_answered_a_leader_yet_is_named(
             one = explained(leader.view, since, "Put")
             answer()
             seen.append(one["verdict"])
-            return not one["finished"] and "no answer yet of" in one["verdict"]
+            return not one["finished"] and "no answer yet from" in one["verdict"]
 
         wait_in_time(is_told, "an open put is told of", 20.0)
-    said, _, who = seen[-1].partition(": no answer yet of ")
+    said, _, named = seen[-1].partition(": no answer yet from ")
     assert said.startswith("not answered for ")
     assert said.endswith("in raft-node, waiting for a quorum of followers")
-    assert set(who.split(", ")) <= names
+    assert set(named.split(", ")) <= names
 
 
 @retry_if_starved
@@ -164,7 +162,7 @@ def test_a_linearizable_read_is_named_and_waits_for_a_quorum(cluster: Cluster) -
     with Client(leader.endpoint) as client:
         client.range(pb.RangeRequest(key=b"a"))
 
-    # The client may know of its end before the record of it is there.
+    # The client may get its response before the last record is written.
     eventually(lambda: ", Range: " in explained(leader.view, since, "Range")["verdict"], "it is")
     assert explained(leader.view, since, "Range")["kind"] == "read"
 
@@ -175,12 +173,12 @@ def member(tmp_path: Path) -> Iterator[Member]:
         yield made
 
 
-def test_operations_in_a_batch_are_named_and_so_is_what_was_waited_behind(member: Member) -> None:
+def test_verdict_names_the_batch_operations_and_the_blocking_work(member: Member) -> None:
     view = member.view
     with Client(member.endpoint) as client:
 
         def waited() -> bool:
-            """Delete, and put meanwhile: that is over soon, and we may come too late."""
+            """Put during a deletion. The deletion is short, so the put may miss it."""
             fill(client)
             since = time.monotonic_ns()
             deleting = client.begin(pb.DeleteRangeRequest(key=b"k", range_end=b"l"), timeout=60.0)
@@ -203,7 +201,7 @@ def test_operations_in_a_batch_are_named_and_so_is_what_was_waited_behind(member
         eventually(waited, "a put waits behind it", 180.0)
 
 
-def test_a_put_that_waits_behind_the_pruning_of_a_compaction_says_so(member: Member) -> None:
+def test_put_queued_behind_pruning_is_explained(member: Member) -> None:
     view = member.view
     spans: list[dict[str, Any]] = []
     flushes: list[list[str]] = []
@@ -230,7 +228,7 @@ def test_a_put_that_waits_behind_the_pruning_of_a_compaction_says_so(member: Mem
 
 
 def fill(client: Client) -> None:
-    """Put KEYS keys, a hundred at once, and no more at a time than is carried out in time."""
+    """Put KEYS keys in batches of a hundred, with few enough in flight to avoid timeouts."""
     for first in range(0, KEYS, KEYS // 10):
         answers: list[Callable[[], Answer]] = [
             client.begin(

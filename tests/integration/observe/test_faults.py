@@ -1,4 +1,4 @@
-"""Breaking a real member with troupectl: who is hit is seen, and it heals by itself."""
+"""Fault injection on a real member: each fault is visible, and the member recovers by itself."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe import explain, fault_client, top
 from trouped.observe.member_view import MemberView, ObserveError, is_stopped
-from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.faults.injection import RootFaults
+from trouped.transport.local.run_directory import find_run_directory
 from trouped.transport.shm.table import Cell
 
 APPLY = next(tag for tag, cls in WIRE.items() if cls is Apply)
@@ -71,9 +71,9 @@ def put(client: Client, timeout: float = 10.0) -> float:
 def slow_put(
     view: MemberView, client: Client, verb: str, target: str, over: float, **arguments: float
 ) -> float:
-    """Order a fault and put, until that takes longer than some seconds; return how long.
+    """Inject a fault and put until a put exceeds the threshold; return how long that put took.
 
-    The machine may stand still until the fault is over; then it is ordered again.
+    The fault is injected again each time, in case the machine stalls until it has expired.
     """
     took = [0.0]
 
@@ -87,7 +87,7 @@ def slow_put(
 
 
 def slowest(view: MemberView, since_ns: int) -> dict[str, Any]:
-    """Return what is told of the slowest request that began since a moment; it has a verdict."""
+    """Return the explanation of the slowest request that began since a given time."""
     found: list[dict[str, Any]] = explain.explain(view, limit=1000)["slowest"]
     return next((one for one in found if one["began_ns"] >= since_ns), {"verdict": ""})
 
@@ -125,7 +125,7 @@ def test_a_frozen_actor_thaws_by_itself(view: MemberView, client: Client) -> Non
         return view.sample("applier").state == "frozen"
 
     eventually(is_seen, "it is seen frozen")
-    # Both times together it must not stand still for so long that it is taken for stuck.
+    # The two freezes together must stay below the watchdog's timeout.
     assert slow_put(view, client, "freeze", "applier", 0.2, **{"for": 1.0}) < 10.0
     assert incarnation(view, "applier") == before
 
@@ -155,17 +155,17 @@ def test_a_put_survives_a_broken_edge(
 
 
 @pytest.mark.e2e
-def test_an_answer_whose_message_is_lost_is_found_and_explained_so(
+def test_result_of_a_lost_message_is_read_from_the_database_and_explained(
     view: MemberView, client: Client
 ) -> None:
     verdict = "in gateway-0, until the answer was found in the database"
 
     def is_found_in_time() -> bool:
-        """Before anything is sent on that edge again, if the machine did not stand still."""
+        """Runs before anything else is sent on that edge, unless the machine stalls."""
         fault_client.inject(view, "drop", "applier:gateway-0", ratio=1.0, **{"for": 5.0})
         since = time.monotonic_ns()
         took = put(client)
-        time.sleep(0.05)  # the client may know of its end before the record of it is there
+        time.sleep(0.05)  # the client may get its response before the last record is written
         one = slowest(view, since)
         return 0.4 < took < 4.0 and one["verdict"].endswith(verdict) and one["finished"]
 
@@ -173,7 +173,7 @@ def test_an_answer_whose_message_is_lost_is_found_and_explained_so(
 
 
 @pytest.mark.e2e
-def test_a_slow_actor_is_slow_for_as_long_as_was_said(view: MemberView, client: Client) -> None:
+def test_slow_fault_lasts_for_its_duration(view: MemberView, client: Client) -> None:
     put(client)
 
     slow_put(view, client, "slow", "applier", 0.2, ms=300, **{"for": 1.0})
@@ -182,7 +182,7 @@ def test_a_slow_actor_is_slow_for_as_long_as_was_said(view: MemberView, client: 
 
 
 @pytest.mark.e2e
-def test_a_p99_that_was_ordered_is_seen_and_the_median_stays(
+def test_p99_fault_raises_the_p99_but_not_the_median(
     member: Member, view: MemberView, client: Client
 ) -> None:
     def attempt() -> None:
@@ -198,14 +198,14 @@ def test_a_p99_that_was_ordered_is_seen_and_the_median_stays(
         assert p99 is not None
         with timing_checks():
             assert p50 < 20_000_000
-            assert 50_000_000 < p99 < 200_000_000  # to a factor of two, as histograms are
+            assert 50_000_000 < p99 < 200_000_000  # the histograms are accurate to a factor of two
 
     run_with_retries(attempt, [member])
 
 
 @pytest.mark.long
 @pytest.mark.e2e
-def test_what_a_client_gave_up_waiting_for_is_shown_as_expired(
+def test_client_timeout_is_counted_as_expired(
     member: Member, view: MemberView, client: Client
 ) -> None:
     def attempt() -> None:
@@ -214,7 +214,7 @@ def test_what_a_client_gave_up_waiting_for_is_shown_as_expired(
         fault_client.inject(view, "suspend", "applier", **{"for": 60.0})
         eventually(lambda: view.sample("applier").doing == "local message", "it is suspended")
 
-        for _ in range(3):  # one that comes in too late was never waited for
+        for _ in range(3):  # a request that arrives after its deadline is not counted
             assert not client.answer(pb.PutRequest(key=b"a"), timeout=1.0).ok
 
         wait_in_time(lambda: view.sample("gateway-0").expired >= before + 3, "three expired", 10.0)
@@ -228,7 +228,7 @@ def test_what_a_client_gave_up_waiting_for_is_shown_as_expired(
 
 
 @pytest.mark.e2e
-def test_what_waits_for_an_applier_at_work_is_not_proposed_again(
+def test_request_waiting_for_a_busy_applier_is_not_proposed_again(
     member: Member, view: MemberView, client: Client
 ) -> None:
     def reproposed() -> str:
@@ -251,7 +251,7 @@ def test_what_waits_for_an_applier_at_work_is_not_proposed_again(
 @pytest.mark.e2e
 def test_a_slow_disk_is_explained_and_heals(view: MemberView, client: Client) -> None:
     def is_explained() -> bool:
-        """Put until a sync was what took longest: on a busy machine anything else may."""
+        """Put until a sync is the longest stage; on a busy machine another stage may be."""
         began_ns = time.monotonic_ns()
         slow_put(view, client, "fsync-slow", "", 0.2, ms=250, **{"for": 1.0})
         found = slowest(view, began_ns)
@@ -263,7 +263,7 @@ def test_a_slow_disk_is_explained_and_heals(view: MemberView, client: Client) ->
 
 
 @pytest.mark.e2e
-def test_troupectl_injects_and_says_what_it_did(
+def test_troupectl_injects_a_fault_and_describes_it(
     view: MemberView, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["fault", "slow", "lessor", "--ms=5", f"--run-dir={view.run_dir}", "--json"]) == 0
@@ -283,17 +283,15 @@ def test_troupectl_injects_and_says_what_it_did(
     ],
 )
 @pytest.mark.e2e
-def test_what_makes_no_sense_is_refused(
-    view: MemberView, verb: str, target: str, words: str
-) -> None:
+def test_invalid_fault_is_rejected(view: MemberView, verb: str, target: str, words: str) -> None:
     with pytest.raises(ObserveError, match=words):
         fault_client.inject(
             view, verb, target, type="Nonsense", **{"for": -1.0 if verb == "slow" else 1}
         )
 
 
-class Victim:
-    """An actor on paper."""
+class FakeActor:
+    """A fake actor that faults can be injected into."""
 
     troubled = False
 
@@ -318,23 +316,23 @@ class Victim:
 
 
 def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
-    victim = Victim()
-    actor = ActorFaults(victim, enabled=False)
+    fake_actor = FakeActor()
+    actor = ActorFaults(fake_actor, enabled=False)
     root = RootFaults(tmp_path, lambda _: os.getpid(), enabled=False)
 
     for verb in fault_client.VERBS:
         assert "--enable-faults" in actor.order({"verb": verb})["error"]
         assert "--enable-faults" in root.order({"verb": verb, "actor": "x"})["error"]
 
-    assert victim.injected == []
+    assert fake_actor.injected == []
     assert list(tmp_path.iterdir()) == []
 
 
 def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
     monkeypatch.setattr("trouped.actors.runtime.faults.time.sleep", slept.append)
-    victim = Victim()
-    faults = ActorFaults(victim, enabled=True)
+    fake_actor = FakeActor()
+    faults = ActorFaults(fake_actor, enabled=True)
 
     assert faults.order({"verb": "slow", "p99_ms": 300}) == {"for": 10.0, "p99_ms": 300.0}
     for _ in range(1000):
@@ -349,45 +347,45 @@ def test_a_p99_slows_one_message_of_fifty(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.parametrize("p99", [0, -1, 1001])
-def test_a_p99_that_root_would_take_for_stuck_is_refused(p99: float) -> None:
-    victim = Victim()
+def test_p99_that_would_trigger_the_watchdog_is_rejected(p99: float) -> None:
+    fake_actor = FakeActor()
 
-    assert "error" in ActorFaults(victim, enabled=True).order({"verb": "slow", "p99_ms": p99})
-    assert not victim.troubled
+    assert "error" in ActorFaults(fake_actor, enabled=True).order({"verb": "slow", "p99_ms": p99})
+    assert not fake_actor.troubled
 
 
 @pytest.mark.parametrize(
     ("text", "found"), [("200ms", 200.0), ("0.5s", 500.0), ("250us", 0.25), ("7", 7.0)]
 )
-def test_durations_are_read_as_troupectl_writes_them(text: str, found: float) -> None:
+def test_durations_are_parsed(text: str, found: float) -> None:
     assert fault_client.milliseconds(text) == found
 
 
 @pytest.mark.parametrize("text", ["", "fast", "1m", "-1ms", "1 s"])
-def test_what_is_no_duration_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="no duration"):
+def test_invalid_duration_is_rejected(text: str) -> None:
+    with pytest.raises(ValueError, match="invalid duration"):
         fault_client.milliseconds(text)
 
 
 def test_a_crash_is_an_exception_on_the_actors_own_thread() -> None:
-    victim = Victim()
-    faults = ActorFaults(victim, enabled=True)
+    fake_actor = FakeActor()
+    faults = ActorFaults(fake_actor, enabled=True)
 
     assert "error" not in faults.order({"verb": "crash"})
-    eventually(lambda: bool(victim.injected), "the order has reached the actor")
+    eventually(lambda: bool(fake_actor.injected), "the order has reached the actor")
 
     with pytest.raises(InjectedFaultError):
-        faults.suffer(victim.injected[0])
+        faults.run_fault(fake_actor.injected[0])
 
 
-def test_a_hang_in_a_message_waits_for_that_message_and_ends_by_resume() -> None:
-    victim = Victim()
-    faults = ActorFaults(victim, enabled=True)
+def test_hang_with_a_type_waits_for_that_message_and_ends_on_resume() -> None:
+    fake_actor = FakeActor()
+    faults = ActorFaults(fake_actor, enabled=True)
     assert faults.order({"verb": "hang", "type": "Apply", "for": 60}) == {
         "for": 60.0,
         "type": "Apply",
     }
-    assert victim.troubled
+    assert fake_actor.troubled
     faults.before(APPLY + 1)
 
     hung = threading.Thread(target=faults.before, args=(APPLY,), daemon=True)
@@ -400,18 +398,18 @@ def test_a_hang_in_a_message_waits_for_that_message_and_ends_by_resume() -> None
     assert looping
     assert not hung.is_alive()
     faults.before(APPLY)
-    assert not victim.troubled
+    assert not fake_actor.troubled
 
 
-def test_a_flooding_actor_says_that_it_lives() -> None:
-    victim = Victim()
-    faults = ActorFaults(victim, enabled=True)
+def test_flooding_actor_signals_progress() -> None:
+    fake_actor = FakeActor()
+    faults = ActorFaults(fake_actor, enabled=True)
     faults.order({"verb": "flood", "to": "applier", "count": 1000})
 
-    faults.suffer(victim.injected.pop())
+    faults.run_fault(fake_actor.injected.pop())
 
-    assert victim.sent == ["applier"] * 1000
-    assert victim.progress == 4
+    assert fake_actor.sent == ["applier"] * 1000
+    assert fake_actor.progress == 4
 
 
 @pytest.mark.parametrize(
@@ -433,15 +431,15 @@ def test_a_flooding_actor_says_that_it_lives() -> None:
         ({"verb": "suspend", "for": 3601}, "not 3601 s"),
     ],
 )
-def test_orders_out_of_bounds_are_refused_in_a_line(order: dict[str, Any], words: str) -> None:
-    victim = Victim()
+def test_out_of_range_arguments_give_a_one_line_error(order: dict[str, Any], words: str) -> None:
+    fake_actor = FakeActor()
 
-    answer = ActorFaults(victim, enabled=True).order(order)
+    answer = ActorFaults(fake_actor, enabled=True).order(order)
 
     assert words in answer["error"]
     assert "\n" not in answer["error"]
-    assert victim.injected == []
-    assert victim.faults is None
+    assert fake_actor.injected == []
+    assert fake_actor.faults is None
 
 
 @pytest.mark.e2e
@@ -470,7 +468,7 @@ def test_heal_thaws_and_an_earlier_freeze_does_not_end_a_later_one(tmp_path: Pat
         sleeper.wait()
 
 
-def test_heal_goes_on_behind_an_actor_that_does_not_answer(
+def test_heal_continues_past_an_unresponsive_actor(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     asked: list[tuple[str, str]] = []
@@ -500,14 +498,14 @@ def test_heal_goes_on_behind_an_actor_that_does_not_answer(
     assert found["lessor"] == {}
 
 
-def test_a_suspended_actor_stamps_its_progress_and_wakes_when_told() -> None:
-    victim = Victim()
-    faults = ActorFaults(victim, enabled=True)
-    faults.suffer(Fault("suspend", 0.1))
-    assert victim.progress > 0
+def test_suspended_actor_signals_progress_and_wakes_on_resume() -> None:
+    fake_actor = FakeActor()
+    faults = ActorFaults(fake_actor, enabled=True)
+    faults.run_fault(Fault("suspend", 0.1))
+    assert fake_actor.progress > 0
 
     faults.order({"verb": "resume"})
     began = time.monotonic()
-    faults.suffer(Fault("suspend", 60.0))
+    faults.run_fault(Fault("suspend", 60.0))
 
     assert time.monotonic() - began < 5.0

@@ -1,4 +1,4 @@
-"""What is shown of an actor is right: a known flood, counted everywhere; a stuck one, named."""
+"""All views of an actor agree: a known flood is counted exactly, and a stuck actor is named."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ WINDOW_SECONDS = 10.0
 
 @pytest.fixture(scope="module")
 def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
-    flags = ["--enable-faults", "--gateways=1"]  # a standby may have the clients of a slow one
+    # a standby could take over a slow gateway's clients
+    flags = ["--enable-faults", "--gateways=1"]
     with Member(tmp_path_factory.mktemp("figures"), flags=flags) as made:
         yield made
 
@@ -58,7 +59,7 @@ def text(capsys: pytest.CaptureFixture[str], view: MemberView, *arguments: str) 
     return capsys.readouterr().out
 
 
-def got(member: Member, path: str) -> str:
+def fetch(member: Member, path: str) -> str:
     with urllib.request.urlopen(f"{member.url}{path}", timeout=10) as answer:
         found: str = answer.read().decode()
     return found
@@ -72,7 +73,7 @@ def named(rows: list[dict[str, Any]], name: str) -> dict[str, Any]:
 def scraped(member: Member, metric: str, **labels: str) -> float:
     (found,) = [
         sample.value
-        for family in text_string_to_metric_families(got(member, "/metrics"))
+        for family in text_string_to_metric_families(fetch(member, "/metrics"))
         for sample in family.samples
         if sample.name == metric and labels.items() <= sample.labels.items()
     ]
@@ -80,9 +81,9 @@ def scraped(member: Member, metric: str, **labels: str) -> float:
 
 
 def scrape(member: Member) -> dict[str, dict[str, list[tuple[dict[str, str], float]]]]:
-    """Return what one scrape tells of actors: by actor, then by name without `trouped_actor_`."""
+    """Return one scrape's actor metrics, by actor and then by name without `trouped_actor_`."""
     found: dict[str, dict[str, list[tuple[dict[str, str], float]]]] = {}
-    for family in text_string_to_metric_families(got(member, "/metrics")):
+    for family in text_string_to_metric_families(fetch(member, "/metrics")):
         for sample in family.samples:
             if sample.name.startswith("trouped_actor_"):
                 of_actor = found.setdefault(sample.labels["actor"], {})
@@ -92,7 +93,7 @@ def scrape(member: Member) -> dict[str, dict[str, list[tuple[dict[str, str], flo
 
 
 def figures(view: MemberView, name: str) -> dict[str, float]:
-    """Return by their names in Prometheus what `troupectl top` makes its columns of."""
+    """Return the values behind the columns of `troupectl top`, by their Prometheus names."""
     sample = view.sample(name)
     edges_in = [view.edge(other, name) for other in view.shm.names]
     return {
@@ -118,23 +119,23 @@ def figures(view: MemberView, name: str) -> dict[str, float]:
     }
 
 
-def ended(view: MemberView, name: str, word: Edge) -> int:
+def ended(view: MemberView, name: str, field: Edge) -> int:
     shm = view.shm
     return sum(
         shm.slots[
-            (shm.edge(name, other) if word is Edge.SENT_ENDED else shm.edge(other, name)) + word
+            (shm.edge(name, other) if field is Edge.SENT_ENDED else shm.edge(other, name)) + field
         ]
         for other in shm.names
     )
 
 
 def waits(view: MemberView) -> int:
-    """Return what waits for the receiver, from all senders."""
+    """Return the receiver's mailbox depth, summed over all senders."""
     return sum(view.edge(sender, RECEIVER).depth for sender in view.shm.names)
 
 
 def is_idle(view: MemberView) -> bool:
-    """Whether nobody but who is suspended has anything to do."""
+    """Return whether all actors except the suspended ones are idle."""
     samples = [view.sample(name) for name in view.actors()]
     return all(s.doing == "local message" or not (s.depth or s.doing) for s in samples)
 
@@ -148,7 +149,7 @@ def suspend(view: MemberView, name: str) -> None:
 def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
     member: Member, view: MemberView, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for name in ("raft-node", RECEIVER):  # the raft node is still, so that nobody else sends
+    for name in ("raft-node", RECEIVER):  # suspend the raft node so that it sends nothing
         suspend(view, name)
     eventually(lambda: is_idle(view) and is_idle(view), "what it sent before is handled")
     before, others = view.edge(SENDER, RECEIVER), waits(view)
@@ -160,7 +161,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
     assert edges.row(flooded, before, WINDOW_SECONDS)["per_second"] == FLOOD / WINDOW_SECONDS
 
     at_least, row = waits(view), named(ctl(capsys, view, "top"), RECEIVER)
-    page = named(json.loads(got(member, "/debug/actors/top.json"))["actors"], RECEIVER)
+    page = named(json.loads(fetch(member, "/debug/actors/top.json"))["actors"], RECEIVER)
     prometheus = scraped(member, "trouped_actor_mailbox_depth", actor=RECEIVER)
     oldest, current = (
         scraped(member, f"trouped_actor_{which}_message_seconds", actor=RECEIVER)
@@ -181,7 +182,7 @@ def test_a_known_flood_of_a_suspended_actor_is_shown_exactly_everywhere(
         assert shown["doing"] == "local message"
     assert prometheus == others + FLOOD
     assert 0.0 < oldest <= view.sample(RECEIVER).oldest_seconds
-    assert current > 0.0  # no upper bound: who is suspended says now and then that it lives
+    assert current > 0.0  # no upper bound: a suspended actor keeps signalling progress
     assert (edge["sent"], edge["depth"]) == (before.sent + FLOOD, before.depth + FLOOD)
     assert edge["handled"] == before.handled
     assert (
@@ -230,8 +231,8 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
         return found and view.sample("applier").state == "running"
 
     eventually(is_back, "it is replaced")
-    told = [answer() for answer in answers]  # on a busy machine its time may be over first
-    assert all(one.ok or "request timed out" in one.text for one in told), told
+    outputs = [answer() for answer in answers]  # on a busy machine the fault may expire first
+    assert all(one.ok or "request timed out" in one.text for one in outputs), outputs
     eventually(lambda: client.answer(pb.PutRequest(key=b"b")).ok, "a put succeeds")
 
     def reports() -> list[str]:
@@ -243,7 +244,7 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
 
     eventually(lambda: len(reports()) == 1, "it has a report")
     report = crash.load(crash.crash_directory(Path(member.data_dir)), reports()[0])
-    assert json.loads(got(member, f"/debug/actors/crash/{reports()[0]}.json")) == report
+    assert json.loads(fetch(member, f"/debug/actors/crash/{reports()[0]}.json")) == report
     assert scraped(member, "trouped_actor_incarnation", actor="applier") > incarnation
     assert scraped(member, "trouped_actor_cpu_seconds_total", actor="raft-node") > 0.0
     assert report["doing"] == "Apply"
@@ -254,9 +255,9 @@ def test_an_actor_stuck_in_a_message_is_shown_by_its_name_everywhere_then_replac
     assert events[-1]["doing"] == "Apply"
 
 
-def memory_is_told_alike(member: Member, view: MemberView) -> bool:
-    """A scrape may tell what was read some seconds ago."""
-    scraped = {name: told["pss_bytes"][0][1] for name, told in scrape(member).items()}
+def memory_figures_agree(member: Member, view: MemberView) -> bool:
+    """A scrape may return values that were cached a few seconds ago."""
+    scraped = {name: outputs["pss_bytes"][0][1] for name, outputs in scrape(member).items()}
     shown = {row["name"]: row["pss_bytes"] for row in top.once(view, 0.05)}
     return scraped == pytest.approx(shown, rel=0.2)
 
@@ -270,12 +271,12 @@ def test_everything_that_top_shows_is_in_prometheus_for_every_actor(
 def compare_all(member: Member, view: MemberView, client: Client) -> None:
     for _ in range(20):
         check_ok(client.answer(pb.PutRequest(key=b"a"), timeout=10.0))
-    eventually(lambda: memory_is_told_alike(member, view), "what a scrape tells is as new")
+    eventually(lambda: memory_figures_agree(member, view), "what a scrape tells is as new")
     pid, expired = view.sample("applier").pid, view.sample("gateway-0").expired
-    freeze_all([pid])  # for four seconds: then it is killed for being stuck
+    freeze_all([pid])  # the watchdog kills it after four seconds
 
     def is_left() -> bool:
-        """Have something wait in a mailbox, and somebody who gave that up."""
+        """Leave a message in a mailbox and let a client's request time out."""
         answer = client.answer(pb.PutRequest(key=b"b"), timeout=0.3)
         with timing_checks():
             assert alive(pid)
@@ -295,21 +296,21 @@ def compare_all(member: Member, view: MemberView, client: Client) -> None:
         signal_all([pid], signal.SIGCONT)
 
     assert set(scraped) == set(before)
-    for name, told in scraped.items():
+    for name, outputs in scraped.items():
         for figure, low in before[name].items():
-            (only,) = told[figure]
+            (only,) = outputs[figure]
             assert low <= only[1] <= after[name][figure], f"{figure} of {name}"
-        state = State(int(told["state"][0][1])).name.lower()
+        state = State(int(outputs["state"][0][1])).name.lower()
         assert rows[name]["state"] in (state, "frozen")
-        assert told["oldest_message_seconds"][0][1] <= view.sample(name).oldest_seconds + 60.0
+        assert outputs["oldest_message_seconds"][0][1] <= view.sample(name).oldest_seconds + 60.0
     assert scraped["applier"]["frozen"][0][1] == 1.0
     assert scraped["applier"]["oldest_message_seconds"][0][1] > 0.3
     assert scraped["gateway-0"]["expired_total"][0][1] >= 1.0
     assert {row["expired"] for row in rows.values() if row["name"] != "gateway-0"} == {0}
     shown = {
         (name, labels["message"])
-        for name, told in scraped.items()
-        for labels, value in told.get("current_message", [])
+        for name, outputs in scraped.items()
+        for labels, value in outputs.get("current_message", [])
         if value == 1.0
     }
     eventually(lambda: client.answer(pb.PutRequest(key=b"c"), timeout=5.0).ok, "it goes on")

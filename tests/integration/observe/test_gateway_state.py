@@ -1,4 +1,4 @@
-"""`troupectl state gateway-0`: connections, streams, watchers, slowest cursors: exact figures."""
+"""`troupectl state gateway-0` reports connections, streams, watchers and cursors exactly."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from trouped.pytest_trouped.member import Member
 pytestmark = pytest.mark.e2e
 VALUE = b"x" * 200_000
 WRITTEN = 60
-"""Of these values more than what client and kernel take in unread."""
+"""This many values exceed what the client and the kernel buffer without reading."""
 
 
 @pytest.fixture
@@ -32,14 +32,14 @@ def member(tmp_path: Path) -> Iterator[Member]:
         yield made
 
 
-def told(member: Member) -> dict[str, Any]:
+def gateway_state(member: Member) -> dict[str, Any]:
     found = state(member.view, "gateway-0")
     assert found["answers"]
     inner: dict[str, Any] = found["state"]
     return inner
 
 
-def test_streams_connections_and_watchers_are_told_exactly(
+def test_streams_connections_and_watchers_are_counted_exactly(
     member: Member, capsys: pytest.CaptureFixture[str]
 ) -> None:
     nothing = {
@@ -51,7 +51,7 @@ def test_streams_connections_and_watchers_are_told_exactly(
     }
 
     def is_idle() -> bool:
-        return nothing.items() <= told(member).items()
+        return nothing.items() <= gateway_state(member).items()
 
     eventually(is_idle, "who waited for the start has gone, and what the start proposes is done")
     with ExitStack() as stack:
@@ -75,7 +75,7 @@ def test_streams_connections_and_watchers_are_told_exactly(
             "pending": 0,
         }
         eventually(
-            lambda: all(told(member)[name] == value for name, value in wanted.items()),
+            lambda: all(gateway_state(member)[name] == value for name, value in wanted.items()),
             f"it tells {wanted}",
         )
         command = ["state", "gateway-0", "--run-dir", str(member.view.run_dir)]
@@ -101,13 +101,16 @@ def test_a_client_that_does_not_read_is_the_slowest_cursor(member: Member) -> No
             assert [found[0] for found in reading.events(WRITTEN)] == revisions
 
             def is_full() -> bool:
-                """Whether nothing more goes to the one that does not read."""
-                watchers.update(told(member)["watchers"])
+                """Return whether sending to the client that does not read has stalled."""
+                watchers.update(gateway_state(member)["watchers"])
                 if [one["why"] for one in watchers["slowest"]] != ["not read"]:
                     return False
-                # One event for each revision: both got what comes before `next`, one all the rest.
+                # There is one event per revision. Both watchers got those before `next`, and one
+                # got the rest.
                 sent = WRITTEN + watchers["slowest"][0]["next"] - revisions[0]
-                return _events_sent(member) == sent and told(member)["watchers"] == watchers
+                return (
+                    _events_sent(member) == sent and gateway_state(member)["watchers"] == watchers
+                )
 
             watchers: dict[str, Any] = {}
             eventually(is_full, "one is behind, and as many events were sent as it tells")
@@ -119,8 +122,10 @@ def test_a_client_that_does_not_read_is_the_slowest_cursor(member: Member) -> No
 
             lazy.go_on()
             assert [found[0] for found in lazy.events(WRITTEN)] == revisions
-            eventually(lambda: told(member)["watchers"]["slowest"] == [], "it has caught up")
-            assert told(member)["watchers"]["behind"] == 0
+            eventually(
+                lambda: gateway_state(member)["watchers"]["slowest"] == [], "it has caught up"
+            )
+            assert gateway_state(member)["watchers"]["behind"] == 0
 
 
 def _events_sent(member: Member) -> int:

@@ -1,4 +1,4 @@
-"""Faults over HTTP and on the page: only where they are enabled, only for the owner."""
+"""Fault injection over HTTP and from the page needs --enable-faults and the owner's key."""
 
 from __future__ import annotations
 
@@ -67,7 +67,9 @@ def test_the_owner_suspends_an_actor(member: Member, view: MemberView) -> None:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("key", [None, "", "wrong"])
-def test_nobody_else_may(member: Member, view: MemberView, key: str | None) -> None:
+def test_fault_without_the_right_key_is_rejected(
+    member: Member, view: MemberView, key: str | None
+) -> None:
     pid = member.actors()["compactor"]
 
     code, answer = post(member, {"verb": "kill", "target": "compactor"}, key)
@@ -86,7 +88,7 @@ def test_nobody_else_may(member: Member, view: MemberView, key: str | None) -> N
         ({"verb": "slow", "target": "lessor", "p99_ms": 2000}, 503, "at most 1000"),
     ],
 )
-def test_what_makes_no_sense_is_refused_in_words(
+def test_invalid_fault_is_rejected_with_a_reason(
     member: Member, view: MemberView, order: Any, code: int, words: str
 ) -> None:
     found, answer = post(member, order, fault_client.key(view.run_dir))
@@ -95,7 +97,7 @@ def test_what_makes_no_sense_is_refused_in_words(
 
 
 @pytest.mark.e2e
-def test_the_key_is_the_owners_and_is_told_by_troupectl_alone(
+def test_key_is_private_and_only_troupectl_prints_it(
     member: Member, view: MemberView, capsys: pytest.CaptureFixture[str]
 ) -> None:
     key = fault_client.key(view.run_dir)
@@ -135,7 +137,9 @@ def test_an_actor_is_killed_from_the_page_by_keyboard(
     browser.press("f")
     press_until(browser, "Tab", "document.activeElement.dataset.verb === 'kill'")
     browser.press("Enter")
-    browser.until("document.getElementById('told').textContent.startsWith('kill compactor: done')")
+    browser.until(
+        "document.getElementById('outcome').textContent.startsWith('kill compactor: done')"
+    )
 
     assert browser.evaluate("location.hash") == ""
     eventually(lambda: member.actors().get("compactor", pid) != pid, "another one works")
@@ -143,7 +147,7 @@ def test_an_actor_is_killed_from_the_page_by_keyboard(
 
 
 @pytest.mark.e2e
-def test_without_the_flag_there_is_no_key_and_every_order_is_refused(tmp_path: Path) -> None:
+def test_without_the_flag_there_is_no_key_and_faults_are_rejected(tmp_path: Path) -> None:
     with Member(tmp_path) as plain:
         code, answer = post(plain, {"verb": "kill", "target": "applier"}, "")
         with urllib.request.urlopen(f"{plain.url}/debug/actors/faults", timeout=10) as offered:
@@ -156,24 +160,24 @@ def test_without_the_flag_there_is_no_key_and_every_order_is_refused(tmp_path: P
     assert not leftover
 
 
-class Asked:
-    """A request on paper."""
+class FakeRequest:
+    """A fake HTTP request."""
 
     def __init__(self, **headers: str) -> None:
         self.headers = headers
 
 
-def test_only_the_whole_key_as_a_bearer_token_will_do(tmp_path: Path) -> None:
+def test_only_the_exact_key_is_accepted(tmp_path: Path) -> None:
     (tmp_path / fault_client.KEY_FILE).write_text("abc")
 
-    check_owner(tmp_path, Asked(authorization="Bearer abc"))  # type: ignore[arg-type]
+    check_owner(tmp_path, FakeRequest(authorization="Bearer abc"))  # type: ignore[arg-type]
     for given in ("abc", "Basic abc", "Bearer ab", "Bearer abcd", "Bearer ä", ""):
         with pytest.raises(FaultRefusedError):
-            check_owner(tmp_path, Asked(authorization=given))  # type: ignore[arg-type]
+            check_owner(tmp_path, FakeRequest(authorization=given))  # type: ignore[arg-type]
 
     os.truncate(tmp_path / fault_client.KEY_FILE, 0)
     with pytest.raises(FaultRefusedError, match="--enable-faults"):
-        check_owner(tmp_path, Asked(authorization="Bearer "))  # type: ignore[arg-type]
+        check_owner(tmp_path, FakeRequest(authorization="Bearer "))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -190,12 +194,12 @@ def test_only_the_whole_key_as_a_bearer_token_will_do(tmp_path: Path) -> None:
         b'{"verb": "kill", "target": "a", "verbs": 1}',
     ],
 )
-def test_what_is_no_order_is_no_order(body: bytes) -> None:
+def test_malformed_fault_request_is_rejected(body: bytes) -> None:
     with pytest.raises(FaultOrderError):
         parse_order(body)
 
 
-def test_an_order_says_what_troupectl_fault_can_say() -> None:
+def test_fault_request_has_the_arguments_of_troupectl_fault() -> None:
     body = b'{"verb": "drop", "target": "a:b", "for": 2, "type": "Apply", "ratio": 0.5}'
 
     assert parse_order(body) == ("drop", "a:b", {"for": 2, "type": "Apply", "ratio": 0.5})

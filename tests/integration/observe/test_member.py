@@ -1,4 +1,4 @@
-"""Observing a real member: a client writes, troupectl looks."""
+"""Inspecting a real member with troupectl while a client writes."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from trouped.cli.troupectl import run
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe import explain, peek, tap
 from trouped.observe.member_view import MemberView
-from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, alive, freeze_all, signal_all
+from trouped.transport.local.run_directory import find_run_directory
 
 pytestmark = pytest.mark.e2e
 SECRET = b"pa55word"
@@ -54,7 +54,7 @@ def ctl(capsys: pytest.CaptureFixture[str], view: MemberView, *arguments: str) -
 
 
 def open_verdict(view: MemberView) -> str:
-    """Return what is said of the longest of the requests that are not answered."""
+    """Return the verdict of the longest request in flight."""
     found = explain.explain(view, limit=1000)["slowest"]
     return next((str(one["verdict"]) for one in found if not one["finished"]), "")
 
@@ -64,7 +64,7 @@ def test_a_put_is_explained_from_end_to_end(view: MemberView, client: Client) ->
         assert put(client)
 
     def ways() -> list[set[str]]:
-        """Return which actors had each write."""
+        """Return the actors that each write passed through."""
         return [
             {span["actor"] for span in one["spans"]}
             for one in explain.explain(view, limit=1000)["slowest"]
@@ -95,7 +95,7 @@ def test_a_tap_that_has_ended_leaves_nothing_behind(view: MemberView) -> None:
     assert answer == {"error": "there is no such tap (any more)"}
 
 
-def test_top_state_and_recorder_tell_of_every_actor(
+def test_top_state_and_recorder_cover_every_actor(
     view: MemberView, client: Client, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert put(client)
@@ -128,7 +128,7 @@ def test_a_frozen_applier_is_found_by_peek_and_explain(
         freeze_all([pid])
         try:
             answer = client.begin(pb.PutRequest(key=b"colour", value=SECRET), timeout=30.0)
-            # After four seconds it is killed for being stuck.
+            # The watchdog kills it after four seconds.
             wait_in_time(lambda: open_verdict(view).endswith(said), said, 3.0)
             verdict = open_verdict(view)
             frozen = view.sample("applier")

@@ -1,4 +1,4 @@
-"""The measurement of what observing costs is itself right."""
+"""Tests of the tool that measures the overhead of observation."""
 
 from __future__ import annotations
 
@@ -19,5 +19,5 @@ def test_a_thread_that_ends_between_listing_and_reading_loses_no_measurement(
     assert cpu_ns([10], tmp_path) == {"10": 500, "11": 70}
 
 
-def test_threads_that_came_count_whole_and_those_that_went_not_at_all() -> None:
+def test_new_threads_count_fully_and_exited_threads_are_ignored() -> None:
     assert spent_ns({"10": 500, "11": 70}, {"10": 900, "13": 5}) == 405

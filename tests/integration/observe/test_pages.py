@@ -40,7 +40,7 @@ browser_needed = pytest.mark.skipif(chromium() is None, reason="no Chromium on t
 
 @pytest.fixture(scope="module")
 def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
-    flags = ["--warning-unary-request-duration=1h"]  # no put is slow, whatever it takes
+    flags = ["--warning-unary-request-duration=1h"]  # so that no put counts as slow
     folder = tmp_path_factory.mktemp("pages")
     with Member(folder, flags=flags) as made, Client(made.endpoint) as client:
         assert client.answer(pb.PutRequest(key=b"a", value=SECRET)).ok
@@ -61,7 +61,7 @@ def status(member: Member, path: str) -> int:
 
 
 @pytest.mark.e2e
-def test_the_tree_and_top_tell_of_every_actor(member: Member) -> None:
+def test_tree_and_top_list_every_actor(member: Member) -> None:
     names = [child["name"] for child in get(member, "/tree.json")["children"]]
     top = get(member, "/top.json")
 
@@ -72,7 +72,7 @@ def test_the_tree_and_top_tell_of_every_actor(member: Member) -> None:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("kind", ["recorder", "state", "peek", "tap"])
-def test_what_is_told_of_an_actor_holds_no_value(member: Member, kind: str) -> None:
+def test_actor_endpoints_reveal_no_values(member: Member, kind: str) -> None:
     found = get(member, f"/{kind}/applier.json")
 
     assert SECRET.decode() not in json.dumps(found)
@@ -96,13 +96,13 @@ def test_edges_events_slow_requests_and_crashes_are_served(member: Member) -> No
 @pytest.mark.parametrize(
     "path", ["/nothing.json", "/state/nobody.json", "/state", "/tree", "/../x"]
 )
-def test_what_there_is_not_is_not_found(member: Member, path: str) -> None:
+def test_unknown_path_is_not_found(member: Member, path: str) -> None:
     assert status(member, path) == 404
 
 
 @pytest.mark.long
 @pytest.mark.e2e
-def test_explain_takes_over_http_what_the_command_takes(
+def test_explain_endpoint_accepts_the_options_of_the_command(
     member: Member, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with Client(member.endpoint) as client:
@@ -128,19 +128,19 @@ def test_explain_takes_over_http_what_the_command_takes(
         eventually(lambda: client.answer(again).ok and kept()["slowest"], "a sample is kept")
     assert len(kept()["slowest"]) == 1
 
-    def told_alike() -> bool:  # unless the oldest were written over between the two
+    def outputs_agree() -> bool:  # false if records were overwritten between the two queries
         some = get(member, f"/explain.json?over={middle_ms}&limit=2")
         assert run([*command, f"--over={middle_ms}ms"]) == 0
         return json.loads(capsys.readouterr().out) == some
 
-    eventually(told_alike, "the command tells what the page tells")
+    eventually(outputs_agree, "the command and the page agree")
 
 
 @pytest.mark.e2e
 @pytest.mark.parametrize(
     "query", ["over=", "over=fast", "over=-1ms", "over=1h", "limit=", "limit=x", "limit=-1"]
 )
-def test_explain_refuses_what_is_no_duration_or_limit(member: Member, query: str) -> None:
+def test_explain_rejects_an_invalid_duration_or_limit(member: Member, query: str) -> None:
     assert status(member, f"/explain.json?{query}") == 400
 
 
@@ -156,10 +156,10 @@ def test_nothing_but_reading_is_allowed(member: Member) -> None:
 
 
 @pytest.mark.e2e
-def test_a_frozen_actor_is_told_of_while_it_is_frozen(member: Member) -> None:
+def test_frozen_actor_is_shown_as_frozen(member: Member) -> None:
     def attempt() -> None:
         pid = member.actors()["applier"]
-        freeze_all([pid])  # for four seconds: then it is killed for being stuck
+        freeze_all([pid])  # the watchdog kills it after four seconds
         try:
             rows = {row["name"]: row for row in get(member, "/top.json")["actors"]}
             answer = get(member, "/state/applier.json")
@@ -197,7 +197,7 @@ def test_buckets_are_cumulative_and_end_with_all() -> None:
 
 
 class Clock:
-    """Stands for the module `time`."""
+    """A fake `time` module."""
 
     now = 0.0
 
@@ -208,7 +208,7 @@ class Clock:
         self.now += seconds
 
 
-def test_rates_are_of_half_a_second_or_more_once_there_is_a_past(
+def test_rates_cover_at_least_half_a_second_after_the_first_sample(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock = Clock()
@@ -264,6 +264,8 @@ def test_the_page_shows_a_kill_within_two_seconds(
             browser.until("document.querySelectorAll('#rows path.line').length > 0")
             time.sleep(55)  # the graphs show a minute
             IMAGES.mkdir(parents=True, exist_ok=True)
+            if not dark:  # the whole page, so that no panel is cut off
+                browser.resize(width, browser.evaluate("document.documentElement.scrollHeight"))
             browser.screenshot(IMAGES / f"actors-{width}{'-dark' if dark else ''}.png")
         assert {url.split("/")[2] for url in browser.requests} == {member.endpoint}
         browser.check_no_problems()
@@ -277,28 +279,28 @@ def test_the_page_shows_a_kill_within_two_seconds(
 CUT = """[...document.querySelectorAll("#rows td, #rows b, .edges td, .scroll")]
     .filter(one => one.offsetParent && one.scrollWidth > one.clientWidth + 1)
     .map(one => `${one.className} ${one.textContent}`.slice(0, 60))"""
-"""What does not show all of its text."""
+"""JavaScript that lists the elements whose text is cut off."""
 BUSY = """document.querySelectorAll("#rows td:last-child").forEach(one => {
-    one.dataset.label = "at"; one.textContent = "CompactionScheduled 52.9 ms"; })"""
-"""Have every actor be in a message with a long name, until the page is told otherwise."""
+    one.dataset.label = "handling"; one.textContent = "CompactionScheduled 52.9 ms"; })"""
+"""JavaScript that shows a long message name for every actor, until the next refresh."""
 HEADS = """[...document.querySelectorAll("#rows tr:first-child svg")].map(graph => {
     const head = document.querySelectorAll("#actors th")[graph.closest("td").cellIndex];
     const [from, to] = [head, graph].map(one => one.getBoundingClientRect().left);
-    return [head.textContent, from - to];
+    return [head.innerText.split("\\n"), from - to];
 })"""
-"""How far heads are from where their graphs begin."""
+"""JavaScript that returns each graph's headings and their offset from the graph."""
 
 
 @pytest.mark.e2e
 @browser_needed
-def test_the_page_fits_any_window_and_heads_stand_above_their_graphs(
+def test_page_fits_any_window_and_headings_align_with_graphs(
     member: Member, browser: Browser
 ) -> None:
     browser.open(f"{member.url}/debug/actors")
     browser.until("document.querySelectorAll('#rows path.line').length > 0")
     browser.until("document.querySelectorAll('.edges td').length > 7")
 
-    assert browser.evaluate(HEADS) == [["mailbox depth", 0], ["wait p99", 0]]
+    assert browser.evaluate(HEADS) == [[["mailbox depth", "now"], 0], [["wait p99", "now"], 0]]
     for width in (1920, 1440, 1280, 1281, 1100, 1021, 1020, 800, 701, 700, 360):
         browser.resize(width, 900)
         assert browser.evaluate("document.documentElement.scrollWidth") <= width
@@ -307,8 +309,21 @@ def test_the_page_fits_any_window_and_heads_stand_above_their_graphs(
 
 @pytest.mark.e2e
 @browser_needed
+def test_restart_tooltip_shows_a_limit_except_for_gateways(
+    member: Member, browser: Browser
+) -> None:
+    browser.open(f"{member.url}/debug/actors")
+
+    for actor, limit in (("gateway-0", "(no limit)"), ("applier", "(limit ")):
+        row = f"document.querySelector('[data-actor={actor}]')?.closest('tr')"
+        browser.until(f"{row}?.cells[3].title.includes('{limit}')")
+    browser.check_no_problems()
+
+
+@pytest.mark.e2e
+@browser_needed
 @retry_if_starved
-def test_the_page_is_worked_with_the_keyboard(member: Member, browser: Browser) -> None:
+def test_page_can_be_operated_by_keyboard(member: Member, browser: Browser) -> None:
     browser.begin()
     browser.open(f"{member.url}/debug/actors")
     browser.until("document.querySelectorAll('#rows tr').length >= 7")

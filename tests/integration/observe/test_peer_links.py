@@ -1,4 +1,4 @@
-"""Links to other members: their peers, rates and round trips, wherever an operator looks."""
+"""Peer links appear with names, rates and round-trip times in troupectl, metrics and the page."""
 
 from __future__ import annotations
 
@@ -91,9 +91,7 @@ def test_metrics_have_a_histogram_of_round_trips_for_each_peer(cluster: Cluster)
 
 
 @pytest.mark.skipif(chromium() is None, reason="no Chromium on this machine")
-def test_the_page_lists_other_members_and_says_who_is_silent(
-    cluster: Cluster, browser: Browser
-) -> None:
+def test_page_lists_peers_and_marks_unresponsive_ones(cluster: Cluster, browser: Browser) -> None:
     member, other = cluster.followers()
     eventually(lambda: are_up(cluster, member), "all links are up")
     browser.open(f"http://{member.endpoint}/debug/actors")

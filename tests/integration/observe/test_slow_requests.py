@@ -1,4 +1,4 @@
-"""Slow requests are explained by the gateway they came through, while the recorders know."""
+"""A gateway explains and saves its slow requests before their records are overwritten."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.observe.desk import Paper
-from tests.support.observe.explain import Story, put
+from tests.support.observe.explain import RecordWriter, put
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.messages import Applied, Propose
@@ -17,26 +17,26 @@ from trouped.base.actor_config import ActorConfig
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.observe import explain, fault_client
 from trouped.observe.member_view import MemberView
-from trouped.observe.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
+from trouped.transport.local.run_directory import find_run_directory
 from trouped.transport.shm.recorder import Record
 
 
 @pytest.fixture
-def story(tmp_path: Path) -> Story:
-    return Story(Paper(tmp_path))
+def trace(tmp_path: Path) -> RecordWriter:
+    return RecordWriter(Paper(tmp_path))
 
 
-def slow(story: Story, threshold: float) -> SlowRequests:
+def slow(trace: RecordWriter, threshold: float) -> SlowRequests:
     context = ActorContext(
         name="gateway-0",
         module="",
         incarnation=1,
-        run_dir=story.paper.run_dir,
-        data_dir=story.paper.run_dir,
+        run_dir=trace.paper.run_dir,
+        data_dir=trace.paper.run_dir,
         member_name="paper",
         config=ActorConfig(warning_unary_request_duration_seconds=threshold),
         sockets={},
@@ -44,68 +44,68 @@ def slow(story: Story, threshold: float) -> SlowRequests:
         log_fd=-1,
         root_pid=0,
     )
-    return SlowRequests(context, story.paper.shm, Logger(os.open(os.devnull, os.O_WRONLY), "x"))
+    return SlowRequests(context, trace.paper.shm, Logger(os.open(os.devnull, os.O_WRONLY), "x"))
 
 
-def test_a_request_over_the_threshold_is_kept_with_its_verdict(story: Story) -> None:
-    watching = slow(story, 0.3)
-    put(story, applier_waits=400)
+def test_a_request_over_the_threshold_is_kept_with_its_verdict(trace: RecordWriter) -> None:
+    monitor = slow(trace, 0.3)
+    put(trace, applier_waits=400)
 
-    (found,) = watching.look(1.0)
+    (found,) = monitor.look(1.0)
 
     assert found["verdict"].startswith("406 ms: 400 ms waiting in applier's mailbox")
-    assert watching.to_list()["slow"] == [found]
-    assert watching.look(2.0) == []
+    assert monitor.to_list()["slow"] == [found]
+    assert monitor.look(2.0) == []
 
 
-def test_a_quick_request_is_a_sample_once_in_ten_seconds(story: Story) -> None:
-    watching = slow(story, 0.3)
+def test_a_quick_request_is_a_sample_once_in_ten_seconds(trace: RecordWriter) -> None:
+    monitor = slow(trace, 0.3)
     for now in (1.0, 10.5, 11.5):
-        put(story)
-        assert watching.look(now) == []
+        put(trace)
+        assert monitor.look(now) == []
 
-    assert len(watching.to_list()["samples"]) == 2
-    assert watching.to_list()["slow"] == []
-
-
-def test_an_answer_in_a_later_turn_finds_its_question(story: Story) -> None:
-    watching = slow(story, 0.3)
-    story.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
-    assert watching.look(1.0) == []
-    story.sent("applier", "gateway-0", Applied, 500, 40, 3, items=4)
-    story.handled("gateway-0", "applier", Applied, 501, 40, 3, wait=1)
-
-    # The record of an answer holds one item here, so it names 40 alone: not this question.
-    assert watching.look(2.0) == []
-    story.handled("gateway-0", "applier", Applied, 600, 41, 3, wait=1)
-
-    assert len(watching.look(3.0)) <= 1
-    assert watching._open == {}
+    assert len(monitor.to_list()["samples"]) == 2
+    assert monitor.to_list()["slow"] == []
 
 
-def test_a_request_that_was_asked_again_waits_since_the_first_time(story: Story) -> None:
-    watching = slow(story, 0.3)
-    put(story, applier_waits=400, again=350)
+def test_response_in_a_later_poll_is_matched_to_its_request(trace: RecordWriter) -> None:
+    monitor = slow(trace, 0.3)
+    trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
+    assert monitor.look(1.0) == []
+    trace.sent("applier", "gateway-0", Applied, 500, 40, 3, items=4)
+    trace.handled("gateway-0", "applier", Applied, 501, 40, 3, wait=1)
 
-    found = watching.look(1.0)
+    # This Applied record has one item, so it covers only request 40 and not this one.
+    assert monitor.look(2.0) == []
+    trace.handled("gateway-0", "applier", Applied, 600, 41, 3, wait=1)
+
+    assert len(monitor.look(3.0)) <= 1
+    assert monitor._open == {}
+
+
+def test_retried_request_is_timed_from_its_first_attempt(trace: RecordWriter) -> None:
+    monitor = slow(trace, 0.3)
+    put(trace, applier_waits=400, again=350)
+
+    found = monitor.look(1.0)
 
     assert [one["total_ns"] // 1_000_000 for one in found] == [405]
 
 
-def test_only_so_many_are_kept(story: Story) -> None:
-    watching = slow(story, 0.001)
+def test_number_of_saved_requests_is_bounded(trace: RecordWriter) -> None:
+    monitor = slow(trace, 0.001)
     for now in range(KEPT_MAX + 5):
-        put(story)
-        watching.look(10.0 * now)  # seconds enough to pay for it
+        put(trace)
+        monitor.look(10.0 * now)  # far enough apart to refill the time budget
 
-    assert len(watching.to_list()["slow"]) == KEPT_MAX
+    assert len(monitor.to_list()["slow"]) == KEPT_MAX
 
 
-def test_where_everything_is_slow_only_some_of_it_is_explained(
-    story: Story, monkeypatch: pytest.MonkeyPatch
+def test_explaining_is_rate_limited_when_everything_is_slow(
+    trace: RecordWriter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    watching = slow(story, 0.001)
-    explain_one = watching._explained
+    monitor = slow(trace, 0.001)
+    explain_one = monitor._explained
     clock = [0.0]
 
     def takes_20_ms(sent: Record) -> dict[str, Any] | None:
@@ -113,16 +113,16 @@ def test_where_everything_is_slow_only_some_of_it_is_explained(
         return explain_one(sent)
 
     monkeypatch.setattr("trouped.actors.gateway.http.slow_requests.monotonic", lambda: clock[0])
-    monkeypatch.setattr(watching, "_explained", takes_20_ms)
-    told = []
+    monkeypatch.setattr(monitor, "_explained", takes_20_ms)
+    counts = []
     for turn in range(20):
-        put(story)
-        told.append(len(watching.look(1.0 + turn / 10)))
-    put(story)
-    later = watching.look(60.0)
+        put(trace)
+        counts.append(len(monitor.look(1.0 + turn / 10)))
+    put(trace)
+    later = monitor.look(60.0)
 
-    assert told[0] == 1
-    assert sum(told) == 4  # 50 ms of credit, and 2 s earn 20 ms
+    assert counts[0] == 1
+    assert sum(counts) == 4  # an initial budget of 50 ms, plus 20 ms earned in 2 s
     assert len(later) == 1
 
 

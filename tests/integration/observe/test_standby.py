@@ -1,4 +1,4 @@
-"""A lone gateway has a standby: pages, metrics and new clients are served while it is stuck."""
+"""A standby gateway serves pages, metrics and new clients while the main gateway is stuck."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ from trouped.transport.shm.table import Cell
 pytestmark = pytest.mark.e2e
 GATEWAY, STANDBY = "gateway-0", "gateway-1"
 CORES = 2
-"""As many as get one gateway and a standby."""
+"""A number of cores for which a member runs one gateway and a standby."""
 ANSWER_SECONDS_MAX = 1.0
 UPDATE_SECONDS_MAX = 2.5
 SETTLED_SECONDS = 0.5
-"""Long enough for everybody to see on the board who lives."""
+"""Long enough for the gateways to see each other's heartbeats in shared memory."""
 PAGES = (
     "/metrics", "/health", "/debug/actors", "/debug/actors/top.json", "/debug/actors/tree.json",
     "/debug/actors/edges.json", "/debug/actors/events.json", "/debug/actors/crashes.json",
@@ -49,7 +49,7 @@ PAGES = (
 
 @contextmanager
 def few_cores() -> Iterator[None]:
-    """Give this thread, and whom it starts, no more cores than a standby comes with."""
+    """Limit this thread and its children to few enough cores that a member runs a standby."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, sorted(before)[:CORES])
     try:
@@ -65,10 +65,10 @@ def metrics() -> str:
 
 @pytest.fixture(scope="module")
 def member(metrics: str) -> Iterator[Member]:
-    """A member that was not told how many gateways it has.
+    """A member with the default number of gateways.
 
-    Its data is in memory, if there is such: it is timed here, and a disk that others use too may
-    hold up one sync for a second.
+    Its data is in /dev/shm if possible, because these tests measure time and a shared disk can
+    stall a sync for a second.
     """
     flags = ["--enable-faults", f"--listen-metrics-urls={metrics}"]
     memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
@@ -82,7 +82,7 @@ def member(metrics: str) -> Iterator[Member]:
 
 @pytest.fixture
 def view(member: Member) -> Iterator[MemberView]:
-    """Nobody is stuck for longer than the test."""
+    """A view of the member. No injected fault outlasts the test."""
     yield member.view
     fault_client.inject(member.view, "heal", "")
 
@@ -119,8 +119,8 @@ def hang(view: MemberView, name: str) -> None:
     fault_client.inject(view, "hang", name, **{"for": 120.0})
 
 
-def got(view: MemberView, url: str) -> tuple[bytes, float]:
-    """Return a page, over a connection of its own, and the seconds it took."""
+def fetch(view: MemberView, url: str) -> tuple[bytes, float]:
+    """Fetch a URL over a new connection; return the body and the seconds it took."""
     watch = Stopwatch.of(view)
     with urllib.request.urlopen(url, timeout=30.0) as answer:
         return answer.read(), watch.seconds
@@ -152,7 +152,7 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
     while view.shm.get(GATEWAY, Cell.INCARNATION) == incarnation:
         for page in PAGES:
             for address in (metrics, member.url):
-                found, seconds = got(view, address + page)
+                found, seconds = fetch(view, address + page)
                 took.setdefault(page, []).append(seconds)
                 if page.endswith("/top.json"):
                     rows = {row["name"]: row["state"] for row in json.loads(found)["actors"]}
@@ -170,15 +170,15 @@ def test_pages_and_new_clients_are_served_all_the_time_a_gateway_is_stuck(
 
 @pytest.mark.long
 @settled
-def test_a_suspended_gateway_says_that_it_lives_and_is_not_waited_for(
+def test_suspended_gateway_is_bypassed_but_not_killed(
     member: Member, view: MemberView, metrics: str
 ) -> None:
     incarnation = view.shm.get(GATEWAY, Cell.INCARNATION)
     fault_client.inject(view, "suspend", GATEWAY, **{"for": 120.0})
     began = time.monotonic()
     took = []
-    while time.monotonic() - began < 5.0:  # longer than root waits for who shows no progress
-        took += [got(view, url + page)[1] for page in PAGES[:4] for url in (metrics, member.url)]
+    while time.monotonic() - began < 5.0:  # longer than the watchdog's timeout
+        took += [fetch(view, url + page)[1] for page in PAGES[:4] for url in (metrics, member.url)]
         took.append(put(view, member))
 
     assert view.shm.get(GATEWAY, Cell.INCARNATION) == incarnation
@@ -187,7 +187,7 @@ def test_a_suspended_gateway_says_that_it_lives_and_is_not_waited_for(
 
 
 @settled
-def test_who_came_to_the_standby_stays_and_the_next_ones_go_to_the_gateway(
+def test_standby_keeps_its_clients_and_new_ones_return_to_the_main_gateway(
     member: Member, view: MemberView
 ) -> None:
     took = put(view, member)
@@ -196,7 +196,7 @@ def test_who_came_to_the_standby_stays_and_the_next_ones_go_to_the_gateway(
     time.sleep(SETTLED_SECONDS)
     with Client(member.endpoint) as early, ExitStack() as clients:
         assert early.answer(pb.PutRequest(key=b"a"), wait=True).ok
-        # One that has hung up may still be counted for a moment.
+        # A closed connection may still be counted for a moment.
         wait_in_time(lambda: clients_of(view, STANDBY) == 1, "it is at the standby", 10.0)
         os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
         time.sleep(SETTLED_SECONDS)
@@ -215,9 +215,7 @@ def test_who_came_to_the_standby_stays_and_the_next_ones_go_to_the_gateway(
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < CORES, reason="one core is nobody's to share")
 @settled
-def test_many_clients_are_shared_and_none_of_a_crowd_waits(
-    member: Member, view: MemberView
-) -> None:
+def test_many_clients_are_shared_without_delay(member: Member, view: MemberView) -> None:
     eventually(lambda: clients_of(view, GATEWAY) == clients_of(view, STANDBY) == 0, "nobody")
     crowd = 6 * TOGETHER_CONNECTIONS
 
@@ -240,7 +238,7 @@ def test_many_clients_are_shared_and_none_of_a_crowd_waits(
 
 
 @settled
-def test_scrapes_are_the_standbys_and_clients_the_gateways(
+def test_scrapes_go_to_the_standby_and_clients_to_the_main_gateway(
     member: Member, view: MemberView, metrics: str
 ) -> None:
     def work() -> list[int]:
@@ -254,19 +252,19 @@ def test_scrapes_are_the_standbys_and_clients_the_gateways(
         after = work()
         stop(view, GATEWAY)
         try:
-            scraped = [got(view, metrics + "/metrics")[1] for _ in range(5)]  # none of them waits
+            scraped = [fetch(view, metrics + "/metrics")[1] for _ in range(5)]  # none of them waits
         finally:
             os.kill(view.sample(GATEWAY).pid, signal.SIGCONT)
 
     with timing_checks():
-        assert max(scraped) < 0.25  # less than it takes to see that somebody stands still
+        assert max(scraped) < 0.25  # less than it takes to detect a stalled gateway
         assert after[0] - before[0] >= 20
-        assert after[1] == before[1]  # the applier tells a standby without clients nothing
+        assert after[1] == before[1]  # the applier sends nothing to a standby without clients
 
 
 @pytest.mark.long
 @settled
-def test_a_killed_or_stopped_standby_harms_nobody(
+def test_killed_or_stopped_standby_does_not_affect_clients(
     member: Member, view: MemberView, metrics: str
 ) -> None:
     took: list[float] = []
@@ -287,11 +285,13 @@ def test_a_killed_or_stopped_standby_harms_nobody(
         writer.start()
         try:
             os.kill(view.sample(STANDBY).pid, signal.SIGKILL)
-            killed = [got(view, url + page)[1] for page in PAGES for url in (metrics, member.url)]
+            killed = [fetch(view, url + page)[1] for page in PAGES for url in (metrics, member.url)]
             eventually(lambda: all_serve(view), "it is back")
             time.sleep(SETTLED_SECONDS)
             stop(view, STANDBY)
-            stopped = [got(view, url + page)[1] for page in PAGES for url in (metrics, member.url)]
+            stopped = [
+                fetch(view, url + page)[1] for page in PAGES for url in (metrics, member.url)
+            ]
             new = put(view, member)
         finally:
             over.set()
@@ -316,7 +316,7 @@ def test_a_killed_or_stopped_standby_harms_nobody(
     ],
 )
 @settled
-def test_an_open_page_goes_on_through_another_gateway_when_its_own_is_stuck(
+def test_open_page_fails_over_when_its_gateway_is_stuck(
     member: Member,
     view: MemberView,
     metrics: str,
@@ -342,7 +342,7 @@ def test_an_open_page_goes_on_through_another_gateway_when_its_own_is_stuck(
     began = time.monotonic()
     longest = 0.0
     os.kill(view.sample("compactor").pid, signal.SIGKILL)
-    while time.monotonic() - began < 3.5:  # root replaces it after four
+    while time.monotonic() - began < 3.5:  # the supervisor replaces it after four seconds
         longest = max(longest, browser.evaluate("performance.now() - shown") / 1000)
         if browser.evaluate(f"{count} > {events}"):
             events = 1 << 30

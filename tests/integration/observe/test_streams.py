@@ -1,4 +1,4 @@
-"""Server-sent events: what happens is told as it happens, and nobody waits for a slow reader."""
+"""Server-sent events are delivered promptly, and a slow reader blocks nothing."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
 
 
 @pytest.mark.e2e
-def test_a_kill_is_told_to_whoever_follows_the_events(member: Member) -> None:
+def test_kill_appears_in_the_event_stream(member: Member) -> None:
     with Stream(member, "events?stream") as stream:
         assert stream.answer.getheader("Content-Type") == "text/event-stream"
         assert stream.answer.getheader("Transfer-Encoding") == "chunked"
@@ -91,11 +91,11 @@ def test_a_kill_is_told_to_whoever_follows_the_events(member: Member) -> None:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("path", ["events?stream", "tap/compactor?stream&type=Prune"])
-def test_a_stream_without_news_says_that_its_gateway_lives(member: Member, path: str) -> None:
+def test_idle_stream_sends_keep_alives(member: Member, path: str) -> None:
     opened = time.monotonic()
     with Stream(member, path) as stream:
         alive = (event for event in stream.events() if event.get("event") == "alive")
-        for _ in range(3):  # some may have come together, if we were slow to read
+        for _ in range(3):  # several may arrive together if the test reads slowly
             next(alive)
         assert time.monotonic() - opened > 2 * ALIVE_SECONDS
 
@@ -155,7 +155,7 @@ def test_a_tap_ends_with_its_reader_and_streams_are_bounded(member: Member) -> N
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("path", ["tap/nobody?stream", "tap/root?stream", "state/applier?stream"])
-def test_there_are_no_other_streams(member: Member, path: str) -> None:
+def test_unknown_stream_is_not_found(member: Member, path: str) -> None:
     with Stream(member, path) as stream:
         assert stream.answer.status == 404
 
@@ -180,8 +180,8 @@ def test_a_stop_ends_streams_properly_and_does_not_wait_for_them(tmp_path: Path)
             assert watch.seconds < 2.0
 
 
-class Listener:
-    """A request on paper whose client reads when it is told to."""
+class FakeStreamRequest:
+    """A fake request whose client reads only when the test allows it."""
 
     def __init__(self, method: str = "GET") -> None:
         self.method = method
@@ -208,8 +208,8 @@ class Listener:
         return [json.loads(line[6:]) for line in lines if line.startswith("data: ")]
 
 
-class Speaker:
-    """An actor's control mailbox that always has a message for a tap."""
+class FakeTappedActor:
+    """A fake control socket that always has a message for a tap."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self.told = 0
@@ -227,8 +227,8 @@ class Speaker:
         return {}
 
 
-def turn(loop: asyncio.AbstractEventLoop, until: Any) -> None:
-    """Run the loop until something holds."""
+def run_until(loop: asyncio.AbstractEventLoop, until: Any) -> None:
+    """Run the event loop until a condition holds."""
 
     async def wait() -> None:
         began = time.monotonic()
@@ -240,21 +240,25 @@ def turn(loop: asyncio.AbstractEventLoop, until: Any) -> None:
 
 
 @pytest.mark.thorough
-def test_a_reader_that_does_not_read_is_sent_nothing_and_told_what_it_missed(
+def test_blocked_reader_is_skipped_and_then_gets_the_missed_count(
     tmp_path: Path,
 ) -> None:
-    loop, request, speaker = asyncio.new_event_loop(), Listener(), Speaker(tmp_path, "applier")
+    loop, request, speaker = (
+        asyncio.new_event_loop(),
+        FakeStreamRequest(),
+        FakeTappedActor(tmp_path, "applier"),
+    )
     streams = EventStreams(loop, (), LogFile(tmp_path))
     streams.tap(request, Paper(tmp_path).view(), "applier")  # type: ignore[arg-type]
-    turn(loop, lambda: len(request.data()) > 1)
+    run_until(loop, lambda: len(request.data()) > 1)
 
     request.writable = False
-    turn(loop, lambda: speaker.told > request.data()[-1]["number"] + 3)
+    run_until(loop, lambda: speaker.told > request.data()[-1]["number"] + 3)
     before = len(request.data())
-    turn(loop, lambda: speaker.told > request.data()[-1]["number"] + 6)
+    run_until(loop, lambda: speaker.told > request.data()[-1]["number"] + 6)
     assert len(request.data()) == before
     request.writable = True
-    turn(loop, lambda: "messages" in request.data()[-1])
+    run_until(loop, lambda: "messages" in request.data()[-1])
     missed = request.data()[-1]["messages"]
     request.on_drain()
 
@@ -268,11 +272,11 @@ def test_a_reader_that_does_not_read_is_sent_nothing_and_told_what_it_missed(
 def test_a_stream_that_fails_is_logged_and_ends(tmp_path: Path) -> None:
     answers = {"tap": lambda _: {"tap": 1}, "tap-read": lambda _: {}, "tap-stop": lambda _: {}}
     ControlServer(tmp_path / "applier.ctl", answers).start()
-    loop, request, log = asyncio.new_event_loop(), Listener(), LogFile(tmp_path)
+    loop, request, log = asyncio.new_event_loop(), FakeStreamRequest(), LogFile(tmp_path)
     streams = EventStreams(loop, (), log)
 
     streams.tap(request, Paper(tmp_path).view(), "applier")  # type: ignore[arg-type]
-    turn(loop, lambda: request.ended)
+    run_until(loop, lambda: request.ended)
 
     assert "KeyError" in request.data()[-1]["error"]
     assert len(streams) == 0
@@ -290,7 +294,7 @@ def test_a_page_that_fails_is_logged_and_answered(tmp_path: Path) -> None:
     connection = Http1Connection(routes, Limits(), time.monotonic)
 
     connection.receive(b"GET /debug/actors/events.json HTTP/1.1\r\nHost: a\r\n\r\n")
-    turn(loop, lambda: connection.dirty)
+    run_until(loop, lambda: connection.dirty)
     answer = connection.data_to_send()
 
     assert answer.startswith(b"HTTP/1.1 500 ")
@@ -301,11 +305,11 @@ def test_a_page_that_fails_is_logged_and_answered(tmp_path: Path) -> None:
     loop.close()
 
 
-def test_a_head_of_a_stream_is_answered_at_once(tmp_path: Path) -> None:
+def test_head_request_for_a_stream_is_answered_at_once(tmp_path: Path) -> None:
     loop = asyncio.new_event_loop()
     streams = EventStreams(loop, (), LogFile(tmp_path))
 
-    answer = streams.events(Listener("HEAD"), Paper(tmp_path).view())  # type: ignore[arg-type]
+    answer = streams.events(FakeStreamRequest("HEAD"), Paper(tmp_path).view())  # type: ignore[arg-type]
 
     assert answer is not None
     assert answer.content_type == "text/event-stream"
@@ -313,7 +317,7 @@ def test_a_head_of_a_stream_is_answered_at_once(tmp_path: Path) -> None:
     loop.close()
 
 
-def test_an_event_is_told_again_when_more_is_known_and_only_then(tmp_path: Path) -> None:
+def test_event_is_resent_only_when_it_gains_details(tmp_path: Path) -> None:
     def event(ts: float, **more: str) -> dict[str, Any]:
         return {"ts": ts, "event": "exited", "actor": "applier", **more}
 
@@ -329,7 +333,7 @@ def test_an_event_is_told_again_when_more_is_known_and_only_then(tmp_path: Path)
         assert reader.read() == [event(2.0, decision="restart"), event(3.0)]
 
 
-def test_an_event_is_written_as_the_format_wants_it() -> None:
+def test_event_is_encoded_in_the_server_sent_events_format() -> None:
     assert told({"a": "x\ny"}, event="missed", number="7") == (
         'id: 7\nevent: missed\ndata: {"a":"x\\ny"}\n\n'
     )

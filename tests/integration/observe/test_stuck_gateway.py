@@ -1,4 +1,4 @@
-"""What can still be looked at while a gateway is stuck: all of it, over HTTP by another gateway."""
+"""A member stays observable while a gateway is stuck: by troupectl, or through another gateway."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from trouped.transport.shm.table import Cell
 
 pytestmark = pytest.mark.e2e
 AWAY_SECONDS_MAX = 8.0
-"""Stuck for 4 s, then killed, restarted and looked for."""
-PATIENCE = 60.0
+"""Long enough for a gateway to be stuck for 4 s, killed, restarted and found again."""
+TIMEOUT_SECONDS = 60.0
 
 
 @pytest.fixture
@@ -43,8 +43,8 @@ def page(member: Member, kind: str, timeout: float) -> Any:
         return json.load(got)
 
 
-def look_at_everything(view: MemberView, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
-    """Look by troupectl at all that is told without asking the gateway itself."""
+def inspect_everything(view: MemberView, capsys: pytest.CaptureFixture[str]) -> dict[str, Any]:
+    """Run every troupectl command that needs no response from the gateway."""
     found = {}
     for command in (
         ("tree",), ("top",), ("edges",), ("events",), ("peek", "gateway-0"),
@@ -58,19 +58,21 @@ def look_at_everything(view: MemberView, capsys: pytest.CaptureFixture[str]) -> 
 @pytest.mark.long
 @pytest.mark.parametrize("gateways", [1], indirect=True)
 @retry_if_starved
-def test_troupectl_tells_all_while_the_only_gateway_is_stuck_and_its_heir_serves_the_page(
+def test_troupectl_works_while_the_only_gateway_is_stuck_and_the_page_recovers(
     member: Member, capsys: pytest.CaptureFixture[str]
 ) -> None:
     view = member.view
     before = view.sample("gateway-0")
     freeze_all([before.pid])
     watch = Stopwatch.of(view)
-    found = look_at_everything(view, capsys)
+    found = inspect_everything(view, capsys)
     looked = time.monotonic() - watch.began
-    with timing_checks():  # root replaces it after four seconds
+    with timing_checks():  # the supervisor replaces it after four seconds
         assert alive(before.pid)
 
-    rows = page(member, "top", PATIENCE)["actors"]  # it waits in the listening socket
+    rows = page(member, "top", TIMEOUT_SECONDS)[
+        "actors"
+    ]  # the connection waits in the listen queue
     away, waited = time.monotonic() - watch.began, watch.waited
 
     (row,) = [row for row in found["top"] if row["name"] == "gateway-0"]
@@ -98,7 +100,7 @@ def test_another_gateway_serves_the_page_of_one_that_is_stuck(member: Member) ->
     while view.shm.get("gateway-0", Cell.INCARNATION) == before.incarnation:
         for kind in kinds:
             watch = Stopwatch.of(view)
-            found = page(member, kind, PATIENCE)
+            found = page(member, kind, TIMEOUT_SECONDS)
             longest = max(longest, watch.seconds)
             if kind == "top":
                 states |= {r["state"] for r in found["actors"] if r["name"] == "gateway-0"}

@@ -1,4 +1,4 @@
-"""OpenTelemetry: what explain shows arrives at a collector; without the packages it is refused."""
+"""OpenTelemetry: explanations reach a collector as traces, if the packages are installed."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ CONFIG = {
 
 
 class Collector:
-    """Takes OTLP traces on a port of its own."""
+    """An OTLP collector that listens on its own port."""
 
     def __init__(self) -> None:
         service = pytest.importorskip("opentelemetry.proto.collector.trace.v1.trace_service_pb2")
@@ -122,7 +122,7 @@ def test_an_explanation_arrives_as_a_trace(collector: Collector) -> None:
     assert (found["service.name"], found["service.instance.id"]) == ("shop", "m7")
 
 
-def test_what_nobody_takes_is_dropped_and_nobody_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_undeliverable_traces_are_dropped_without_blocking(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TraceExporter, "_run", lambda self: threading.Event().wait(0.01))
     exporter = TraceExporter(
         ActorConfig(**CONFIG | {"distributed_tracing_address": "x:1"}), "g", logger()
@@ -134,7 +134,7 @@ def test_what_nobody_takes_is_dropped_and_nobody_waits(monkeypatch: pytest.Monke
     assert exporter.dropped == 5
 
 
-def test_the_sampling_rate_is_in_a_million_requests() -> None:
+def test_sampling_rate_is_per_million_requests() -> None:
     sampler = Sampler(MILLION // 100, lambda: 0.5)
     sampler.saw(40)
     assert not sampler.wants()
@@ -143,7 +143,7 @@ def test_the_sampling_rate_is_in_a_million_requests() -> None:
     assert not sampler.wants()
 
 
-def test_a_rate_of_nothing_takes_no_sample() -> None:
+def test_sampling_rate_of_zero_takes_no_samples() -> None:
     sampler = Sampler(0, lambda: 0.0)
     sampler.saw(MILLION)
 

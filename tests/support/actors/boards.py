@@ -1,4 +1,4 @@
-"""A board and contexts for actors on a bench."""
+"""Shared memory and actor contexts for tests that run an actor in the test's own process."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAMES = [
 
 
 def make_shm(folder: Path) -> SharedTable:
-    """Make a member's board in which all actors run."""
+    """Create a member's shared memory, with all actors marked as running."""
     shm = SharedTable(folder / "board", create=NAMES)
     for name in NAMES:
         shm.set(name, Cell.PID, 1)
@@ -28,7 +28,7 @@ def make_shm(folder: Path) -> SharedTable:
 
 
 def set_peer(shm: SharedTable, slot: int, words: dict[PeerMetric, int]) -> None:
-    """Write what the transport tells of one peer."""
+    """Write the transport's status of one peer."""
     assert slot < PEER_SLOTS
     first = Cell.METRICS + TransportMetric.PEERS + slot * len(PeerMetric)
     for word, value in words.items():

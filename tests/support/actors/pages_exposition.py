@@ -1,4 +1,4 @@
-"""Shared by the tests of exposition and other test modules."""
+"""The etcd metrics that trouped deliberately does not export."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ ABSENT = {
     "etcd_debugging_store_writes_total": "there when the v2 API was used",
     "etcd_server_go_version": "python_info tells what it runs on",
 }
-"""What dashboards may ask for and do not find, and why.
+"""The metrics that dashboards may query but will not find, with the reasons.
 
-go_* neither: figures of a runtime that is not here would be read as its own. What is behind them is
-in process_* for the member and in trouped_actor_* for each process.
+go_* is absent too, because it would be mistaken for data about a Go runtime. The equivalents are
+process_* for the member and trouped_actor_* for each process.
 """

@@ -1,4 +1,4 @@
-"""What troupectl finds in a busy member, by hand: the same figures in every run."""
+"""Hand-written sample data of a busy member, for testing how troupectl renders it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shared by the tests of isolated and other test modules."""
+"""Builders of request batches and Apply messages for tests of isolated actors."""
 
 from __future__ import annotations
 

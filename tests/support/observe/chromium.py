@@ -1,4 +1,4 @@
-"""A real Chromium without a window, driven over its debugging pipe: no port, no library."""
+"""A headless Chromium, driven over its debugging pipe without a port or a library."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ ANSWER_SECONDS: Final = 60.0
 
 
 def chromium() -> str | None:
-    """Return the browser of this machine, None if it has none."""
+    """Return the path of this machine's Chromium, or None if it is not installed."""
     return next((path for name in NAMES if (path := shutil.which(name))), None)
 
 
 class Browser:
-    """One page. A context manager; `problems` collects what the page complained of."""
+    """A browser with one page. A context manager; `problems` collects the page's errors."""
 
     def __init__(self) -> None:
         self._folder = tempfile.mkdtemp(prefix="chromium-")
@@ -41,7 +41,7 @@ class Browser:
     def __enter__(self) -> Self:
         binary = chromium()
         assert binary is not None
-        orders, self._orders = os.pipe()
+        orders, self._commands = os.pipe()
         self._answers, answers = os.pipe()
         command = [binary, "--headless=new", "--no-sandbox", "--disable-gpu", "--hide-scrollbars"]
         command += [f"--user-data-dir={self._folder}", "--remote-debugging-pipe", "about:blank"]
@@ -54,20 +54,20 @@ class Browser:
         os.close(orders)
         os.close(answers)
         self._session = ""
-        target = self._tell("Target.createTarget", url="about:blank")["targetId"]
-        attached = self._tell("Target.attachToTarget", targetId=target, flatten=True)
+        target = self._call("Target.createTarget", url="about:blank")["targetId"]
+        attached = self._call("Target.attachToTarget", targetId=target, flatten=True)
         self._session = attached["sessionId"]
         for domain in ("Page", "Runtime", "Log", "Network"):
-            self._tell(f"{domain}.enable")
+            self._call(f"{domain}.enable")
         return self
 
     def begin(self, width: int = 1440, height: int = 900, *, dark: bool = False) -> None:
-        """Leave the page and forget it; the next one has a window of this size."""
+        """Close the current page and reset the browser, with a window of this size."""
         self.open("about:blank")
         self.until("location.href === 'about:blank'")
         self.resize(width, height)
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
-        self._tell("Emulation.setEmulatedMedia", features=[scheme])
+        self._call("Emulation.setEmulatedMedia", features=[scheme])
         self.problems.clear()
         self.requests.clear()
 
@@ -77,7 +77,7 @@ class Browser:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        os.close(self._orders)  # ends the browser
+        os.close(self._commands)  # ends the browser
         try:
             self._process.wait(60)
         except subprocess.TimeoutExpired:
@@ -87,12 +87,12 @@ class Browser:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def pids(self) -> list[int]:
-        """Return its processes."""
+        """Return the browser's process IDs."""
         return process_tree(self._process.pid)
 
     def resize(self, width: int, height: int) -> None:
-        """Make the window so many pixels wide and high."""
-        self._tell(
+        """Set the window's size in pixels."""
+        self._call(
             "Emulation.setDeviceMetricsOverride",
             width=width,
             height=height,
@@ -102,12 +102,12 @@ class Browser:
 
     def open(self, url: str) -> None:
         """Go to a page."""
-        while "ERR_NETWORK_CHANGED" in self._tell("Page.navigate", url=url).get("errorText", ""):
-            continue  # another test has made a network just now
+        while "ERR_NETWORK_CHANGED" in self._call("Page.navigate", url=url).get("errorText", ""):
+            continue  # another test has just changed the network interfaces
 
     def evaluate(self, expression: str) -> Any:
         """Return the value of a JavaScript expression."""
-        found = self._tell("Runtime.evaluate", expression=expression, returnByValue=True)
+        found = self._call("Runtime.evaluate", expression=expression, returnByValue=True)
         assert "exceptionDetails" not in found, found["exceptionDetails"]
         return found["result"].get("value")
 
@@ -128,20 +128,20 @@ class Browser:
         code = {"Enter": 13, "Escape": 27, "ArrowDown": 40, "ArrowUp": 38, "Tab": 9}.get(key, 0)
         text = {"Enter": "\r"}.get(key, key if len(key) == 1 else "")
         fields = {"key": key, "windowsVirtualKeyCode": code}
-        self._tell("Input.dispatchKeyEvent", type="keyDown", text=text, **fields)
-        self._tell("Input.dispatchKeyEvent", type="keyUp", **fields)
+        self._call("Input.dispatchKeyEvent", type="keyDown", text=text, **fields)
+        self._call("Input.dispatchKeyEvent", type="keyUp", **fields)
 
     def screenshot(self, path: Path) -> None:
-        """Write what the window shows, as PNG."""
-        data = self._tell("Page.captureScreenshot", format="png")["data"]
+        """Save a screenshot of the window as PNG."""
+        data = self._call("Page.captureScreenshot", format="png")["data"]
         path.write_bytes(base64.b64decode(data))
 
-    def _tell(self, method: str, **parameters: Any) -> dict[str, Any]:
+    def _call(self, method: str, **parameters: Any) -> dict[str, Any]:
         self._number += 1
         order: dict[str, Any] = {"id": self._number, "method": method, "params": parameters}
         if self._session:
             order["sessionId"] = self._session
-        os.write(self._orders, json.dumps(order).encode() + b"\0")
+        os.write(self._commands, json.dumps(order).encode() + b"\0")
         return self._read(lambda message: message.get("id") == self._number)
 
     def _read(self, wanted: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
@@ -168,12 +168,12 @@ class Browser:
             self.problems.append(str(parameters["exceptionDetails"]))
         elif message.get("method") == "Log.entryAdded":
             if "net::ERR_NETWORK_CHANGED" not in (text := str(parameters["entry"]["text"])):
-                self.problems.append(text)  # that is another test, which makes networks
+                self.problems.append(text)  # except for network changes, which other tests cause
         elif message.get("method") == "Network.requestWillBeSent":
             self.requests.append(parameters["request"]["url"])
 
     @property
     def requests(self) -> list[str]:
-        """The URLs the page has asked for."""
+        """The URLs that the page has requested."""
         found: list[str] = self.__dict__.setdefault("_requests", [])
         return found

@@ -1,4 +1,4 @@
-"""A member of three on paper: a board, its info file, and links driven by hand."""
+"""A fake member with three actors: shared memory, an info file, and streams driven by the test."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NAMES = ("root", "applier", "raft-node", "gateway-0")
 
 
 class Paper:
-    """The run directory of a member whose actors are played by the test."""
+    """The run directory of a member whose actors are simulated by the test."""
 
     def __init__(self, run_dir: Path, names: tuple[str, ...] = NAMES) -> None:
         self.run_dir = run_dir
@@ -47,7 +47,7 @@ class Paper:
 
 
 class LogFile(Logger):
-    """A log that can be read."""
+    """A logger whose output the test can read."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / "log"
@@ -59,7 +59,7 @@ class LogFile(Logger):
 
 
 class Player:
-    """One actor: its links and its observer, moved by the test."""
+    """One simulated actor: its streams and its observer, driven by the test."""
 
     def __init__(
         self, paper: Paper, name: str, neighbours: tuple[str, ...], incarnation: int
@@ -84,7 +84,7 @@ class Player:
         self.links.start()
 
     def begin(self, wait_ms: int = 2000) -> tuple[Any, int, int, int]:
-        """Take the next message and begin with it; return it and what `end` wants."""
+        """Start handling the next message; return it and the arguments for `end`."""
         while True:
             assert self.links.socket.poll(wait_ms), f"nothing comes for {self.name}"
             accepted = self.links.accept(self.links.socket.recv())
@@ -97,13 +97,13 @@ class Player:
         return accepted[1], self.observer.begins(accepted[1], tag, began), tag, began
 
     def handle(self) -> Any:
-        """Take and finish the next message."""
+        """Receive the next message and finish handling it."""
         message, slot, tag, began = self.begin()
         self.observer.ends(slot, tag, began)
         return message
 
     def settle(self) -> None:
-        """Answer Hellos and take Welcomes until nothing comes."""
+        """Process Hellos and Welcomes until no more arrive."""
         while self.links.socket.poll(50):
             accepted = self.links.accept(self.links.socket.recv())
             if accepted is not None:
@@ -111,7 +111,7 @@ class Player:
 
 
 def introduce(*players: Player) -> None:
-    """Open all streams between players."""
+    """Open all streams between these actors."""
     for _ in range(3):
         for player in players:
             player.links.tick(1e9)

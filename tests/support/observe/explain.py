@@ -1,4 +1,4 @@
-"""Shared by the tests of explain and other test modules."""
+"""Writes flight recorder entries by hand, for tests of `explain`."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ TAGS = {kind: next(tag for tag, cls in WIRE.items() if cls is kind) for kind in 
 FLUSH = 250
 
 
-class Story:
-    """Writes what happened, `at` milliseconds after its beginning (ten seconds ago)."""
+class RecordWriter:
+    """Writes records. Their times are milliseconds after a start ten seconds in the past."""
 
     def __init__(self, paper: Paper) -> None:
         self.paper = paper
@@ -97,17 +97,22 @@ class Story:
         return one
 
 
-def put(story: Story, *, applier_waits: float = 1.0, sync: float = 2.0, again: float = 0.0) -> None:
-    """A put that nothing holds up but what is said; asked again at a time, if at all."""
-    story.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
-    story.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
-    story.flushed("raft-node", 1.1, sync)
+def put(
+    trace: RecordWriter, *, applier_waits: float = 1.0, sync: float = 2.0, again: float = 0.0
+) -> None:
+    """Record a put with the given delays.
+
+    If `again` is set, the gateway resends it at that time.
+    """
+    trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
+    trace.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
+    trace.flushed("raft-node", 1.1, sync)
     sent = 1 + sync
-    story.sent("raft-node", "applier", Apply, sent, 70, 5)
+    trace.sent("raft-node", "applier", Apply, sent, 70, 5)
     if again:
-        story.sent("gateway-0", "raft-node", Propose, again, 41, 10)
+        trace.sent("gateway-0", "raft-node", Propose, again, 41, 10)
     taken = sent + applier_waits
-    story.handled("applier", "raft-node", Apply, taken, 70, 5, wait=applier_waits)
-    story.sent("applier", "gateway-0", Applied, taken + 1, 41, 3)
-    story.flushed("applier", taken, 1.5)
-    story.handled("gateway-0", "applier", Applied, taken + 2, 41, 3, wait=1, work=0.5)
+    trace.handled("applier", "raft-node", Apply, taken, 70, 5, wait=applier_waits)
+    trace.sent("applier", "gateway-0", Applied, taken + 1, 41, 3)
+    trace.flushed("applier", taken, 1.5)
+    trace.handled("gateway-0", "applier", Applied, taken + 2, 41, 3, wait=1, work=0.5)

@@ -1,10 +1,11 @@
-"""What observing costs: `python -m tests.support.observe.overhead [--alternations 60] [--tap]`.
+"""Measures the CPU overhead of the flight recorder, the histograms and taps.
 
-One running member under load; recorder and histograms (with --tap also a tap of the raft node) are
-switched on and off each second. A tap is open, and read as `troupectl tap` reads it, from before
-such a second begins until it has ended. Prints the CPU time of all its processes per put, on and
-off, as medians over the seconds, and the ratio of neighbouring seconds with a bootstrap interval:
-whatever else the machine does hits both alike.
+Run `python -m tests.support.observe.overhead [--alternations 60] [--tap]`. It puts one member under
+load and switches the recorder and histograms on and off each second. With --tap, a tap on the raft
+node is also open, and is read, throughout each "on" second.
+
+It prints the median CPU time per put of all processes, on and off, and the ratio of adjacent
+seconds with a bootstrap interval. Other load on the machine affects adjacent seconds alike.
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ from typing import Any
 from trouped.actors.shared.layout import ApplierMetric
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_actor
-from trouped.observe.run_directory import find_run_directory
 from trouped.observe.tap import POLL_SECONDS, TapReader
 from trouped.pytest_trouped.member import Member
+from trouped.transport.local.run_directory import find_run_directory
 from trouped.transport.shm.table import Cell
 
 IN_FLIGHT = 100
@@ -38,17 +39,17 @@ Rest = Callable[[float], None]
 
 
 def cpu_ns(pids: list[int], proc: Path = PROC) -> dict[str, int]:
-    """Return the CPU time of each thread of processes, by its number; of those that still live."""
+    """Return the CPU time of each live thread of these processes, by thread ID."""
     found = {}
     for pid in pids:
         for task in (proc / str(pid) / "task").iterdir():
-            with suppress(FileNotFoundError, ProcessLookupError):  # it has ended since
+            with suppress(FileNotFoundError, ProcessLookupError):  # the thread has exited
                 found[task.name] = int((task / "schedstat").read_text().split()[0])
     return found
 
 
 def spent_ns(before: dict[str, int], after: dict[str, int]) -> int:
-    """Return what threads used between two looks; what one used that has ended is not known."""
+    """Return the CPU time used between two samples, ignoring threads that have exited."""
     return sum(used - before.get(thread, 0) for thread, used in after.items())
 
 
@@ -58,9 +59,9 @@ def switch(view: MemberView, *, on: bool) -> None:
 
 
 def measure(view: MemberView, pids: list[int], seconds: float, rest: Rest) -> float:
-    """Return CPU microseconds per put over some seconds, which are passed in `rest`.
+    """Return CPU microseconds per put over an interval, which is spent in `rest`.
 
-    Again if nothing was put meanwhile: the load has not begun, or the machine was elsewhere.
+    Retries if there were no puts, because the load has not started or the machine stalled.
     """
     word = Cell.METRICS + ApplierMetric.PUTS
     for _ in range(TRIES):
@@ -74,7 +75,7 @@ def measure(view: MemberView, pids: list[int], seconds: float, rest: Rest) -> fl
 
 
 def measure_tapped(view: MemberView, pids: list[int], seconds: float) -> tuple[float, int, int]:
-    """Return CPU per put while the raft node is tapped, messages shown, and those not kept."""
+    """Return CPU time per put while the raft node is tapped, and the messages shown and dropped."""
     shown = 0
     with TapReader(view, "raft-node") as reader:
 
@@ -87,8 +88,8 @@ def measure_tapped(view: MemberView, pids: list[int], seconds: float) -> tuple[f
                 if not more:
                     time.sleep(POLL_SECONDS)
 
-        while not shown:  # until the first message has come the tap is not known to be open
-            read(POLL_SECONDS)  # the raft node is never quiet for long: it sends grants
+        while not shown:  # the first message proves that the tap is open
+            read(POLL_SECONDS)  # the raft node sends leader leases regularly
         shown = 0
         cost = measure(view, pids, seconds, read)
         return cost, shown, reader.dropped

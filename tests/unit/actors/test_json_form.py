@@ -1,4 +1,4 @@
-"""Messages as JSON: every class there and back, what is refused, and what is never shown."""
+"""Messages as JSON: round trips of every class, invalid input, and what must never be shown."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ NAMES = sorted(CLASSES.keys() - STREAM_MESSAGES)
 PUT = {"put": {"key": "colour", "value": "blue"}}
 
 
-def there_and_back(message: Any) -> Any:
+def round_trip(message: Any) -> Any:
     return from_json(json.loads(json.dumps(to_json(message))))
 
 
@@ -52,11 +52,11 @@ def test_every_message_is_the_same_after_json(name: str) -> None:
     for number in range(max(map(len, fields), default=1)):
         message = cls(*(values[number % len(values)] for values in fields))
 
-        assert there_and_back(message) == message
+        assert round_trip(message) == message
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_every_message_says_in_its_docstring_who_sends_it(name: str) -> None:
+def test_every_message_docstring_names_its_sender(name: str) -> None:
     kinds = senders(CLASSES[name])
 
     assert kinds
@@ -121,12 +121,12 @@ def test_bytes_that_only_look_like_a_batch_are_not_changed() -> None:
         ),
     ],
 )
-def test_what_is_no_message_is_refused_in_words(written: dict[str, Any], complaint: str) -> None:
+def test_invalid_message_is_rejected_with_a_reason(written: dict[str, Any], complaint: str) -> None:
     with pytest.raises(MessageFormError, match=complaint.replace("(", r"\(")):
         from_json(written)
 
 
-def test_only_what_can_hold_no_password_may_be_shown_whole() -> None:
+def test_only_messages_without_credentials_are_replayable() -> None:
     put = read_bytes({"batch": {"requests": [PUT]}})
     unknown = encode_batch(1, 1, 1, bytes([200]), [b"pa55word"])
 
@@ -139,7 +139,7 @@ def test_only_what_can_hold_no_password_may_be_shown_whole() -> None:
     assert replayable(messages.ReadIndex("gateway-0", 3))
 
 
-def test_who_says_a_message_is_the_neighbour_of_that_kind() -> None:
+def test_sender_is_the_neighbour_of_the_declared_kind() -> None:
     assert sender_of(messages.ReadIndex("gateway-1", 3), ["applier", "gateway-1"]) == "gateway-1"
     with pytest.raises(LookupError, match="ReadIndex is sent by gateway"):
         sender_of(messages.ReadIndex("gateway-0", 3), ["applier"])

@@ -1,4 +1,4 @@
-"""What troupectl draws, at 80, 120 and 200 columns: golden, and whole at any width."""
+"""troupectl's rendered output matches golden files at 80, 120 and 200 columns, untruncated."""
 
 from __future__ import annotations
 
@@ -36,21 +36,21 @@ def event_lines(found: list[dict[str, Any]], _: int) -> Text:
 
 
 DRAWINGS: dict[str, tuple[Callable[[Any, int], RenderableType], Any]] = {
-    "top": (top.drawn, samples.TOP),
-    "tree": (tree.drawn, samples.TREE),
-    "silent-tree": (tree.drawn, samples.SILENT_TREE),
-    "edges": (edges.drawn, samples.EDGES),
-    "top-of-three": (partial(top.drawn, links=samples.LINKS), samples.TOP),
-    "edges-of-three": (partial(edges.drawn, links=samples.LINKS), samples.LINKED_EDGES),
+    "top": (top.render, samples.TOP),
+    "tree": (tree.render, samples.TREE),
+    "silent-tree": (tree.render, samples.SILENT_TREE),
+    "edges": (edges.render, samples.EDGES),
+    "top-of-three": (partial(top.render, links=samples.LINKS), samples.TOP),
+    "edges-of-three": (partial(edges.render, links=samples.LINKS), samples.LINKED_EDGES),
     "events": (event_lines, samples.EVENTS),
-    "recorder": (recorder.drawn, samples.RECORDER),
-    "empty-recorder": (recorder.drawn, []),
-    "state": (state.drawn, samples.STATE),
-    "silent-state": (state.drawn, samples.SILENT_STATE),
-    "peek": (peek.drawn, samples.PEEK),
-    "idle-peek": (peek.drawn, samples.IDLE_PEEK),
-    "explain": (explain.drawn, samples.EXPLAIN),
-    "empty-explain": (explain.drawn, {"slowest": []}),
+    "recorder": (recorder.render, samples.RECORDER),
+    "empty-recorder": (recorder.render, []),
+    "state": (state.render, samples.STATE),
+    "silent-state": (state.render, samples.SILENT_STATE),
+    "peek": (peek.render, samples.PEEK),
+    "idle-peek": (peek.render, samples.IDLE_PEEK),
+    "explain": (explain.render, samples.EXPLAIN),
+    "empty-explain": (explain.render, {"slowest": []}),
     "crashes": (crash.listing, samples.CRASHES),
     "no-crashes": (crash.listing, []),
     "crash": (
@@ -62,7 +62,7 @@ DRAWINGS: dict[str, tuple[Callable[[Any, int], RenderableType], Any]] = {
 
 @pytest.fixture(autouse=True)
 def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Tell times as in London."""
+    """Format times in UTC."""
     monkeypatch.setenv("TZ", "UTC")
     time.tzset()
     yield
@@ -77,7 +77,7 @@ def printed(name: str, width: int) -> str:
     return "\n".join(line.rstrip() for line in console.export_text().splitlines())
 
 
-def test_drawings_look_as_they_did(rewrite: bool) -> None:
+def test_output_matches_the_golden_file(rewrite: bool) -> None:
     def drawn(command: datadriven.Command) -> str:
         return printed(command.name, int(command.option("width")))
 
@@ -86,7 +86,7 @@ def test_drawings_look_as_they_did(rewrite: bool) -> None:
 
 @pytest.mark.parametrize("step", [9, pytest.param(1, marks=pytest.mark.long)])
 @pytest.mark.parametrize("name", DRAWINGS)
-def test_nothing_is_cut_from_80_characters_on(name: str, step: int) -> None:
+def test_nothing_is_truncated_from_80_columns_on(name: str, step: int) -> None:
     for width in range(80, 221, step):
         lines = printed(name, width).splitlines()
 
@@ -95,7 +95,7 @@ def test_nothing_is_cut_from_80_characters_on(name: str, step: int) -> None:
 
 
 @pytest.mark.parametrize("name", ["top", "edges"])
-def test_heads_are_whole_in_half_a_window_too(name: str) -> None:
+def test_headings_are_complete_in_narrow_terminals(name: str) -> None:
     for width in range(45, 80):
         lines = printed(name, width).splitlines()
 
@@ -111,7 +111,7 @@ def test_top_has_waits_and_work_at_120_characters_and_all_at_200() -> None:
     assert [column.head for column in top.COLUMNS if column.head not in wide] == []
 
 
-def test_what_stands_in_brackets_is_no_markup() -> None:
+def test_brackets_are_not_interpreted_as_markup() -> None:
     assert "m[1]" in printed("tree", 80)
     assert "/var/lib/m[bold]1.etcd" in printed("tree", 80)
     assert "http://[fe80::1]:2380" in printed("state", 80)
@@ -120,12 +120,12 @@ def test_what_stands_in_brackets_is_no_markup() -> None:
 @pytest.mark.parametrize(
     ("columns", "longest"), [("", PIPE_WIDTH), ("90", 90), ("200", 200), ("junk", PIPE_WIDTH)]
 )
-def test_a_pipe_is_as_wide_as_columns_says(
+def test_pipe_width_follows_the_columns_variable(
     columns: str, longest: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("COLUMNS", columns)
 
-    show(top.drawn, samples.TOP)
+    show(top.render, samples.TOP)
 
     lines = capsys.readouterr().out.splitlines()
     assert longest - 20 < max(map(len, lines)) <= longest
@@ -139,7 +139,7 @@ def test_a_pipe_without_columns_gets_long_lines_whole(
     monkeypatch.delenv("COLUMNS", raising=False)
     long = {"actor": "applier", "answers": True, "state": {"text": "x " * 300 + "end"}}
 
-    show(state.drawn, long)
+    show(state.render, long)
 
     assert capsys.readouterr().out.count("\n") == 1
 
@@ -177,10 +177,10 @@ def test_a_waterfall_shows_when_each_span_was() -> None:
     assert explain.bar(0, 50, 100) == "█" * 20
     assert explain.bar(50, 50, 100) == " " * 20 + "█" * 20
     assert explain.bar(99, 0, 100) == " " * 39 + "█"
-    assert explain.bar(0, 100, 100, room=8) == "█" * 8
+    assert explain.bar(0, 100, 100, width=8) == "█" * 8
 
 
-def test_only_drawings_load_rich() -> None:
+def test_only_the_render_package_imports_rich() -> None:
     root = Path(cli.__file__).parent.resolve().parent
     loads = re.compile(r"^\s*(from|import) rich", re.MULTILINE)
 
@@ -191,10 +191,10 @@ def test_only_drawings_load_rich() -> None:
         if loads.search(path.read_text())
     }
 
-    assert found == {"render"}  # a gateway and `troupectl health` are to start at once
+    assert found == {"render"}  # gateways and `troupectl health` must start quickly
 
 
-def test_q_ends_what_goes_on_and_the_terminal_is_as_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_q_quits_and_restores_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     keyboard, terminal = os.openpty()
     before = termios.tcgetattr(terminal)
     with os.fdopen(terminal) as stdin, os.fdopen(keyboard, "wb", buffering=0) as typed:

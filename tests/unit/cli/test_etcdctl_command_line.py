@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.cli.etcdctl.__main__ import run
 from trouped.cli.etcdctl.command_line import parse
 from trouped.cli.etcdctl.config import client_config, parse_endpoint
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.cli.etcdctl.global_flags import GLOBAL_FLAGS
+from trouped.cli.etcdctl.key_commands import run
 from trouped.cli.etcdctl.keys import GET
 from trouped.cli.tools.dispatch import BOOLEAN_FLAGS, KEY_COMMANDS, other_program
 from trouped.cli.tools.snapshot import run as run_snapshot
@@ -18,18 +18,18 @@ from trouped.proxy.options import OptionError
 @pytest.mark.parametrize(
     ("line", "module", "rest"),
     [
-        ("get a", "cli.etcdctl", "get a"),
-        ("--hex -w json --user watch get a", "cli.etcdctl", "--hex -w json --user watch get a"),
+        ("get a", "etcdctl", "get a"),
+        ("--hex -w json --user watch get a", "etcdctl", "--hex -w json --user watch get a"),
         (
             "--endpoints=x -wjson snapshot status f",
-            "cli.tools.snapshot",
+            "snapshot",
             "--endpoints=x -wjson status f",
         ),
-        ("--timeout 1s defrag", "cli.tools.defrag", "--timeout 1s"),
+        ("--timeout 1s defrag", "defrag", "--timeout 1s"),
     ],
 )
 def test_flags_may_precede_the_command(line: str, module: str, rest: str) -> None:
-    assert other_program(line.split()) == (f"trouped.{module}", rest.split())
+    assert other_program(line.split()) == (module, rest.split())
 
 
 @pytest.mark.parametrize("line", ["", "--version", "tree --data-dir get", "--user put"])

@@ -1,4 +1,4 @@
-"""`troupectl health` against a server that answers what a test wants."""
+"""`troupectl health` against a fake server with scripted responses."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def closed_port() -> int:
     return port
 
 
-def test_a_member_that_says_true_is_healthy(serve: Serve) -> None:
+def test_true_response_is_healthy(serve: Serve) -> None:
     listener, port = tcp()
     asked = serve(listener, response(HEALTHY))
 
@@ -65,7 +65,7 @@ def test_a_member_that_says_true_is_healthy(serve: Serve) -> None:
     assert asked == [b"GET /health HTTP/1.1"]
 
 
-def test_a_member_that_says_false_is_not_and_the_reason_is_told(serve: Serve) -> None:
+def test_false_response_is_unhealthy_with_its_reason(serve: Serve) -> None:
     listener, port = tcp()
     serve(listener, response(SICK, b"503 Service Unavailable"))
 
@@ -74,7 +74,7 @@ def test_a_member_that_says_false_is_not_and_the_reason_is_told(serve: Serve) ->
     assert (found["healthy"], found["reason"]) == (False, "RAFT NO LEADER")
 
 
-def test_serializable_asks_this_member_alone(serve: Serve) -> None:
+def test_serializable_flag_is_passed_on(serve: Serve) -> None:
     listener, port = tcp()
     asked = serve(listener, response(HEALTHY))
 
@@ -83,7 +83,7 @@ def test_serializable_asks_this_member_alone(serve: Serve) -> None:
     assert asked == [b"GET /health?serializable=true HTTP/1.1"]
 
 
-def test_a_unix_socket_is_asked_as_well(serve: Serve, tmp_path: Path) -> None:
+def test_unix_socket_is_supported(serve: Serve, tmp_path: Path) -> None:
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(tmp_path / "s"))
     listener.listen()
@@ -93,14 +93,14 @@ def test_a_unix_socket_is_asked_as_well(serve: Serve, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]"])
-def test_a_wildcard_address_is_asked_on_loopback(serve: Serve, wildcard: str) -> None:
-    listener, port = tcp()  # there is no IPv6 in many a container
+def test_wildcard_address_is_checked_on_loopback(serve: Serve, wildcard: str) -> None:
+    listener, port = tcp()  # many containers have no IPv6
     serve(listener, response(HEALTHY))
 
     assert health([f"http://{wildcard}:{port}"])["healthy"] is True
 
 
-def test_the_next_url_is_asked_when_one_does_not_answer(serve: Serve) -> None:
+def test_next_url_is_tried_when_one_fails(serve: Serve) -> None:
     listener, port = tcp()
     serve(listener, response(HEALTHY))
 
@@ -110,14 +110,14 @@ def test_the_next_url_is_asked_when_one_does_not_answer(serve: Serve) -> None:
     assert found["healthy"] is True
 
 
-def test_nobody_there_is_unhealthy() -> None:
+def test_refused_connection_is_unhealthy() -> None:
     found = health([f"http://127.0.0.1:{closed_port()}"])
 
     assert found["healthy"] is False
     assert "refused" in found["reason"]
 
 
-def test_one_who_accepts_and_says_nothing_is_unhealthy_in_time() -> None:
+def test_silent_server_is_unhealthy_after_the_timeout() -> None:
     listener, port = tcp()
     with listener:
         found = health([f"http://127.0.0.1:{port}"], timeout=0.1)
@@ -126,7 +126,7 @@ def test_one_who_accepts_and_says_nothing_is_unhealthy_in_time() -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"404", b"[]", b"{}", b"null", b"\xff"])
-def test_an_answer_that_is_none_is_unhealthy(serve: Serve, body: bytes) -> None:
+def test_malformed_response_is_unhealthy(serve: Serve, body: bytes) -> None:
     listener, port = tcp()
     serve(listener, response(body))
 

@@ -1,4 +1,4 @@
-"""`trouped` and `troupectl` know nothing of their caller's Python."""
+"""`trouped` and `troupectl` are isolated from the caller's Python environment."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ENVIRONMENTS = (
     {"PYTHONPATH": "a\nexport PYTHONHOME=/nowhere\n*", "PYTHONHOME": "a b"},
     {"A": "a\nPYTHON a\nPYZMQ_ a\nSPT_* a", "PYZMQ_BACKEND": "nowhere"},
 )
-OF_PACKAGES = {
+PACKAGE_VARIABLES = {
     "MSGPACK_PUREPYTHON": "1",
     "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "cpp",
     "PYZMQ_BACKEND": "nowhere",
@@ -32,8 +32,8 @@ OF_PACKAGES = {
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A working directory full of packages with the names of what we import."""
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A working directory with packages that would shadow our imports."""
     made = tmp_path_factory.mktemp("work")
     for name in PACKAGES:
         (made / name).mkdir()
@@ -41,11 +41,11 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return made
 
 
-def output(program: str | Path, folder: Path, environ: dict[str, str]) -> str:
-    """Return what a program prints, wherever it prints that."""
+def output(program: str | Path, directory: Path, environ: dict[str, str]) -> str:
+    """Return a program's exit code and its combined output for --help."""
     done = subprocess.run(
         [program, "--help"],
-        cwd=folder,
+        cwd=directory,
         env={"PATH": os.environ["PATH"]} | environ,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -57,31 +57,33 @@ def output(program: str | Path, folder: Path, environ: dict[str, str]) -> str:
 
 @pytest.mark.e2e
 @pytest.mark.parametrize("program", ["trouped", "troupectl"])
-def test_no_variable_and_no_folder_of_the_callers_reaches_them(program: str, folder: Path) -> None:
-    said = output(BIN / program, Path("/"), {})
+def test_callers_variables_and_working_directory_have_no_effect(
+    program: str, directory: Path
+) -> None:
+    baseline = output(BIN / program, Path("/"), {})
 
-    assert said.startswith("0 ")
-    assert program in said
+    assert baseline.startswith("0 ")
+    assert program in baseline
     for environ in ENVIRONMENTS:
-        assert output(BIN / program, folder, environ) == said, environ
+        assert output(BIN / program, directory, environ) == baseline, environ
 
 
 @pytest.mark.e2e
-def test_they_find_their_interpreter_through_links_and_under_any_name(folder: Path) -> None:
-    (folder / "bin").mkdir()
-    (folder / "bin" / "etcd").symlink_to(BIN / "trouped")
-    (folder / "troupectl").symlink_to("ctl")
-    (folder / "ctl").symlink_to(BIN / "troupectl")
+def test_launchers_work_through_symlinks_and_under_any_name(directory: Path) -> None:
+    (directory / "bin").mkdir()
+    (directory / "bin" / "etcd").symlink_to(BIN / "trouped")
+    (directory / "troupectl").symlink_to("ctl")
+    (directory / "ctl").symlink_to(BIN / "troupectl")
 
-    assert "--listen-client-urls" in output("bin/etcd", folder, {"PYTHONPATH": "."})
-    assert "usage: troupectl" in output("./troupectl", folder, {"PYTHONPATH": "."})
+    assert "--listen-client-urls" in output("bin/etcd", directory, {"PYTHONPATH": "."})
+    assert "usage: troupectl" in output("./troupectl", directory, {"PYTHONPATH": "."})
 
 
 @pytest.mark.long
 @pytest.mark.e2e
-def test_a_member_starts_and_restarts_actors_in_such_a_folder(folder: Path) -> None:
-    environ = {"PYTHONPATH": ".", "PYTHONHOME": "/nowhere"} | OF_PACKAGES
-    with Member(folder, environ=environ) as member:
+def test_member_starts_and_restarts_actors_despite_shadowing_packages(directory: Path) -> None:
+    environ = {"PYTHONPATH": ".", "PYTHONHOME": "/nowhere"} | PACKAGE_VARIABLES
+    with Member(directory, environ=environ) as member:
         pids = member.pids()
         names = Path(f"/proc/{member.pid}/comm").read_text()
         passed = [Path(f"/proc/{pid}/environ").read_text() for pid in pids]
@@ -94,4 +96,4 @@ def test_a_member_starts_and_restarts_actors_in_such_a_folder(folder: Path) -> N
 
         assert names == "trouped\n"
         assert variables == {"PYTHONSAFEPATH", "PYTHONNOUSERSITE"}
-        assert not [name for name in OF_PACKAGES for text in passed if name in text]
+        assert not [name for name in PACKAGE_VARIABLES for text in passed if name in text]

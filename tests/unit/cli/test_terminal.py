@@ -1,4 +1,4 @@
-"""No string that troupectl draws can control the terminal, and the page's address opens."""
+"""troupectl escapes control characters in its output, and prints a usable page URL."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ESCAPED = r"\x1b[2J\x9b\u202e\n[/red]"
 
 
 def test_keys_and_values_of_a_state_are_escaped(capsys: pytest.CaptureFixture[str]) -> None:
-    show(state.drawn, {"answers": True, "state": {HOSTILE: [HOSTILE]}})
+    show(state.render, {"answers": True, "state": {HOSTILE: [HOSTILE]}})
 
     assert capsys.readouterr().out.split() == [f"{ESCAPED}.0", ESCAPED]
 
@@ -22,7 +22,7 @@ def test_name_of_a_peer_is_escaped(capsys: pytest.CaptureFixture[str]) -> None:
     counts = ("sent_bytes_per_second", "received_bytes_per_second", "dropped", "failures")
     link = dict.fromkeys((*counts, "disconnected", "round_trip_ns"), 0)
 
-    show(edges.drawn, [], links=[link | {"name": HOSTILE, "id": "1", "state": "active"}])
+    show(edges.render, [], links=[link | {"name": HOSTILE, "id": "1", "state": "active"}])
 
     assert capsys.readouterr().out.splitlines()[-1].startswith(ESCAPED)
 

@@ -1,4 +1,4 @@
-"""The flight recorder and the histograms: what they hold, and that anyone can read them."""
+"""The flight recorder and latency histograms: their contents, as another process reads them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def paper(tmp_path: Path) -> Iterator[Paper]:
 
 @pytest.fixture
 def pair(paper: Paper) -> tuple[Player, Player]:
-    """A gateway and a raft node that know each other."""
+    """A gateway and a raft node with open streams to each other."""
     gateway = paper.player("gateway-0", "raft-node")
     raft_node = paper.player("raft-node", "gateway-0")
     introduce(gateway, raft_node)
@@ -76,7 +76,7 @@ def test_the_recorder_holds_no_payload(paper: Paper, pair: tuple[Player, Player]
     assert b"pa55word" not in (paper.run_dir / "board").read_bytes()
 
 
-def test_the_oldest_records_make_room(paper: Paper) -> None:
+def test_oldest_records_are_overwritten(paper: Paper) -> None:
     ring = Recorder(paper.shm, "applier", 1)
 
     for sequence in range(RECORDS + 10):
@@ -86,7 +86,7 @@ def test_the_oldest_records_make_room(paper: Paper) -> None:
     assert [record.sequence for record in found] == list(range(10, RECORDS + 10))
 
 
-def test_a_new_incarnation_goes_on_where_the_dead_one_ended(paper: Paper) -> None:
+def test_new_incarnation_continues_the_previous_recording(paper: Paper) -> None:
     Recorder(paper.shm, "applier", 1).note(Kind.IN, 6, 2, 5, 1, 1, 0, 10)
 
     Recorder(SharedTable(paper.run_dir / "board"), "applier", 2).note(Kind.IN, 6, 2, 0, 1, 1, 0, 20)
@@ -164,7 +164,7 @@ def test_nothing_is_written_while_it_is_switched_off(
     assert records(paper.shm, "raft-node")[-1].correlation == 2
 
 
-def test_what_an_edge_has_no_room_for_is_recorded_as_dropped(
+def test_message_that_overflows_an_edge_is_recorded_as_dropped(
     paper: Paper, pair: tuple[Player, Player]
 ) -> None:
     gateway, _ = pair

@@ -1,4 +1,4 @@
-"""Requests are timed by their share of the transaction they were carried out in."""
+"""Each request is timed as its share of the transaction that applied it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from trouped.actors.metrics.apply import ApplyTimes, apply_family
 from trouped.kv.batch import Op
 
 
-def test_each_request_has_its_share_and_the_refused_are_told_apart(tmp_path: Path) -> None:
+def test_each_request_gets_its_share_and_failures_are_counted_separately(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     times = ApplyTimes(shm)
     times.begins(bytes((Op.TXN,)))

@@ -59,7 +59,7 @@ def answer(method: Method, code: Code, count: int = 1) -> None:
 
 
 class Member:
-    """A board, and what each of two gateways would answer."""
+    """A member's shared memory, and the metrics that each of its two gateways would serve."""
 
     def __init__(self, folder: Path) -> None:
         self.shm = make_shm(folder)
@@ -90,12 +90,12 @@ def value(page: str, name: str, **labels: str) -> float:
     raise AssertionError(f"no sample {name} {labels}")
 
 
-def set_slot(shm: SharedTable, name: str, word: Slot | int, value: int) -> None:
-    shm.set(name, cell_of(word), value)
+def set_slot(shm: SharedTable, name: str, slot_or_offset: Slot | int, value: int) -> None:
+    shm.set(name, cell_of(slot_or_offset), value)
 
 
 def filled(shm: SharedTable) -> None:
-    """Have something happen of all that etcd counts only from then on."""
+    """Record one occurrence of everything that etcd exports only after it has happened."""
     for slot, peer in enumerate((0xD, 0xE)):
         words = {PeerMetric.ID: peer, PeerMetric.DISCONNECTED: 1}
         set_peer(shm, slot, words)
@@ -113,7 +113,7 @@ def filled(shm: SharedTable) -> None:
     ranges.observe(1, 0.001)
 
 
-def test_all_that_etcd_tells_is_told_with_its_types_labels_and_buckets(member: Member) -> None:
+def test_etcd_metrics_are_exported_with_their_types_labels_and_buckets(member: Member) -> None:
     filled(member.shm)
     answer(member.routers[0][PUT], Code.OK)
     member.status.members = (1, 2)
@@ -132,21 +132,21 @@ def test_all_that_etcd_tells_is_told_with_its_types_labels_and_buckets(member: M
         assert {*json.loads(next(iter(ours.values)))} == {*json.loads(next(iter(family.values)))}
 
 
-def test_what_is_said_to_be_absent_is_and_would_be_there_in_etcd(member: Member) -> None:
+def test_metrics_listed_as_absent_exist_only_in_etcd(member: Member) -> None:
     filled(member.shm)
 
     assert ABSENT.keys() & families(member.page()).keys() == set()
     assert recorded().keys() >= ABSENT.keys()
 
 
-def test_calls_that_nobody_made_yet_are_zero(member: Member) -> None:
+def test_uncalled_methods_are_exported_as_zero(member: Member) -> None:
     page = member.page()
 
     for name in ("started", "handled", "msg_received", "msg_sent"):
         assert value(page, f"grpc_server_{name}_total", grpc_method="Range") == 0
 
 
-def test_compactions_and_hashes_are_told_in_etcds_buckets(member: Member) -> None:
+def test_compactions_and_hashes_use_etcds_buckets(member: Member) -> None:
     compaction_pause(member.shm).observe(0.003)
     compaction_total(member.shm).observe(0.15)
     set_slot(member.shm, "compactor", CompactorMetric.LAST_SECONDS, 1_700_000_000)
@@ -176,7 +176,7 @@ def test_every_sample_belongs_to_a_family_with_help_and_type(member: Member) -> 
     assert all(family.documentation and family.type != "unknown" for family in families)
 
 
-def test_calls_are_those_of_all_gateways_whichever_is_asked(member: Member) -> None:
+def test_every_gateway_exports_the_calls_of_all_gateways(member: Member) -> None:
     answer(member.routers[0][PUT], Code.OK, 3)
     answer(member.routers[1][PUT], Code.OK, 4)
     answer(member.routers[1][RANGE], Code.NOT_FOUND)
@@ -199,7 +199,7 @@ def test_calls_are_those_of_all_gateways_whichever_is_asked(member: Member) -> N
         assert value(page, "etcd_mvcc_range_total") == 0
 
 
-def test_a_restarted_gateway_goes_on_counting_where_its_predecessor_stopped(
+def test_restarted_gateway_continues_its_counts(
     member: Member,
 ) -> None:
     answer(member.routers[0][PUT], Code.OK, 3)
@@ -213,7 +213,7 @@ def test_a_restarted_gateway_goes_on_counting_where_its_predecessor_stopped(
     assert counts.total()[PUT.decode(), "unary"][Code.OK] == 5
 
 
-def test_what_finds_no_room_is_left_out_and_harms_nobody(tmp_path: Path) -> None:
+def test_counts_beyond_capacity_are_dropped_safely(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     many = {b"/s/m%d" % n: Method.unary(lambda call, message: None) for n in range(PAIRS_MAX)}
     counts = CallCounts(shm, "gateway-0", many)
@@ -227,7 +227,7 @@ def test_what_finds_no_room_is_left_out_and_harms_nobody(tmp_path: Path) -> None
     assert shm.slots[neighbour + Cell.INCARNATION] == 1
 
 
-def test_gauges_and_counters_come_from_the_words_of_their_actors(member: Member) -> None:
+def test_gauges_and_counters_come_from_their_actors_slots(member: Member) -> None:
     shm = member.shm
     set_slot(shm, "raft-node", RaftState.committed_index, 11)
     set_slot(shm, "raft-node", RaftState.leader, 7)
@@ -255,7 +255,7 @@ def test_gauges_and_counters_come_from_the_words_of_their_actors(member: Member)
     assert value(page, "etcd_debugging_mvcc_events_total") == 600
 
 
-def test_what_the_member_is_and_runs_comes_from_the_database(member: Member) -> None:
+def test_member_role_and_version_come_from_the_database(member: Member) -> None:
     first = member.page()
     member.status.is_learner, member.status.cluster_version = True, ""
 
@@ -267,7 +267,7 @@ def test_what_the_member_is_and_runs_comes_from_the_database(member: Member) -> 
     assert "etcd_cluster_version{" not in later
 
 
-def test_links_to_other_members_are_told_one_by_one(member: Member) -> None:
+def test_peer_metrics_are_exported_per_peer(member: Member) -> None:
     set_slot(member.shm, "raft-node", RaftState.member_id, 0xABC)
     member.status.members = (0xABC, 0xD, 0xE)
     for slot, (peer, since, sent, received) in enumerate([(0xD, 1, 5, 6), (0xE, 0, 7, 8)]):
@@ -291,7 +291,7 @@ def test_links_to_other_members_are_told_one_by_one(member: Member) -> None:
     assert value(page, "etcd_network_peer_sent_failures_total", To="e") == 3
 
 
-def test_the_memory_of_a_member_is_that_of_all_its_processes_that_are_known(member: Member) -> None:
+def test_member_memory_is_the_sum_of_its_known_processes(member: Member) -> None:
     sizes = {"root": 1, "applier": 20, "raft-node": 300}
 
     page = member.page(memory=lambda actor: sizes.get(actor, -1))
@@ -305,14 +305,14 @@ def test_requests_are_counted_by_the_clients_version_in_all_gateways(member: Mem
     told = {b"client-api-version": b"3.7"}
     counting = [
         ClientRequests(member.shm, f"gateway-{slot}", Interceptor(status), [watch])
-        for slot in (0, 1, 0)  # the last is the first one's successor
+        for slot in (0, 1, 0)  # the last one is the first gateway, restarted
     ]
     for requests in counting:
         assert requests(PUT, told) is None
         requests(PUT, {})
         requests(watch, told)
         requests(PUT, {b"client-api-version": b"\xff"})  # refused
-    for number in range(300):  # somebody makes up versions
+    for number in range(300):  # a client invents versions
         counting[1](PUT, told | {b"client-api-version": b"9.9.%d" % number})
     counting[1](PUT, {b"client-api-version": b"3.7.0-alpha"})
 
@@ -330,7 +330,7 @@ def test_requests_are_counted_by_the_clients_version_in_all_gateways(member: Mem
     assert count("unary", "unknown") == 3 + 1 + 300 - len(seen)
 
 
-def test_a_call_like_one_that_passed_is_decided_anew_where_it_matters(member: Member) -> None:
+def test_cached_acceptance_is_rechecked_when_the_call_needs_it(member: Member) -> None:
     told = {b"client-api-version": b"3.5.1"}
     requests = ClientRequests(member.shm, "gateway-0", Interceptor(member.status), [])
     assert requests(PUT, told) is None
@@ -358,7 +358,7 @@ def test_a_histogram_is_cumulative_in_etcds_buckets(member: Member) -> None:
     assert value(page, f"{name}_sum") == pytest.approx(10.002)
 
 
-def test_codes_are_spelt_as_grpc_go_spells_them() -> None:
+def test_code_names_match_grpc_go() -> None:
     names = [code_name(code) for code in (Code.OK, Code.CANCELED, Code.DEADLINE_EXCEEDED)]
 
     assert names == ["OK", "Canceled", "DeadlineExceeded"]

@@ -1,4 +1,4 @@
-"""The memory of actors is read beside the loop, at most once in some seconds."""
+"""The actors' memory use is read off the event loop and cached for a few seconds."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def shm(tmp_path: Path) -> SharedTable:
 
 
 @pytest.fixture
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Wait for the thread to its end: on a busy machine it takes longer than a scrape would."""
+def long_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Wait until the thread finishes, which on a busy machine takes longer than a scrape waits."""
     monkeypatch.setattr(memory, "WAIT_SECONDS", 60.0)
 
 
@@ -36,8 +36,8 @@ async def fresh(read: ActorMemory) -> None:
     await done.wait()
 
 
-@pytest.mark.usefixtures("patient")
-def test_memory_is_that_of_the_process_and_is_told_again_for_a_while(shm: SharedTable) -> None:
+@pytest.mark.usefixtures("long_wait")
+def test_memory_is_read_from_the_process_and_cached(shm: SharedTable) -> None:
     async def run() -> None:
         read = ActorMemory(shm, asyncio.get_running_loop())
         assert read.pss_bytes("applier") == -1
@@ -53,8 +53,8 @@ def test_memory_is_that_of_the_process_and_is_told_again_for_a_while(shm: Shared
     asyncio.run(run())
 
 
-@pytest.mark.usefixtures("patient")
-def test_a_new_process_has_not_the_memory_of_the_one_before(shm: SharedTable) -> None:
+@pytest.mark.usefixtures("long_wait")
+def test_restarted_actor_does_not_inherit_the_cached_value(shm: SharedTable) -> None:
     async def run() -> None:
         read = ActorMemory(shm, asyncio.get_running_loop())
         await fresh(read)
@@ -74,12 +74,12 @@ def test_a_new_process_has_not_the_memory_of_the_one_before(shm: SharedTable) ->
 def test_a_slow_kernel_holds_up_neither_the_loop_nor_a_scrape_for_long(
     shm: SharedTable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    go_on = threading.Event()
+    proceed = threading.Event()
     begun: list[int] = []
 
     def slow(pid: int) -> int:
         begun.append(pid)
-        go_on.wait(30.0)
+        proceed.wait(30.0)
         return 7
 
     monkeypatch.setattr(memory, "pss_bytes", slow)
@@ -92,7 +92,7 @@ def test_a_slow_kernel_holds_up_neither_the_loop_nor_a_scrape_for_long(
         assert len(begun) == 1, "one thread reads for all scrapes"
         assert read.pss_bytes("applier") == -1
 
-        go_on.set()
+        proceed.set()
         await fresh(read)
 
         assert read.pss_bytes("applier") == 7

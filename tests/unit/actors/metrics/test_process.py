@@ -1,4 +1,4 @@
-"""One process is told of, and a member is several."""
+"""The process metrics combine all of a member's processes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.actors.boards import make_shm
-from trouped.actors.metrics.process import descriptors, process_families, scarcest
+from trouped.actors.metrics.process import closest_to_limit, descriptors, process_families
 from trouped.transport.shm.table import Cell, SharedTable
 
 HELD = """
@@ -60,16 +60,16 @@ def test_descriptors_are_those_of_the_process_that_has_fewest_left(
     assert 43 <= found["process_open_fds"] == found["os_fd_used"] < 50
 
 
-def test_a_process_without_a_limit_or_that_has_gone_is_never_the_scarcest() -> None:
+def test_unlimited_or_exited_process_is_never_closest_to_its_limit() -> None:
     own = descriptors(os.getpid())
 
-    assert scarcest([os.getpid(), 2**22 + 1]) == own
+    assert closest_to_limit([os.getpid(), 2**22 + 1]) == own
     assert own.limit == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    assert scarcest([]) is None
+    assert closest_to_limit([]) is None
 
 
 @pytest.mark.e2e
-def test_cpu_time_is_that_of_all_processes_and_of_those_that_have_ended(tmp_path: Path) -> None:
+def test_cpu_time_includes_all_processes_and_exited_ones(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     for name in shm.names:
         shm.set(name, Cell.PID, 0)

@@ -1,4 +1,4 @@
-"""Calls are spread over the times of what was answered: counts are exact, times what is known."""
+"""Request latency histograms: counts are exact, and durations are estimated from batches."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_every_call_gets_one_of_the_times(
 
 
 class Gateway:
-    """A gateway's router and its times."""
+    """A gateway's router and its latency histograms."""
 
     def __init__(self, folder: Path) -> None:
         self.shm = make_shm(folder)
@@ -54,7 +54,7 @@ class Gateway:
     def handled(self, name: bytes, code: Code, count: int = 1) -> None:
         self.router[KV + name].handled[code] += count
 
-    def told(self) -> dict[tuple[str, str], tuple[int, float]]:
+    def scraped(self) -> dict[tuple[str, str], tuple[int, float]]:
         """Return (type, success) -> (count, seconds) as scraped."""
         self.times.count()
         calls = [(path.decode(), "unary") for path in sorted(self.router)]
@@ -88,19 +88,19 @@ def test_puts_take_as_long_as_their_batches(gateway: Gateway) -> None:
         ]
     )
 
-    assert gateway.told() == {("Put", "true"): (4, 0.08)}
+    assert gateway.scraped() == {("Put", "true"): (4, 0.08)}
     gateway.handled(b"Put", Code.OK)
-    assert gateway.told()["Put", "true"][0] == 5
+    assert gateway.scraped()["Put", "true"][0] == 5
 
 
-def test_what_was_refused_unasked_is_not_timed_and_what_failed_is_told(gateway: Gateway) -> None:
+def test_early_rejections_are_not_timed_and_failures_are_labelled(gateway: Gateway) -> None:
     gateway.handled(b"Put", Code.INVALID_ARGUMENT, 5)
     gateway.handled(b"Put", Code.UNAVAILABLE)
-    gateway.handled(b"Put", Code.NOT_FOUND)  # no such lease: the log has it
+    gateway.handled(b"Put", Code.NOT_FOUND)  # an unknown lease is detected only at apply
     gateway.handled(b"Range", Code.OUT_OF_RANGE)
     gateway.handled(b"Range", Code.OK)
 
-    counts = {key: count for key, (count, _) in gateway.told().items()}
+    counts = {key: count for key, (count, _) in gateway.scraped().items()}
 
     assert counts == {
         ("Put", "false"): 1,
@@ -111,7 +111,7 @@ def test_what_was_refused_unasked_is_not_timed_and_what_failed_is_told(gateway: 
 
 
 def test_txns_that_only_read_are_a_type_of_their_own(gateway: Gateway) -> None:
-    gateway.txns = 3  # one is still under way
+    gateway.txns = 3  # one is still in flight
     gateway.handled(b"Txn", Code.OK, 2)
     gateway.times.answered(
         [
@@ -119,19 +119,19 @@ def test_txns_that_only_read_are_a_type_of_their_own(gateway: Gateway) -> None:
             Answered(int(Operation.TXN), 1, MILLISECOND, is_read=True),
         ]
     )
-    assert gateway.told() == {("Txn", "true"): (2, 0.02)}
+    assert gateway.scraped() == {("Txn", "true"): (2, 0.02)}
 
     gateway.handled(b"Txn", Code.OK, 4)
-    counts = {key: count for key, (count, _) in gateway.told().items()}
+    counts = {key: count for key, (count, _) in gateway.scraped().items()}
 
     assert counts == {("Txn", "true"): 3, ("ReadonlyTxn", "true"): 3}
 
 
-def test_a_range_in_slices_tells_its_own_time(gateway: Gateway) -> None:
+def test_incremental_range_reports_its_own_time(gateway: Gateway) -> None:
     gateway.handled(b"Range", Code.OK, 2)
     gateway.times.scanned(KV + b"Range", 3.0)
 
-    count, seconds = gateway.told()["Range", "true"]
+    count, seconds = gateway.scraped()["Range", "true"]
 
     assert (count, seconds) == (2, 3.0)
     _, ranges, handling = gateway_timings(gateway.shm, "gateway-1")
@@ -139,8 +139,8 @@ def test_a_range_in_slices_tells_its_own_time(gateway: Gateway) -> None:
     assert handling.read()[2][0][9] == 1  # up to 5 s
 
 
-def test_a_range_that_was_refused_in_slices_is_none_that_went_well(gateway: Gateway) -> None:
-    """Who reads a compacted revision must not end the gateway."""
+def test_failed_incremental_range_is_not_counted_as_a_success(gateway: Gateway) -> None:
+    """A read of a compacted revision must not crash the gateway."""
     gateway.handled(b"Range", Code.OUT_OF_RANGE, 2)
     gateway.handled(b"Range", Code.CANCELED)
     for seconds in (3.0, 4.0, 5.0):
@@ -149,11 +149,13 @@ def test_a_range_that_was_refused_in_slices_is_none_that_went_well(gateway: Gate
     gateway.times.count()
 
     _, ranges, _ = gateway_timings(gateway.shm, "gateway-1")
-    told = {success: (sum(counts), seconds) for success, (counts, seconds) in ranges.read().items()}
-    assert told == {1: (2, 7.0)}
+    scraped = {
+        success: (sum(counts), seconds) for success, (counts, seconds) in ranges.read().items()
+    }
+    assert scraped == {1: (2, 7.0)}
 
 
-def test_histograms_go_on_with_a_successor_and_end_where_there_is_no_room(tmp_path: Path) -> None:
+def test_histograms_survive_a_restart_and_have_bounded_capacity(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     for what in (7, 8, 9):
         Timings(shm, "applier", 64, 2, (0.1, 0.2)).observe(what, 0.15, 2)

@@ -1,4 +1,4 @@
-"""Families as text: read back by a parser, spelt as by Go."""
+"""The Prometheus text format: a parser reads it back, and numbers are formatted as in Go."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from trouped.actors.metrics.text_format import number, text
 
 
 @pytest.mark.parametrize(
-    ("value", "spelt"),
+    ("value", "expected"),
     [
         (0, "0"),
         (-1, "-1"),
@@ -29,8 +29,8 @@ from trouped.actors.metrics.text_format import number, text
         (nan, "NaN"),
     ],
 )
-def test_numbers_are_spelt_as_by_go(value: float, spelt: str) -> None:
-    assert number(value) == spelt
+def test_numbers_are_formatted_as_in_go(value: float, expected: str) -> None:
+    assert number(value) == expected
 
 
 def test_what_is_written_is_read_back() -> None:

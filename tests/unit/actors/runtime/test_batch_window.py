@@ -1,17 +1,17 @@
-"""What clients ask for in pieces goes on together, and nobody waits long or in vain for ever."""
+"""The batching window merges concurrent requests, with bounded waits that back off if useless."""
 
 from __future__ import annotations
 
 import pytest
 
-from trouped.actors.runtime.batch_window import PASSED_MAX, WAIT_SECONDS_MAX, BatchWindow
+from trouped.actors.runtime.batch_window import SKIPS_MAX, WAIT_SECONDS_MAX, BatchWindow
 
-TOOK = 1 / 256  # exact, as all times here
+TOOK = 1 / 256  # exactly representable, like all times here
 WAIT = TOOK / 2
 
 
 class Loop:
-    """A loop that asks for each turn; `went` is what went on, and when."""
+    """A fake event loop that consults the window. `went` lists the batches sent, with times."""
 
     def __init__(self, spacing: float = 0.0) -> None:
         self.gathering = BatchWindow()
@@ -21,7 +21,7 @@ class Loop:
         self.went: list[int] = []
 
     def come(self, count: int) -> float:
-        """Take up `count` more and end the turn."""
+        """Add `count` requests and end the iteration."""
         self.waiting += count
         pause = self.gathering.pause(self.waiting, self.now, self.spacing)
         if self.waiting and not pause:
@@ -30,13 +30,13 @@ class Loop:
         return pause
 
     def answer(self, count: int) -> None:
-        """Answer what went on, TOOK later."""
+        """Answer the batch that was sent, TOOK seconds later."""
         self.now += TOOK
         self.gathering.answered(count)
         assert self.come(0) == 0.0
 
     def in_vain(self) -> bool:
-        """Whether, of two that were answered, the first to ask again waits: the second does not."""
+        """Return whether a client waits for another that was also answered but is absent."""
         self.answer(2)
         pause = self.come(1)
         self.now += pause
@@ -45,7 +45,7 @@ class Loop:
         return pause > 0
 
 
-def test_as_many_as_were_answered_go_on_together() -> None:
+def test_batch_waits_for_as_many_requests_as_were_answered() -> None:
     loop = Loop()
     loop.come(10)
     loop.answer(10)
@@ -58,14 +58,14 @@ def test_as_many_as_were_answered_go_on_together() -> None:
     assert loop.went == [10, 10]
 
 
-def test_who_was_not_answered_before_does_not_wait() -> None:
+def test_request_without_earlier_responses_does_not_wait() -> None:
     loop = Loop()
 
     for _ in range(3):
         assert loop.come(1) == 0.0
 
 
-def test_who_is_alone_never_waits() -> None:
+def test_single_client_never_waits() -> None:
     loop = Loop(spacing=0.01)
 
     for _ in range(3):
@@ -73,7 +73,7 @@ def test_who_is_alone_never_waits() -> None:
         assert loop.come(1) == 0.0
 
 
-def test_others_are_waited_for_half_as_long_as_an_answer_takes_and_never_long() -> None:
+def test_wait_is_half_the_response_time_and_bounded() -> None:
     loop = Loop()
     loop.come(4)
     loop.answer(4)
@@ -89,7 +89,7 @@ def test_others_are_waited_for_half_as_long_as_an_answer_takes_and_never_long() 
     assert slow.come(1) == pytest.approx(WAIT_SECONDS_MAX)
 
 
-def test_the_rest_does_not_wait_for_who_did_not_come() -> None:
+def test_next_batch_does_not_wait_for_absent_clients() -> None:
     loop = Loop()
     loop.come(4)
     loop.answer(4)
@@ -101,17 +101,17 @@ def test_the_rest_does_not_wait_for_who_did_not_come() -> None:
     assert loop.went == [4, 1, 1]
 
 
-def test_where_nobody_comes_ever_fewer_wait() -> None:
+def test_useless_waits_back_off_exponentially() -> None:
     loop = Loop()
     loop.come(2)
 
-    waited = [loop.in_vain() for _ in range(20 + 2 * PASSED_MAX)]
+    waited = [loop.in_vain() for _ in range(20 + 2 * SKIPS_MAX)]
 
     assert [place for place, each in enumerate(waited) if each][:5] == [0, 2, 6, 14, 30]
     assert sum(waited) == 11
 
 
-def test_who_comes_makes_up_for_who_did_not() -> None:
+def test_successful_waits_reduce_the_backoff() -> None:
     loop = Loop()
     loop.come(2)
     assert loop.in_vain()
@@ -127,7 +127,7 @@ def test_who_comes_makes_up_for_who_did_not() -> None:
     assert loop.come(1) == WAIT, "one in vain is one piece that does not wait"
 
 
-def test_where_cpus_are_busy_pieces_wait_whatever_comes_of_it() -> None:
+def test_batches_always_wait_under_cpu_pressure() -> None:
     loop = Loop(spacing=2 * TOOK)
     loop.come(2)
 

@@ -1,4 +1,4 @@
-"""A thread that has to share a CPU sees it."""
+"""A thread detects that it has to share a CPU."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 from trouped.actors.runtime import cpu_pressure
-from trouped.actors.runtime.cpu_pressure import LOOK_SECONDS, SPACING_MAX, CpuWait
+from trouped.actors.runtime.cpu_pressure import POLL_SECONDS, SPACING_MAX, CpuWait
 
 HUNGRY = "while True: pass"
 
 
 def spent(seconds: float) -> float:
-    """Work for some time, looking at the clock of the run queue; return the share."""
+    """Spin for some time while polling the run-queue wait; return the measured share."""
     cpu = CpuWait()
     until = time.monotonic() + seconds
     while (now := time.monotonic()) < until:
@@ -29,13 +29,13 @@ def spent(seconds: float) -> float:
 @pytest.mark.e2e
 @pytest.mark.alone
 @pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="no schedstat here")
-def test_two_that_never_rest_on_one_cpu_wait_half_of_the_time() -> None:
+def test_two_busy_threads_on_one_cpu_wait_half_of_the_time() -> None:
     before = os.sched_getaffinity(0)
     one = {min(before)}
     os.sched_setaffinity(0, one)
     other = subprocess.Popen([sys.executable, "-c", HUNGRY])
     try:
-        share = spent(10 * LOOK_SECONDS)
+        share = spent(10 * POLL_SECONDS)
     finally:
         other.kill()
         other.wait()
@@ -44,13 +44,13 @@ def test_two_that_never_rest_on_one_cpu_wait_half_of_the_time() -> None:
     assert 0.25 < share < 0.95
 
 
-def test_it_is_nothing_without_figures_of_the_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_share_is_zero_without_schedstat(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cpu_pressure, "_PATH", Path("/proc/none/schedstat"))
 
-    assert spent(3 * LOOK_SECONDS) == 0.0
+    assert spent(3 * POLL_SECONDS) == 0.0
 
 
-def test_things_keep_apart_only_where_cpus_are_busy() -> None:
+def test_spacing_is_nonzero_only_under_cpu_pressure() -> None:
     cpu = CpuWait()
     apart = []
     for cpu.share in (0.0, 0.1, 0.12, 0.15, 0.5):
@@ -60,7 +60,7 @@ def test_things_keep_apart_only_where_cpus_are_busy() -> None:
     assert 0.0 < apart[2] < apart[3] < apart[4] == SPACING_MAX
 
 
-def test_without_a_descriptor_left_it_stays_as_it_was() -> None:
+def test_share_is_unchanged_when_out_of_descriptors() -> None:
     cpu = CpuWait()
     cpu.share = 0.2
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

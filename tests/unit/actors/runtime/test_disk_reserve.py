@@ -1,4 +1,4 @@
-"""The reserve of disk space."""
+"""The ballast file that reserves disk space."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 
 from trouped.actors.runtime.disk_reserve import (
     BALLAST_BYTES,
-    ROOM_BYTES_MAX,
     SHARE_OF_DISK,
+    WAL_RESERVE_BYTES_MAX,
     Ballast,
 )
 from trouped.storage.db.database import DiskFullError
@@ -32,7 +32,7 @@ def test_the_reserve_takes_up_space_and_gives_it_back(tmp_path: Path) -> None:
     assert freed == expected
     assert not ballast.present
     assert ballast.release() == 0
-    assert ballast.room_bytes == min(ROOM_BYTES_MAX, expected // 4)
+    assert ballast.room_bytes == min(WAL_RESERVE_BYTES_MAX, expected // 4)
 
 
 def test_a_reserve_from_an_earlier_run_is_found(tmp_path: Path) -> None:
@@ -41,7 +41,7 @@ def test_a_reserve_from_an_earlier_run_is_found(tmp_path: Path) -> None:
     assert Ballast(tmp_path).present
 
 
-def test_a_reserve_that_was_only_begun_is_made_anew(tmp_path: Path) -> None:
+def test_incomplete_reserve_is_recreated(tmp_path: Path) -> None:
     Ballast(tmp_path).keep()
     size = (tmp_path / "ballast").stat().st_size
     (tmp_path / "ballast").write_bytes(b"")
@@ -53,7 +53,7 @@ def test_a_reserve_that_was_only_begun_is_made_anew(tmp_path: Path) -> None:
     assert (tmp_path / "ballast").stat().st_size == size
 
 
-def test_a_start_on_a_full_disk_is_tried_again_after_each_making_of_space() -> None:
+def test_start_on_a_full_disk_is_retried_each_time_space_is_freed() -> None:
     full = [
         OSError(errno.ENOSPC, "full"),
         WalSpaceError("full"),
@@ -70,7 +70,7 @@ def test_a_start_on_a_full_disk_is_tried_again_after_each_making_of_space() -> N
     assert told == full
 
 
-def test_other_failures_of_a_start_are_not_waited_out() -> None:
+def test_other_start_failures_are_not_retried() -> None:
     def start() -> None:
         raise PermissionError(errno.EACCES, "no")
 
@@ -78,7 +78,7 @@ def test_other_failures_of_a_start_are_not_waited_out() -> None:
         once_there_is_space(start, lambda error: pytest.fail(str(error)))
 
 
-def test_no_reserve_is_made_of_the_last_free_space(
+def test_reserve_does_not_take_the_last_free_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = os.statvfs(tmp_path)

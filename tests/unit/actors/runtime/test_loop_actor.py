@@ -1,4 +1,4 @@
-"""Turns of an actor whose loop is an event loop; what is not asked about is faked."""
+"""When a LoopActor flushes. Everything else about the actor is faked."""
 
 import time
 from collections.abc import Callable
@@ -13,11 +13,11 @@ GUARD_SECONDS = 5.0
 
 
 class Turns(LoopActor):
-    """Ends turns as told: `end(which)` returns the pause of each."""
+    """A LoopActor whose `end_turn` returns the delay that `end(which)` gives for each call."""
 
     def __init__(self, end: Callable[[int], float]) -> None:
         self.loop = uvloop.new_event_loop()
-        self._flush_scheduled = self._coming_back = False
+        self._flush_scheduled = self._flush_timer_set = False
         self._shm_slots: Any = [0] * 100
         self._block = 0
         self.observer: Any = SimpleNamespace(ends=lambda *_: None)
@@ -34,7 +34,7 @@ class Turns(LoopActor):
         self.loop.close()
 
 
-def test_a_turn_ends_again_when_it_said_though_nothing_comes() -> None:
+def test_flush_repeats_after_the_requested_delay_without_input() -> None:
     def end(which: int) -> float:
         if which == 2:
             actor.loop.stop()
@@ -48,7 +48,7 @@ def test_a_turn_ends_again_when_it_said_though_nothing_comes() -> None:
     assert 0.019 <= second - first < GUARD_SECONDS
 
 
-def test_turns_that_something_ends_meanwhile_make_no_more_timers() -> None:
+def test_flushes_in_between_add_no_timers() -> None:
     def end(which: int) -> float:
         if which == 4:
             actor.loop.call_later(0.2, actor.loop.stop)
@@ -62,7 +62,7 @@ def test_turns_that_something_ends_meanwhile_make_no_more_timers() -> None:
     assert len(actor.ended) == 4
 
 
-def test_a_turn_that_asks_for_nothing_is_the_last() -> None:
+def test_flush_that_requests_no_delay_is_not_repeated() -> None:
     def end(_: int) -> float:
         actor.loop.call_later(0.1, actor.loop.stop)
         return 0.0

@@ -1,4 +1,4 @@
-"""Taps: what they let through, what they hide, and that they never cost more than they may."""
+"""Taps: filtering, redaction and resource limits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PUT = pb.PutRequest(key=b"colour", value=b"pa55word").SerializeToString()
 
 
 class Hook:
-    """What a tap hangs on."""
+    """A fake of the streams that a tap attaches to."""
 
     on_sent: Any = None
 
@@ -52,7 +52,7 @@ def test_a_tap_sees_both_directions_in_order(taps: Taps, hook: Hook) -> None:
     assert taps.read({"tap": number})["messages"] == []
 
 
-def test_without_a_tap_nothing_hangs_on_the_links(taps: Taps, hook: Hook) -> None:
+def test_no_hook_is_installed_without_a_tap(taps: Taps, hook: Hook) -> None:
     assert (taps.open, hook.on_sent) == (False, None)
     number = taps.start({})["tap"]
     assert taps.open
@@ -63,7 +63,7 @@ def test_without_a_tap_nothing_hangs_on_the_links(taps: Taps, hook: Hook) -> Non
     assert (taps.open, hook.on_sent) == (False, None)
 
 
-def test_types_and_peers_are_let_through_by_name(taps: Taps) -> None:
+def test_tap_filters_by_type_and_peer(taps: Taps) -> None:
     typed = taps.start({"types": ["Propose"]})["tap"]
     one = taps.start({"from": ["gateway-1"]})["tap"]
 
@@ -74,9 +74,7 @@ def test_types_and_peers_are_let_through_by_name(taps: Taps) -> None:
     assert [m["peer"] for m in taps.read({"tap": one})["messages"]] == ["gateway-1"]
 
 
-def test_a_tap_nobody_reads_ends_by_itself(
-    taps: Taps, hook: Hook, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unread_tap_expires(taps: Taps, hook: Hook, monkeypatch: pytest.MonkeyPatch) -> None:
     number = taps.start({})["tap"]
     monkeypatch.setattr(taps_module, "UNREAD_SECONDS", -1.0)
 
@@ -86,7 +84,7 @@ def test_a_tap_nobody_reads_ends_by_itself(
     assert "error" in taps.read({"tap": number})
 
 
-def test_what_does_not_fit_is_counted(taps: Taps) -> None:
+def test_overflow_is_counted(taps: Taps) -> None:
     number = taps.start({})["tap"]
 
     for _ in range(TAP_MESSAGES + 3):
@@ -107,7 +105,7 @@ def test_a_tap_holds_a_bounded_number_of_bytes(taps: Taps) -> None:
     assert len(taps.read({"tap": number})["messages"]) == 1
 
 
-def test_there_are_only_so_many_taps(taps: Taps) -> None:
+def test_number_of_taps_is_bounded(taps: Taps) -> None:
     for _ in range(TAPS_MAX):
         assert "tap" in taps.start({})
 
@@ -123,11 +121,11 @@ def test_there_are_only_so_many_taps(taps: Taps) -> None:
         ReadIndex("x" * 3, 4),
     ],
 )
-def test_values_are_told_by_their_length(body: Any) -> None:
+def test_values_are_shown_as_their_length(body: Any) -> None:
     assert "pa55word" not in json.dumps(described(body))
 
 
-def test_values_are_shown_to_who_asks_for_them() -> None:
+def test_values_are_shown_on_request() -> None:
     batch = encode_batch(1, 1, 2, bytes([Op.PUT]), [PUT])
 
     found = described(Propose(1, 2, 1, batch), values=True)
@@ -146,7 +144,7 @@ def test_requests_that_may_hold_secrets_are_never_shown() -> None:
     assert "<8 bytes>" in shown
 
 
-def test_answers_are_not_shown_even_to_who_asks() -> None:
+def test_results_are_hidden_even_when_values_are_requested() -> None:
     body = Applied(1, 2, [[1, 2, [[3, b"token"]]]])
 
     assert "token" not in json.dumps(described(body, values=True))

@@ -1,4 +1,4 @@
-"""Defragmentation between who asks for it and the applier, on a board."""
+"""Defragmentation, from the gateways' requests in shared memory to the steps for the applier."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from trouped.actors.messages import Vacuum, Vacuuming
 from trouped.actors.metrics.histograms import defragmentations
 from trouped.actors.shared.compactor_state import CompactorState
 from trouped.actors.shared.defragmentation import (
-    PIECE_SLICES,
-    PIECE_WAITS_MAX,
-    STANDING_SECONDS_MAX,
+    STALLED_SECONDS_MAX,
+    STEPS_PER_TRUNCATION,
+    TRUNCATION_WAITS_MAX,
     Defragmentation,
 )
 from trouped.actors.shared.gateway_state import GatewayStateWriter
@@ -25,8 +25,8 @@ from trouped.kv.errors import Code
 PAUSE = 0.01
 
 
-class Stage:
-    """Two gateways and a compactor; the clock is a number, the applier whoever runs the test."""
+class Harness:
+    """Two gateways and a compactor, with a fake clock. The test plays the applier."""
 
     def __init__(self, folder: Path) -> None:
         self.shm = make_shm(folder)
@@ -60,7 +60,7 @@ class Stage:
         self.job.look(self.now, prunes=prunes)
 
     def answer(self, *outcomes: Vacuuming) -> None:
-        """Have the compactor order slices, which end so; then the gateways look at the board."""
+        """Let the compactor send steps with these outcomes, and then let the gateways poll."""
         for outcome in outcomes:
             self.turn()
             self.job.vacuumed(outcome, self.now)
@@ -72,138 +72,138 @@ class Stage:
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Stage:
-    return Stage(tmp_path)
+def harness(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
-def test_nothing_is_ordered_unasked(stage: Stage) -> None:
-    stage.turn()
+def test_nothing_runs_without_a_request(harness: Harness) -> None:
+    harness.turn()
 
-    assert stage.ordered == []
+    assert harness.ordered == []
 
 
 def test_pages_are_moved_then_the_file_is_shortened_then_the_caller_is_answered(
-    stage: Stage,
+    harness: Harness,
 ) -> None:
-    caller = stage.ask()
-    stage.answer(Vacuuming.GOES_ON, Vacuuming.DONE, Vacuuming.WAITS)
-    early, inflight = list(caller.outcomes), stage.inflight()
+    caller = harness.ask()
+    harness.answer(Vacuuming.GOES_ON, Vacuuming.DONE, Vacuuming.WAITS)
+    early, inflight = list(caller.outcomes), harness.inflight()
 
-    stage.answer(Vacuuming.DONE)
-    stage.turn()
+    harness.answer(Vacuuming.DONE)
+    harness.turn()
 
     assert (early, inflight) == ([], 1)
     assert caller.outcomes == [b""]
-    assert stage.ordered == [False, False, True, True]
-    assert stage.inflight() == 0
-    assert defragmentations(stage.shm).read()[0][-1][1] == 1
+    assert harness.ordered == [False, False, True, True]
+    assert harness.inflight() == 0
+    assert defragmentations(harness.shm).read()[0][-1][1] == 1
 
 
-def test_the_file_is_shortened_now_and_then(stage: Stage) -> None:
-    caller = stage.ask()
-    moving = [Vacuuming.GOES_ON] * PIECE_SLICES
+def test_file_is_truncated_in_stages(harness: Harness) -> None:
+    caller = harness.ask()
+    moving = [Vacuuming.GOES_ON] * STEPS_PER_TRUNCATION
 
-    stage.answer(*moving, Vacuuming.WAITS, Vacuuming.DONE, *moving)
-    stage.answer(*[Vacuuming.WAITS] * PIECE_WAITS_MAX, Vacuuming.GOES_ON, Vacuuming.DONE)
+    harness.answer(*moving, Vacuuming.WAITS, Vacuuming.DONE, *moving)
+    harness.answer(*[Vacuuming.WAITS] * TRUNCATION_WAITS_MAX, Vacuuming.GOES_ON, Vacuuming.DONE)
     early = list(caller.outcomes)
-    stage.answer(Vacuuming.DONE)
+    harness.answer(Vacuuming.DONE)
 
-    moved = [False] * PIECE_SLICES
-    shortened = [True] * PIECE_WAITS_MAX
-    assert stage.ordered == [*moved, True, True, *moved, *shortened, False, False, True]
+    moved = [False] * STEPS_PER_TRUNCATION
+    shortened = [True] * TRUNCATION_WAITS_MAX
+    assert harness.ordered == [*moved, True, True, *moved, *shortened, False, False, True]
     assert (early, caller.outcomes) == ([], [b""])
 
 
-def test_all_who_ask_meanwhile_share_a_run(stage: Stage) -> None:
-    callers = [stage.ask(0), stage.ask(1)]
-    stage.answer(Vacuuming.GOES_ON)
-    callers.append(stage.ask(1))
+def test_concurrent_callers_share_a_run(harness: Harness) -> None:
+    callers = [harness.ask(0), harness.ask(1)]
+    harness.answer(Vacuuming.GOES_ON)
+    callers.append(harness.ask(1))
 
-    stage.answer(Vacuuming.DONE, Vacuuming.DONE)
-    stage.turn()
+    harness.answer(Vacuuming.DONE, Vacuuming.DONE)
+    harness.turn()
 
     assert [caller.outcomes for caller in callers] == [[b""]] * 3
-    assert len(stage.ordered) == 3
-    stage.ask()
-    stage.turn()
-    assert len(stage.ordered) == 4
+    assert len(harness.ordered) == 3
+    harness.ask()
+    harness.turn()
+    assert len(harness.ordered) == 4
 
 
-def test_a_run_goes_on_when_its_caller_has_gone(stage: Stage) -> None:
-    caller = stage.ask()
-    stage.answer(Vacuuming.GOES_ON)
+def test_run_continues_after_its_caller_has_gone(harness: Harness) -> None:
+    caller = harness.ask()
+    harness.answer(Vacuuming.GOES_ON)
     caller.closed = True
 
-    stage.answer(Vacuuming.DONE, Vacuuming.DONE)
+    harness.answer(Vacuuming.DONE, Vacuuming.DONE)
 
     assert caller.outcomes == []
-    assert len(stage.gateways[0]) == 0
-    assert CompactorState(stage.shm).defrags_ended == 1
+    assert len(harness.gateways[0]) == 0
+    assert CompactorState(harness.shm).defrags_ended == 1
 
 
-def test_a_new_compactor_begins_again_what_is_still_asked_for(stage: Stage) -> None:
-    caller = stage.ask()
-    stage.answer(Vacuuming.DONE)
+def test_restarted_compactor_restarts_a_requested_run(harness: Harness) -> None:
+    caller = harness.ask()
+    harness.answer(Vacuuming.DONE)
 
-    stage.begin_compactor()
-    idle = stage.inflight()
-    stage.answer(Vacuuming.DONE, Vacuuming.DONE)
+    harness.begin_compactor()
+    idle = harness.inflight()
+    harness.answer(Vacuuming.DONE, Vacuuming.DONE)
 
     assert idle == 0
-    assert stage.ordered == [False, False, True]
+    assert harness.ordered == [False, False, True]
     assert caller.outcomes == [b""]
 
 
-def test_a_slice_lost_with_an_applier_is_ordered_again(stage: Stage) -> None:
-    stage.ask()
-    stage.turn()
-    stage.turn()
-    before = len(stage.ordered)
+def test_step_lost_in_an_applier_restart_is_resent(harness: Harness) -> None:
+    harness.ask()
+    harness.turn()
+    harness.turn()
+    before = len(harness.ordered)
 
-    stage.job.lost()
-    stage.turn()
+    harness.job.lost()
+    harness.turn()
 
-    assert (before, len(stage.ordered)) == (1, 2)
+    assert (before, len(harness.ordered)) == (1, 2)
 
 
-def test_history_is_pruned_first(stage: Stage) -> None:
-    stage.ask()
-    stage.turn(prunes=True)
-    before = list(stage.ordered)
+def test_history_is_pruned_first(harness: Harness) -> None:
+    harness.ask()
+    harness.turn(prunes=True)
+    before = list(harness.ordered)
 
-    stage.turn()
+    harness.turn()
 
-    assert (before, stage.ordered) == ([], [False])
+    assert (before, harness.ordered) == ([], [False])
 
 
 @pytest.mark.parametrize("outcome", [Vacuuming.NO_SPACE, Vacuuming.DISK_FAILED])
-def test_a_disk_that_fails_is_told(stage: Stage, outcome: Vacuuming) -> None:
-    caller = stage.ask()
+def test_disk_failure_is_reported(harness: Harness, outcome: Vacuuming) -> None:
+    caller = harness.ask()
 
-    stage.answer(outcome)
+    harness.answer(outcome)
 
     assert caller.outcomes == [(Code.UNKNOWN, FAILED + REASONS[outcome])]
-    assert stage.inflight() == 0
+    assert harness.inflight() == 0
 
 
-def test_a_log_that_is_never_copied_is_told_in_the_end(stage: Stage) -> None:
-    caller = stage.ask()
-    stage.answer(Vacuuming.DONE, Vacuuming.WAITS)
+def test_blocked_checkpoint_eventually_fails_the_run(harness: Harness) -> None:
+    caller = harness.ask()
+    harness.answer(Vacuuming.DONE, Vacuuming.WAITS)
     early = list(caller.outcomes)
 
-    stage.now += STANDING_SECONDS_MAX
-    stage.answer(Vacuuming.WAITS)
+    harness.now += STALLED_SECONDS_MAX
+    harness.answer(Vacuuming.WAITS)
 
     assert early == []
     assert caller.outcomes == [(Code.UNKNOWN, FAILED + REASONS[Vacuuming.WAITS])]
 
 
-def test_every_gateway_sees_that_sizes_have_changed(stage: Stage) -> None:
-    stage.ask(0)
-    before = [gateway.have_ended() for gateway in stage.gateways]
+def test_every_gateway_sees_that_sizes_have_changed(harness: Harness) -> None:
+    harness.ask(0)
+    before = [gateway.have_ended() for gateway in harness.gateways]
 
-    stage.answer(Vacuuming.DONE, Vacuuming.DONE)
+    harness.answer(Vacuuming.DONE, Vacuuming.DONE)
 
     assert before == [False, False]
-    assert [gateway.have_ended() for gateway in stage.gateways] == [True, True]
-    assert [gateway.have_ended() for gateway in stage.gateways] == [False, False]
+    assert [gateway.have_ended() for gateway in harness.gateways] == [True, True]
+    assert [gateway.have_ended() for gateway in harness.gateways] == [False, False]

@@ -1,4 +1,4 @@
-"""What the transport's words say of the other members."""
+"""The peer status that is read from shared memory."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trouped.actors.shared.peer_status import DirectStatus, PeerStatus
 from trouped.transport.shm.table import Cell, SharedTable
 
 
-def test_of_members_that_answer_the_longest_connected_is_found(tmp_path: Path) -> None:
+def test_longest_active_peer_is_found(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     for slot, (peer, since) in enumerate(((7, 30), (8, 10), (9, 20), (4, 0))):
         set_peer(shm, slot, {PeerMetric.ID: peer, PeerMetric.ACTIVE_SINCE_NS: since})
@@ -21,7 +21,7 @@ def test_of_members_that_answer_the_longest_connected_is_found(tmp_path: Path) -
     assert peers.longest_active({4, 5}) == 0
 
 
-def test_the_farthest_peer_counts(tmp_path: Path) -> None:
+def test_longest_round_trip_is_that_of_the_farthest_peer(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     peers = PeerStatus(shm)
     before = peers.longest_round_trip()
@@ -33,7 +33,7 @@ def test_the_farthest_peer_counts(tmp_path: Path) -> None:
     assert peers.longest_round_trip() == 0.15
 
 
-def test_nobody_has_the_index_of_who_is_silent(tmp_path: Path) -> None:
+def test_unresponsive_peer_has_index_zero(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     set_peer(shm, 0, {PeerMetric.ID: 7, PeerMetric.APPLIED_INDEX: 12})
 
@@ -46,7 +46,7 @@ def set_direct(shm: SharedTable, slot: int, member: int, sent: int) -> None:
     shm.set("raft-node", first + DirectMetric.SENT_BYTES, sent)
 
 
-def test_what_raft_nodes_sent_counts_from_the_beginning_of_who_asks(tmp_path: Path) -> None:
+def test_direct_traffic_counts_from_the_readers_start(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     set_direct(shm, 0, 7, 100)
     words = DirectStatus(shm)
@@ -56,5 +56,5 @@ def test_what_raft_nodes_sent_counts_from_the_beginning_of_who_asks(tmp_path: Pa
 
     assert [words.of(peer)[DirectMetric.SENT_BYTES] for peer in (7, 8, 9)] == [30, 5, 0]
     assert words.totals()[DirectMetric.SENT_BYTES] == 35
-    set_direct(shm, 0, 9, 1)  # in the place of a former member
+    set_direct(shm, 0, 9, 1)  # reuses the row of a former member
     assert words.totals()[DirectMetric.SENT_BYTES] == 36

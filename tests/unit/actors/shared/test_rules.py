@@ -134,7 +134,7 @@ def test_counters_of_another_actor_are_read_only_for_display() -> None:
 
 
 def test_deciding_code_addresses_no_other_block_directly() -> None:
-    """Root is exempt: it writes the process header of every block."""
+    """The supervisor is exempt: it writes the process header of every block."""
     own = {"self.name", "context.name", "name"}
     found = set()
     for path, text in sources().items():

@@ -79,7 +79,7 @@ def test_status_of_a_file(file: str, capsys: pytest.CaptureFixture[str]) -> None
         ("CUT", 1, "snapshot missing hash but --skip-hash-check=false"),
     ],
 )
-def test_restore_refuses_in_etcdutls_words(
+def test_restore_errors_match_etcdutl(
     arguments: str, code: int, text: str, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = Path(file).parent
@@ -98,7 +98,7 @@ def test_restore_refuses_in_etcdutls_words(
     assert not (folder / "new").exists()
 
 
-def test_a_wrong_sha_is_told_unless_nobody_asks(
+def test_wrong_checksum_is_reported_unless_the_check_is_skipped(
     file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     data = bytearray(Path(file).read_bytes())
@@ -141,7 +141,7 @@ def test_restore_logs_the_members_as_etcdutl_does(
     assert json.loads(lines[2][2])["data-dir"] == f"{file}.new"
 
 
-def test_the_log_may_have_its_own_place(file: str) -> None:
+def test_raft_log_can_be_restored_to_its_own_directory(file: str) -> None:
     data_dir, wal_dir = Path(f"{file}.new"), Path(f"{file}.logs") / "m1"
 
     assert run(["restore", file, f"--data-dir={data_dir}", f"--wal-dir={wal_dir}"]) == 0

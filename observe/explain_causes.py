@@ -1,0 +1,136 @@
+"""Names the cause of each span, and sums up a request in a one-line verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from trouped.kv.operations import operation_names
+from trouped.observe.explain_records import RecordIndex, overlap_ns, running_ns
+from trouped.observe.explain_spans import (
+    AT_WORK,
+    FOUND,
+    IN_MAILBOX,
+    LEADER,
+    NO_LEADER,
+    QUORUM,
+    RAFT_NODE,
+    SYNCING,
+    WRITING,
+    Span,
+)
+from trouped.observe.member_view import FROZEN
+from trouped.observe.peek import ask_actor
+from trouped.observe.units import duration
+from trouped.transport.shm.recorder import Kind
+
+SOLE_CAUSE_SHARE: Final = 0.8
+"""The share of an actor's busy time above which one kind of work is named as the only cause."""
+
+
+class CauseFinder:
+    """Determines what an actor was doing, or waiting for, during a span."""
+
+    def __init__(self, index: RecordIndex, *, may_query: bool) -> None:
+        """`may_query` allows a blocking query to the raft node for its lagging followers."""
+        self._index = index
+        self._may_query = may_query
+
+    def with_cause(self, span: Span, began_ns: int) -> Span:
+        """Return the span with its cause. Work counts only if it fills half of the span."""
+        index = self._index
+        start = began_ns + span.start_ns
+        end = start + span.length_ns
+        busy, cause = self._completed_work(span.actor, start, end)
+        current = index.sample(span.actor)
+        if end >= index.now_ns and current.doing and running_ns(current) > busy:
+            busy = min(running_ns(current), span.length_ns)
+            operations = _describe(index.view.doing_operations(span.actor))
+            cause = f"{operations or current.doing}, running for {duration(running_ns(current))}"
+        if end >= index.now_ns and current.state == FROZEN:
+            busy, cause = span.length_ns, "a stopped process"
+        what, behind = span.what, cause if 2 * busy >= span.length_ns else ""
+        if span.actor == RAFT_NODE and what == AT_WORK:
+            if behind == "Flush" and 2 * index.syncing_ns(start, end) >= span.length_ns:
+                what, behind = SYNCING, ""
+            elif not behind:
+                what, behind = self._awaited_peers(start, end)
+        return Span(span.actor, what, span.start_ns, span.length_ns, behind)
+
+    def _completed_work(self, actor: str, start: int, end: int) -> tuple[int, str]:
+        """Return an actor's busy time within an interval, and its main kind of work."""
+        index = self._index
+        sync = index.tag("Sync")  # may run on another thread, so it does not occupy the actor
+        shares: dict[str, int] = {}
+        for record in index.by_actor[actor]:
+            if record.kind not in (Kind.IN, Kind.LOCAL) or not record.work_ns or record.tag == sync:
+                continue
+            if overlap := overlap_ns(record, start, end):
+                kind = index.view.type_name(record.tag)
+                if record.kind == Kind.LOCAL and record.operations:
+                    kind = _describe(record.operations)
+                shares[kind] = shares.get(kind, 0) + overlap
+        busy = sum(shares.values())
+        cause = max(shares, key=lambda kind: shares[kind], default="")
+        if cause and shares[cause] < SOLE_CAUSE_SHARE * busy:
+            cause += " and others"
+        return busy, cause
+
+    def _awaited_peers(self, start: int, end: int) -> tuple[str, str]:
+        """Return what an idle raft node was waiting for, and which members were involved."""
+        index = self._index
+        member, leader = index.view.raft("member"), index.view.raft("leader")
+        if not member or index.view.raft("alone"):
+            return AT_WORK, ""
+        if leader != member:
+            return (LEADER, f"{leader:x}") if leader else (NO_LEADER, "")
+        if end >= index.now_ns:
+            return QUORUM, self._lagging_followers(f"{member:x}")
+        tag = index.tag("PeerReceived")
+        senders = [
+            record.correlation
+            for record in index.by_actor[RAFT_NODE]
+            if record.tag == tag and record.kind == Kind.IN and start <= record.time_ns <= end
+        ]
+        return QUORUM, f"{senders[-1]:x} answered last" if senders else ""
+
+    def _lagging_followers(self, member: str) -> str:
+        """Ask the raft node which followers have not acknowledged its whole log."""
+        stats = (ask_actor(self._index.view, RAFT_NODE, "stats") if self._may_query else None) or {}
+        last = stats.get("last_index", 0)
+        lagging = [
+            follower
+            for follower, progress in stats.get("progress", {}).items()
+            if follower != member and progress["match"] < last
+        ]
+        return f"no answer yet from {', '.join(lagging)}" if lagging else ""
+
+
+def _describe(operations: int) -> str:
+    return " and ".join(operation_names(operations))
+
+
+def verdict(
+    spans: Sequence[Span], total_ns: int, *, finished: bool, operations: Sequence[str] = ()
+) -> str:
+    """Summarize a request by its longest span: `412 ms, Put: 390 ms waiting in ...`."""
+    head = duration(total_ns) if finished else f"not answered for {duration(total_ns)}"
+    head += f", {' and '.join(operations)}" if operations else ""
+    if not spans:
+        return head
+    longest = max(spans, key=lambda span: span.length_ns)
+    if longest.what == IN_MAILBOX:
+        text = f"waiting in {longest.actor}'s mailbox"
+        text += f" behind {longest.behind}" if longest.behind else ""
+    elif longest.what == SYNCING or (longest.what == WRITING and not longest.behind):
+        text = f"in {longest.actor}, {longest.what}"
+    elif longest.what in (QUORUM, LEADER, NO_LEADER, FOUND):
+        text = f"in {longest.actor}, {longest.what}"
+        text += f": {longest.behind}" if longest.behind else ""
+    elif longest.behind:
+        text = f"in {longest.actor}, in {longest.behind}"
+    elif longest.what == AT_WORK:
+        text = f"in {longest.actor}, waiting for others"
+    else:
+        text = longest.what
+    return f"{head}: {duration(longest.length_ns)} {text}"

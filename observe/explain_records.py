@@ -1,0 +1,157 @@
+"""Finds the flight recorder entries that belong to one request.
+
+A message's two records, at the sender and the receiver, are matched by their sequence number on
+the edge. A response is matched to its request by the correlation number, which is the number of
+the first request in a batch.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from trouped.observe.explain_spans import APPLIER, RAFT_NODE
+from trouped.observe.member_view import MemberView, Sample
+from trouped.transport.shm.recorder import Kind, Record
+
+
+class RecordIndex:
+    """A copy of all of a member's flight recorders, taken at `now_ns` and indexed by edge."""
+
+    def __init__(self, view: MemberView) -> None:
+        self.view = view
+        self.now_ns = time.monotonic_ns()
+        self.by_actor = {name: view.records(name) for name in view.shm.names}
+        self._positions = {name: view.shm.position(name) for name in view.shm.names}
+        self._tags = {view.type_name(tag): tag for tag in range(256)}
+        self._samples: dict[str, Sample] = {}
+        self._edges: dict[tuple[str, int, int], list[Record]] = {}
+        self._lookups: dict[str, list[Record]] = {}
+        applied = self.tag("Applied")
+        for name, records in self.by_actor.items():
+            for record in records:
+                self._edges.setdefault((name, record.kind, record.peer), []).append(record)
+                if record.kind == Kind.LOCAL and record.tag == applied:
+                    self._lookups.setdefault(name, []).append(record)
+
+    def tag(self, type_name: str) -> int | None:
+        """Return the tag of a message type, or None if the member does not know that type."""
+        return self._tags.get(type_name)
+
+    def sample(self, name: str) -> Sample:
+        """Return an actor's current activity. It is read once and then cached."""
+        if name not in self._samples:
+            self._samples[name] = self.view.sample(name)
+        return self._samples[name]
+
+    def first_attempts(self, gateway: str) -> list[Record]:
+        """Return what a gateway sent for its clients, without retries.
+
+        Latency counts from the first attempt. A proposal without a correlation number opens the
+        gateway's own session and gets no response, so it is skipped.
+        """
+        first: dict[tuple[int, int, int], Record] = {}
+        for record in self.by_actor[gateway]:
+            if record.kind == Kind.OUT and record.correlation:
+                first.setdefault((record.incarnation, record.tag, record.correlation), record)
+        return list(first.values())
+
+    def received(self, receiver: str, sender: str, sent: Record) -> Record | None:
+        """Find the receiver's record of a message that `sender` recorded as sent."""
+        for record in self._edge(receiver, Kind.IN, sender):
+            is_same = record.sequence == sent.sequence and record.tag == sent.tag
+            if is_same and record.time_ns >= sent.time_ns:
+                return record
+        return None
+
+    def is_queued(self, receiver: str, sender: str, sent: Record) -> bool:
+        """Return whether a message is still in the receiver's mailbox."""
+        edge = self.view.edge(sender, receiver)
+        return edge.sent - edge.depth <= sent.sequence < edge.sent
+
+    def next_to_applier(self, type_name: str, after_ns: int) -> Record | None:
+        """Find the raft node's first message of a type to the applier at or after a time."""
+        tag = self.tag(type_name)
+        for record in self._edge(RAFT_NODE, Kind.OUT, APPLIER):
+            if record.tag == tag and record.time_ns >= after_ns:
+                return record
+        return None
+
+    def applied(self, gateway: str, sent: Record) -> Record | None:
+        """Find the applier's record of the Applied that answers a Propose."""
+        tag = self.tag("Applied")
+        for record in self._edge(APPLIER, Kind.OUT, gateway):
+            if record.tag == tag and record.correlation and _covers(record, sent):
+                return record
+        return None
+
+    def read_states_sent(self, gateway: str, sent: Record) -> Record | None:
+        """Find the raft node's record of the ReadStates that answers a ReadIndex."""
+        return self._read_states(self._edge(RAFT_NODE, Kind.OUT, gateway), sent)
+
+    def read_states_received(self, gateway: str, sent: Record) -> Record | None:
+        """Find the gateway's record of that ReadStates; the raft node's may be overwritten."""
+        return self._read_states(self._edge(gateway, Kind.IN, RAFT_NODE), sent)
+
+    def database_lookup(self, gateway: str, sent: Record) -> Record | None:
+        """Find where a gateway read a result from the database before any Applied delivered it."""
+
+        def first(records: Sequence[Record]) -> Record | None:
+            # Every incarnation of a gateway uses the same correlation numbers.
+            own = (record for record in records if record.incarnation == sent.incarnation)
+            return next((record for record in own if _covers(record, sent)), None)
+
+        lookup = first(self._lookups.get(gateway, ()))
+        if lookup is None:
+            return None
+        message = first(self._edge(gateway, Kind.IN, APPLIER))
+        return lookup if message is None or lookup.time_ns < message.time_ns else None
+
+    def has_later_response(self, gateway: str, responder: str, sent: Record) -> bool:
+        """Return whether a later request was answered, which implies that this one was too."""
+        return any(
+            record.correlation > sent.correlation and record.time_ns > sent.time_ns
+            for record in self._edge(gateway, Kind.IN, responder)
+        )
+
+    def syncs(self) -> list[Record]:
+        """Return the completed syncs of the Raft log."""
+        tag = self.tag("Sync")
+        return [one for one in self.by_actor[RAFT_NODE] if one.tag == tag and one.work_ns]
+
+    def syncing_ns(self, start: int, end: int) -> int:
+        """Return how much of an interval is covered by completed syncs of the Raft log."""
+        return sum(overlap_ns(one, start, end) for one in self.syncs())
+
+    def _edge(self, name: str, kind: int, peer: str) -> Sequence[Record]:
+        return self._edges.get((name, kind, self._positions[peer]), ())
+
+    def _read_states(self, records: Sequence[Record], sent: Record) -> Record | None:
+        """Return the first ReadStates for this read or a later one, which answers it as well."""
+        tag = self.tag("ReadStates")
+        for record in records:
+            is_answer = record.tag == tag and record.correlation >= sent.correlation
+            if is_answer and record.correlation and record.time_ns >= sent.time_ns:
+                return record
+        return None
+
+
+def _covers(results: Record, sent: Record) -> bool:
+    """Return whether a batch of results includes a batch of requests and is not older than it."""
+    includes = results.correlation <= sent.correlation < results.correlation + results.items
+    return includes and results.time_ns >= sent.time_ns
+
+
+def end_ns(record: Record) -> int:
+    """Return the time at which the recorded work ended."""
+    return record.time_ns + record.work_ns
+
+
+def overlap_ns(record: Record, start: int, end: int) -> int:
+    """Return how much of the recorded work lies within an interval."""
+    return max(0, min(end_ns(record), end) - max(record.time_ns, start))
+
+
+def running_ns(sample: Sample) -> int:
+    """Return how long an actor has been handling its current message."""
+    return round(sample.doing_seconds * 1e9)

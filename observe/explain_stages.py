@@ -1,0 +1,143 @@
+"""Divides a request's latency into stages by following its records from actor to actor.
+
+Write: gateway -Propose-> raft node -Apply-> applier -Applied-> gateway. The Apply is taken to be
+the first one sent after the Propose arrived. If the Applied is lost or late, the write ends when
+the gateway reads its result from the database.
+
+Read: gateway -ReadIndex-> raft node -ReadStates-> gateway.
+
+A request that is still in flight ends with its current stage, which lasts until now.
+"""
+
+from __future__ import annotations
+
+from trouped.base.records import frozen
+from trouped.observe.explain_records import RecordIndex, end_ns
+from trouped.observe.explain_spans import (
+    APPLIER,
+    AT_WORK,
+    FOUND,
+    IN_MAILBOX,
+    RAFT_NODE,
+    SYNCING,
+    UNRECORDED,
+    WRITING,
+    Span,
+    Timeline,
+)
+from trouped.observe.explain_speculation import add_sync_after_apply, committing_message
+from trouped.transport.shm.recorder import Record
+
+Location = tuple[str, str] | None
+"""The actor and stage that a request has reached; None if its records were overwritten."""
+
+
+@frozen
+class Stages:
+    """A request's spans, without causes. `finished` is False while it is in flight."""
+
+    spans: list[Span]
+    finished: bool
+
+
+def write_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | None:
+    """Return the stages of a batch of writes, or None if too few of its records are left."""
+    lookup = index.database_lookup(gateway, sent)
+    timeline = Timeline(sent.time_ns, None if lookup is None else lookup.time_ns)
+    answer = index.applied(gateway, sent)
+    location = _follow_write(index, timeline, gateway, sent, answer)
+    if lookup is not None:
+        timeline.add(gateway, FOUND, lookup.time_ns)
+        return Stages(timeline.spans, True)
+    if answer is not None:
+        if (delivered := index.received(gateway, APPLIER, answer)) is not None:
+            return _finished(timeline, gateway, APPLIER, delivered)
+        location = _mailbox(index, gateway, APPLIER, answer)
+    if location is None or index.has_later_response(gateway, APPLIER, sent):
+        return None
+    timeline.add(*location, index.now_ns)
+    return Stages(timeline.spans, False)
+
+
+def read_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | None:
+    """Return the stages of a ReadIndex round, or None if too few of its records are left."""
+    timeline = Timeline(sent.time_ns)
+    answer = index.read_states_sent(gateway, sent)
+    location: Location = (RAFT_NODE, AT_WORK)
+    if (received := index.received(RAFT_NODE, gateway, sent)) is None:
+        location = _mailbox(index, RAFT_NODE, gateway, sent)
+    else:
+        timeline.add(RAFT_NODE, IN_MAILBOX, received.time_ns)
+        if answer is not None:
+            timeline.add(RAFT_NODE, AT_WORK, answer.time_ns)
+    delivered = index.read_states_received(gateway, sent)
+    if delivered is None and answer is not None:
+        delivered = index.received(gateway, RAFT_NODE, answer)
+        location = _mailbox(index, gateway, RAFT_NODE, answer)
+    if delivered is not None:
+        return _finished(timeline, gateway, RAFT_NODE, delivered)
+    if location is None or index.has_later_response(gateway, RAFT_NODE, sent):
+        return None
+    timeline.add(*location, index.now_ns)
+    return Stages(timeline.spans, False)
+
+
+def _follow_write(
+    index: RecordIndex, timeline: Timeline, gateway: str, sent: Record, answer: Record | None
+) -> Location:
+    """Add a write's spans in the raft node and the applier; return how far it has come."""
+    proposed = index.received(RAFT_NODE, gateway, sent)
+    if proposed is None:
+        return _mailbox(index, RAFT_NODE, gateway, sent)
+    timeline.add(RAFT_NODE, IN_MAILBOX, proposed.time_ns)
+    apply = committing_message(index, index.next_to_applier("Apply", proposed.time_ns))
+    if apply is None:
+        if answer is None:
+            _add_raft_spans(index, timeline, proposed.time_ns, index.now_ns)
+        return RAFT_NODE, AT_WORK
+    if answer is not None and answer.time_ns < apply.time_ns:
+        return RAFT_NODE, AT_WORK  # this Apply belongs to a later write
+    _add_raft_spans(index, timeline, proposed.time_ns, apply.time_ns)
+    location: Location
+    if (received := index.received(APPLIER, RAFT_NODE, apply)) is None:
+        location = _mailbox(index, APPLIER, RAFT_NODE, apply)
+    else:
+        timeline.add(APPLIER, IN_MAILBOX, received.time_ns)
+        is_syncing = add_sync_after_apply(index, timeline, apply, received, answer)
+        location = (RAFT_NODE, SYNCING) if is_syncing else (APPLIER, AT_WORK)
+    if answer is not None:
+        timeline.add(APPLIER, AT_WORK, answer.time_ns)
+    return location
+
+
+def _add_raft_spans(index: RecordIndex, timeline: Timeline, since: int, until: int) -> None:
+    """Add a write's time in the raft node, with the sync of its log entry as a separate span."""
+    view = index.view
+    syncs = [one for one in index.syncs() if one.time_ns >= since and end_ns(one) <= until]
+    if syncs:
+        # A leader appends a proposal at once; a follower only when the leader has replicated it.
+        is_leader = view.raft("leader") == view.raft("member")
+        sync = syncs[0] if is_leader else syncs[-1]
+        # If an earlier sync fills most of the time before this one, that time counts as syncing.
+        if 2 * index.syncing_ns(since, sync.time_ns) <= sync.time_ns - since:
+            timeline.add(RAFT_NODE, WRITING if is_leader else AT_WORK, sync.time_ns)
+        timeline.add(RAFT_NODE, SYNCING, end_ns(sync))
+    elif until >= index.now_ns and (began := view.raft("sync_since_ns")):
+        timeline.add(RAFT_NODE, AT_WORK, max(began, since))
+        timeline.add(RAFT_NODE, SYNCING, until)
+        return
+    timeline.add(RAFT_NODE, AT_WORK, until)
+
+
+def _mailbox(index: RecordIndex, receiver: str, sender: str, sent: Record) -> Location:
+    """Locate a message that has no record at its receiver."""
+    return (receiver, IN_MAILBOX) if index.is_queued(receiver, sender, sent) else None
+
+
+def _finished(timeline: Timeline, gateway: str, responder: str, delivered: Record) -> Stages:
+    """Complete a timeline with the gateway's handling of the response."""
+    if not timeline.spans:
+        timeline.add(responder, UNRECORDED, delivered.time_ns - delivered.wait_ns)
+    timeline.add(gateway, IN_MAILBOX, delivered.time_ns)
+    timeline.add(gateway, AT_WORK, end_ns(delivered))
+    return Stages(timeline.spans, True)
