@@ -134,15 +134,15 @@ def ended(**changes: Any) -> Ended:
 
 
 def test_a_report_holds_recorder_mailbox_and_current_message(tmp_path: Path) -> None:
-    paper = Paper(tmp_path)
-    Recorder(paper.shm, "applier", 3).note(Kind.IN, 6, 2, 7, 1, 40, 70, time.monotonic_ns())
-    paper.shm.slots[paper.shm.edge("raft-node", "applier") + 1] = 4
-    paper.shm.set("applier", Cell.TAG, 6)
-    paper.shm.set("applier", Cell.SINCE_NS, time.monotonic_ns())
+    fake = Paper(tmp_path)
+    Recorder(fake.shm, "applier", 3).note(Kind.IN, 6, 2, 7, 1, 40, 70, time.monotonic_ns())
+    fake.shm.slots[fake.shm.edge("raft-node", "applier") + 1] = 4
+    fake.shm.set("applier", Cell.TAG, 6)
+    fake.shm.set("applier", Cell.SINCE_NS, time.monotonic_ns())
     reporter = CrashReporter(tmp_path, tmp_path)
 
-    copy = paper.shm.copy()
-    paper.shm.set("applier", Cell.TAG, 0)  # the next incarnation begins
+    copy = fake.shm.copy()
+    fake.shm.set("applier", Cell.TAG, 0)  # the next incarnation begins
     name = reporter.report(ended(), copy)
     reporter.settle()
 
@@ -155,24 +155,24 @@ def test_a_report_holds_recorder_mailbox_and_current_message(tmp_path: Path) -> 
 
 
 def test_number_of_reports_is_bounded(tmp_path: Path) -> None:
-    paper = Paper(tmp_path)
+    fake = Paper(tmp_path)
     reporter = CrashReporter(tmp_path, tmp_path)
 
     made = []
     for incarnation in range(REPORTS_MAX + 3):
-        made.append(reporter.report(ended(incarnation=100 + incarnation), paper.shm))
+        made.append(reporter.report(ended(incarnation=100 + incarnation), fake.shm))
         reporter.settle()
 
     assert crash.names(crash.crash_directory(tmp_path)) == sorted(made)[3:]
 
 
 def test_failure_to_write_a_report_is_not_fatal(tmp_path: Path) -> None:
-    paper = Paper(tmp_path)
+    fake = Paper(tmp_path)
     blocked = tmp_path / "file"
     blocked.write_text("")
     reporter = CrashReporter(tmp_path, blocked)
 
-    assert reporter.report(ended(), paper.shm.copy())
+    assert reporter.report(ended(), fake.shm.copy())
     reporter.settle()
 
     assert crash.names(crash.crash_directory(blocked)) == []
@@ -219,7 +219,7 @@ def test_process_dumps_its_stack_on_request_and_continues(tmp_path: Path) -> Non
 
     trace.write(ValueError("later"))
     text = take_trace(tmp_path, "applier", 1)
-    assert "test_a_process_that_is_asked" in text
+    assert "test_process_dumps_its_stack" in text
     assert text.endswith("ValueError: later\n")
     assert not trace_path(tmp_path, "applier", 1).exists()
     assert take_trace(tmp_path, "applier", 1) == ""

@@ -35,8 +35,8 @@ def slow(trace: RecordWriter, threshold: float) -> SlowRequests:
         name="gateway-0",
         module="",
         incarnation=1,
-        run_dir=trace.paper.run_dir,
-        data_dir=trace.paper.run_dir,
+        run_dir=trace.fake.run_dir,
+        data_dir=trace.fake.run_dir,
         member_name="paper",
         config=ActorConfig(warning_unary_request_duration_seconds=threshold),
         sockets={},
@@ -44,7 +44,7 @@ def slow(trace: RecordWriter, threshold: float) -> SlowRequests:
         log_fd=-1,
         root_pid=0,
     )
-    return SlowRequests(context, trace.paper.shm, Logger(os.open(os.devnull, os.O_WRONLY), "x"))
+    return SlowRequests(context, trace.fake.shm, Logger(os.open(os.devnull, os.O_WRONLY), "x"))
 
 
 def test_a_request_over_the_threshold_is_kept_with_its_verdict(trace: RecordWriter) -> None:

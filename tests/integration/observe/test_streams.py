@@ -287,10 +287,10 @@ def test_a_stream_that_fails_is_logged_and_ends(tmp_path: Path) -> None:
 
 
 def test_a_page_that_fails_is_logged_and_answered(tmp_path: Path) -> None:
-    paper, log = Paper(tmp_path), LogFile(tmp_path)
+    fake, log = Paper(tmp_path), LogFile(tmp_path)
     ControlServer(tmp_path / "root.ctl", {"events": lambda _: {}}).start()
     loop, routes = asyncio.new_event_loop(), HttpRoutes()
-    ActorPages(paper.run_dir, loop, log).add_to(routes)
+    ActorPages(fake.run_dir, loop, log).add_to(routes)
     connection = Http1Connection(routes, Limits(), time.monotonic)
 
     connection.receive(b"GET /debug/actors/events.json HTTP/1.1\r\nHost: a\r\n\r\n")

@@ -62,17 +62,17 @@ class Player:
     """One simulated actor: its streams and its observer, driven by the test."""
 
     def __init__(
-        self, paper: Paper, name: str, neighbours: tuple[str, ...], incarnation: int
+        self, fake: Paper, name: str, neighbours: tuple[str, ...], incarnation: int
     ) -> None:
         self.name = name
-        self.shm = paper.shm
+        self.shm = fake.shm
         self.shm.set(name, Cell.INCARNATION, incarnation)
         self.shm.set(name, Cell.STATE, State.RUNNING)
         self.links = Links(
-            shm=paper.shm,
+            shm=fake.shm,
             name=name,
             incarnation=incarnation,
-            run_dir=paper.run_dir,
+            run_dir=fake.run_dir,
             neighbours=neighbours,
             codec=codec,
             have=lambda _: 0,
@@ -80,7 +80,7 @@ class Player:
             clock=lambda: 0.0,
             correlations=CORRELATIONS,
         )
-        self.observer = Observer(self.links, paper.shm, name)
+        self.observer = Observer(self.links, fake.shm, name)
         self.links.start()
 
     def begin(self, wait_ms: int = 2000) -> tuple[Any, int, int, int]:

@@ -20,10 +20,10 @@ FLUSH = 250
 class RecordWriter:
     """Writes records. Their times are milliseconds after a start ten seconds in the past."""
 
-    def __init__(self, paper: Paper) -> None:
-        self.paper = paper
+    def __init__(self, fake: Paper) -> None:
+        self.fake = fake
         self.began = time.monotonic_ns() - 10_000 * MS
-        self.rings = {name: Recorder(paper.shm, name, 1) for name in paper.shm.names}
+        self.rings = {name: Recorder(fake.shm, name, 1) for name in fake.shm.names}
 
     def sent(
         self,
@@ -37,8 +37,8 @@ class RecordWriter:
         operations: int = 0,
     ) -> None:
         self._note(name, to, Kind.OUT, kind, at, number, sequence, items, 0, 0, operations)
-        edge = self.paper.shm.edge(name, to)
-        self.paper.shm.slots[edge + Edge.SENT] = sequence + 1
+        edge = self.fake.shm.edge(name, to)
+        self.fake.shm.slots[edge + Edge.SENT] = sequence + 1
 
     def handled(
         self,
@@ -52,8 +52,8 @@ class RecordWriter:
         work: float = 0.001,
     ) -> None:
         self._note(name, sender, Kind.IN, kind, at, number, sequence, 1, wait, work)
-        edge = self.paper.shm.edge(sender, name)
-        self.paper.shm.slots[edge + Edge.HANDLED] = sequence + 1
+        edge = self.fake.shm.edge(sender, name)
+        self.fake.shm.slots[edge + Edge.HANDLED] = sequence + 1
 
     def flushed(self, name: str, at: float, work: float, operations: int = 0) -> None:
         self.local(name, FLUSH, at, work, operations)
@@ -79,7 +79,7 @@ class RecordWriter:
         self.rings[name].note(
             direction,
             TAGS[kind],
-            self.paper.shm.position(peer),
+            self.fake.shm.position(peer),
             sequence,
             items,
             50,
@@ -91,7 +91,7 @@ class RecordWriter:
         )
 
     def explained(self) -> dict[str, object]:
-        found = explain(self.paper.view())["slowest"]
+        found = explain(self.fake.view())["slowest"]
         assert len(found) == 1
         one: dict[str, object] = found[0]
         return one

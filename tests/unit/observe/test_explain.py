@@ -33,7 +33,7 @@ def test_opening_a_session_is_not_a_client_request(trace: RecordWriter) -> None:
     trace.sent("gateway-0", "raft-node", Propose, 0, 0, 9)
     trace.handled("raft-node", "gateway-0", Propose, 1, 0, 9, wait=1)
 
-    assert explain(trace.paper.view())["slowest"] == []
+    assert explain(trace.fake.view())["slowest"] == []
 
 
 def lengths(one: dict[str, object]) -> list[tuple[str, str, float]]:
@@ -90,7 +90,7 @@ def test_operations_in_progress_are_named(trace: RecordWriter) -> None:
     trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9, operations=int(Operation.PUT))
     trace.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
     trace.sent("raft-node", "applier", Apply, 2, 70, 5)
-    shm = trace.paper.shm
+    shm = trace.fake.shm
     shm.slots[shm.edge("raft-node", "applier") + Edge.HANDLED] = 5
     shm.set("applier", Cell.OPERATIONS, int(Operation.DELETE_RANGE))
     shm.set("applier", Cell.SINCE_NS, trace.began)
@@ -106,10 +106,10 @@ def test_operations_in_progress_are_named(trace: RecordWriter) -> None:
 def replicated_put(trace: RecordWriter, *, leader: int) -> None:
     """Record a put at member 7 of a cluster that is committed at 400 ms."""
     words = {"member": 400, "leader": 401, "alone": 402, "sync_since_ns": 403}
-    info = json.loads((trace.paper.run_dir / "info.json").read_text())
-    (trace.paper.run_dir / "info.json").write_text(json.dumps(info | {"raft": words}))
-    trace.paper.shm.set("raft-node", 400, 7)
-    trace.paper.shm.set("raft-node", 401, leader)
+    info = json.loads((trace.fake.run_dir / "info.json").read_text())
+    (trace.fake.run_dir / "info.json").write_text(json.dumps(info | {"raft": words}))
+    trace.fake.shm.set("raft-node", 400, 7)
+    trace.fake.shm.set("raft-node", 401, leader)
     trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
     trace.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
     trace.sent("raft-node", "applier", Apply, 400, 70, 5)
@@ -173,9 +173,9 @@ def test_sync_in_progress_on_the_sync_thread_is_reported(trace: RecordWriter) ->
     replicated_put(trace, leader=7)
     trace.sent("gateway-0", "raft-node", Propose, 500, 42, 10)
     trace.handled("raft-node", "gateway-0", Propose, 501, 42, 10, wait=1)
-    trace.paper.shm.set("raft-node", 403, trace.began + 502 * MS)
+    trace.fake.shm.set("raft-node", 403, trace.began + 502 * MS)
 
-    verdict = str(explain(trace.paper.view())["slowest"][0]["verdict"])
+    verdict = str(explain(trace.fake.view())["slowest"][0]["verdict"])
 
     assert verdict.startswith("not answered for 9.")
     assert verdict.endswith("in raft-node, syncing the log")
@@ -209,7 +209,7 @@ def test_sync_is_reported_when_its_flush_outlasts_the_response(trace: RecordWrit
     speculative_put(trace)
     trace.sent("applier", "gateway-0", Applied, 252, 41, 3)
     trace.handled("gateway-0", "applier", Applied, 253, 41, 3, wait=1, work=0.5)
-    shm = trace.paper.shm
+    shm = trace.fake.shm
     shm.set("raft-node", Cell.SINCE_NS, trace.began + round(1.5 * MS))
     shm.set("raft-node", Cell.TAG, FLUSH)
 
@@ -226,14 +226,14 @@ def test_read_ends_at_the_gateway_if_the_raft_nodes_record_is_overwritten(
     trace.sent("raft-node", "gateway-0", ReadStates, 5002, 9, 5)
     trace.handled("gateway-0", "raft-node", ReadStates, 5004, 9, 5, wait=1)
 
-    found = explain(trace.paper.view())["slowest"]
+    found = explain(trace.fake.view())["slowest"]
 
     assert [round(one["total_ns"] / MS) for one in found] == [4, 3]
 
 
 def test_sync_in_progress_is_reported(trace: RecordWriter) -> None:
     speculative_put(trace)
-    shm = trace.paper.shm
+    shm = trace.fake.shm
     shm.set("raft-node", Cell.SINCE_NS, trace.began + round(1.5 * MS))
     shm.set("raft-node", Cell.TAG, FLUSH)
 
@@ -250,7 +250,7 @@ def test_idle_gap_is_reported_as_waiting_for_others(trace: RecordWriter) -> None
     trace.sent("raft-node", "gateway-0", ReadStates, 131, 8, 4)
     trace.handled("gateway-0", "raft-node", ReadStates, 132, 8, 4, wait=1)
 
-    slowest = explain(trace.paper.view())["slowest"][0]
+    slowest = explain(trace.fake.view())["slowest"][0]
 
     assert slowest["kind"] == "read"
     assert slowest["verdict"] == "32.0 ms: 30.0 ms in raft-node, waiting for others"
@@ -271,7 +271,7 @@ def test_request_in_flight_is_explained(trace: RecordWriter) -> None:
     trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
     trace.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
     trace.sent("raft-node", "applier", Apply, 2, 70, 5)
-    shm = trace.paper.shm
+    shm = trace.fake.shm
     shm.slots[shm.edge("raft-node", "applier") + Edge.HANDLED] = 5
     shm.set("applier", Cell.SINCE_NS, trace.began)
     shm.set("applier", Cell.TAG, TAGS[Apply])
@@ -286,10 +286,10 @@ def test_request_in_flight_is_explained(trace: RecordWriter) -> None:
 
 def test_overwritten_records_are_not_guessed(trace: RecordWriter) -> None:
     trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
-    shm = trace.paper.shm
+    shm = trace.fake.shm
     shm.slots[shm.edge("gateway-0", "raft-node") + Edge.HANDLED] = 10
 
-    assert explain(trace.paper.view())["slowest"] == []
+    assert explain(trace.fake.view())["slowest"] == []
 
 
 def test_request_answered_from_the_database_is_not_reported_as_in_flight(
@@ -299,12 +299,12 @@ def test_request_answered_from_the_database_is_not_reported_as_in_flight(
     trace.handled("raft-node", "gateway-0", Propose, 1, 41, 9, wait=1)
     trace.handled("gateway-0", "applier", Applied, 5, 55, 3, wait=1)
 
-    assert explain(trace.paper.view())["slowest"] == []
+    assert explain(trace.fake.view())["slowest"] == []
 
 
 def found(trace: RecordWriter, at: float, number: int) -> None:
     """Record that the gateway read a result from the database."""
-    own = trace.paper.shm.position("gateway-0")
+    own = trace.fake.shm.position("gateway-0")
     at_ns = trace.began + round(at * MS)
     trace.rings["gateway-0"].note(Kind.LOCAL, TAGS[Applied], own, 0, 1, 0, number, at_ns, work_ns=1)
 
@@ -348,13 +348,13 @@ def test_message_before_the_database_lookup_ends_the_request(trace: RecordWriter
 def test_requests_below_the_threshold_are_omitted(trace: RecordWriter) -> None:
     put(trace)
 
-    assert explain(trace.paper.view(), slower_than_ms=6.6)["explained"] == 0
-    assert explain(trace.paper.view(), slower_than_ms=6.4)["explained"] == 1
+    assert explain(trace.fake.view(), slower_than_ms=6.6)["explained"] == 0
+    assert explain(trace.fake.view(), slower_than_ms=6.4)["explained"] == 1
 
 
 def test_explanation_includes_the_start_time(trace: RecordWriter) -> None:
     put(trace)
 
-    (one,) = explain(trace.paper.view())["slowest"]
+    (one,) = explain(trace.fake.view())["slowest"]
 
     assert one["ts"] == pytest.approx(time.time(), abs=60)

@@ -18,29 +18,29 @@ from trouped.transport.shm.table import RECORDS, SharedTable
 
 
 @pytest.fixture
-def paper(tmp_path: Path) -> Iterator[Paper]:
+def fake(tmp_path: Path) -> Iterator[Paper]:
     made = Paper(tmp_path)
     yield made
     made.close()
 
 
 @pytest.fixture
-def pair(paper: Paper) -> tuple[Player, Player]:
+def pair(fake: Paper) -> tuple[Player, Player]:
     """A gateway and a raft node with open streams to each other."""
-    gateway = paper.player("gateway-0", "raft-node")
-    raft_node = paper.player("raft-node", "gateway-0")
+    gateway = fake.player("gateway-0", "raft-node")
+    raft_node = fake.player("raft-node", "gateway-0")
     introduce(gateway, raft_node)
     return gateway, raft_node
 
 
-def test_a_message_is_recorded_at_both_ends(paper: Paper, pair: tuple[Player, Player]) -> None:
+def test_a_message_is_recorded_at_both_ends(fake: Paper, pair: tuple[Player, Player]) -> None:
     gateway, raft_node = pair
 
     gateway.links.send("raft-node", Propose(7, 41, 3, b"secret"), 3)
     raft_node.handle()
 
-    sent = records(paper.shm, "gateway-0")[-1]
-    received = records(paper.shm, "raft-node")[-1]
+    sent = records(fake.shm, "gateway-0")[-1]
+    received = records(fake.shm, "raft-node")[-1]
     assert (sent.kind, received.kind) == (Kind.OUT, Kind.IN)
     assert (sent.correlation, received.correlation) == (41, 41)
     assert (sent.sequence, sent.items, sent.size) == (
@@ -56,69 +56,69 @@ def test_a_message_is_recorded_at_both_ends(paper: Paper, pair: tuple[Player, Pl
 
 
 def test_a_handler_that_never_ends_leaves_an_unfinished_record(
-    paper: Paper, pair: tuple[Player, Player]
+    fake: Paper, pair: tuple[Player, Player]
 ) -> None:
     gateway, raft_node = pair
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
 
     raft_node.begin()
 
-    last = recorder(paper.view(), "raft-node")[-1]
+    last = recorder(fake.view(), "raft-node")[-1]
     assert (last["type"], last["unfinished"], last["work_ns"]) == ("Propose", True, None)
 
 
-def test_the_recorder_holds_no_payload(paper: Paper, pair: tuple[Player, Player]) -> None:
+def test_the_recorder_holds_no_payload(fake: Paper, pair: tuple[Player, Player]) -> None:
     gateway, raft_node = pair
 
     gateway.links.send("raft-node", Propose(7, 1, 1, b"pa55word"))
     raft_node.handle()
 
-    assert b"pa55word" not in (paper.run_dir / "board").read_bytes()
+    assert b"pa55word" not in (fake.run_dir / "board").read_bytes()
 
 
-def test_oldest_records_are_overwritten(paper: Paper) -> None:
-    ring = Recorder(paper.shm, "applier", 1)
+def test_oldest_records_are_overwritten(fake: Paper) -> None:
+    ring = Recorder(fake.shm, "applier", 1)
 
     for sequence in range(RECORDS + 10):
         ring.note(Kind.IN, 6, 2, sequence, 1, 1, 0, sequence)
 
-    found = records(paper.shm, "applier")
+    found = records(fake.shm, "applier")
     assert [record.sequence for record in found] == list(range(10, RECORDS + 10))
 
 
-def test_new_incarnation_continues_the_previous_recording(paper: Paper) -> None:
-    Recorder(paper.shm, "applier", 1).note(Kind.IN, 6, 2, 5, 1, 1, 0, 10)
+def test_new_incarnation_continues_the_previous_recording(fake: Paper) -> None:
+    Recorder(fake.shm, "applier", 1).note(Kind.IN, 6, 2, 5, 1, 1, 0, 10)
 
-    Recorder(SharedTable(paper.run_dir / "board"), "applier", 2).note(Kind.IN, 6, 2, 0, 1, 1, 0, 20)
+    Recorder(SharedTable(fake.run_dir / "board"), "applier", 2).note(Kind.IN, 6, 2, 0, 1, 1, 0, 20)
 
-    found = records(paper.shm, "applier")
+    found = records(fake.shm, "applier")
     assert [(record.number, record.incarnation) for record in found] == [(1, 1), (2, 2)]
 
 
-def test_recorders_and_histograms_of_actors_do_not_overlap(paper: Paper) -> None:
-    for name in paper.shm.names:
-        first = paper.shm.latency(name)
+def test_recorders_and_histograms_of_actors_do_not_overlap(fake: Paper) -> None:
+    for name in fake.shm.names:
+        first = fake.shm.latency(name)
         for word in range(first, first + 196):
-            paper.shm.slots[word] = 1
-        ring = Recorder(paper.shm, name, 1)
+            fake.shm.slots[word] = 1
+        ring = Recorder(fake.shm, name, 1)
         for _ in range(RECORDS):
             ring.note(Kind.OUT, 1, 1, 1, 1, 1, 1, 1)
 
-    for name in paper.shm.names:
-        assert read(paper.shm, name, Latency.FLUSH).counts == (1,) * BUCKETS
-        assert len(records(paper.shm, name)) == RECORDS
-        assert paper.shm.depth(name) == 0
+    for name in fake.shm.names:
+        assert read(fake.shm, name, Latency.FLUSH).counts == (1,) * BUCKETS
+        assert len(records(fake.shm, name)) == RECORDS
+        assert fake.shm.depth(name) == 0
 
 
 def test_waiting_and_working_are_counted_per_message(
-    paper: Paper, pair: tuple[Player, Player]
+    fake: Paper, pair: tuple[Player, Player]
 ) -> None:
     gateway, raft_node = pair
     for number in range(10):
         gateway.links.send("raft-node", Propose(7, number, 1, b""))
         raft_node.handle()
 
-    sample = paper.view().sample("raft-node")
+    sample = fake.view().sample("raft-node")
 
     assert sample.wait.count == sample.work.count == 10
     assert sample.wait.sum_ns == 10 * 1000
@@ -127,67 +127,67 @@ def test_waiting_and_working_are_counted_per_message(
 
 
 def test_a_flush_is_recorded_when_it_ends_a_batch_or_takes_long(
-    paper: Paper, pair: tuple[Player, Player]
+    fake: Paper, pair: tuple[Player, Player]
 ) -> None:
     gateway, raft_node = pair
     now = time.monotonic_ns()
     raft_node.observer.ends(0, FLUSH_TAG, time.monotonic_ns())
-    before = len(records(paper.shm, "raft-node"))
+    before = len(records(fake.shm, "raft-node"))
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
     raft_node.handle()
 
     raft_node.observer.ends(0, FLUSH_TAG, now)
     raft_node.observer.ends(0, TICK_TAG, now - NOTED_NS)
 
-    kinds = [(record.kind, record.tag) for record in records(paper.shm, "raft-node")[before:]]
+    kinds = [(record.kind, record.tag) for record in records(fake.shm, "raft-node")[before:]]
     assert kinds == [(Kind.IN, 3), (Kind.LOCAL, FLUSH_TAG), (Kind.LOCAL, TICK_TAG)]
-    assert read(paper.shm, "raft-node", Latency.FLUSH).count == 1
+    assert read(fake.shm, "raft-node", Latency.FLUSH).count == 1
 
 
 def test_nothing_is_written_while_it_is_switched_off(
-    paper: Paper, pair: tuple[Player, Player]
+    fake: Paper, pair: tuple[Player, Player]
 ) -> None:
     gateway, raft_node = pair
-    before = len(records(paper.shm, "raft-node"))
+    before = len(records(fake.shm, "raft-node"))
     raft_node.observer.switch(on=False)
 
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
     raft_node.handle()
     raft_node.observer.ends(0, FLUSH_TAG, 0)
 
-    assert len(records(paper.shm, "raft-node")) == before
-    assert paper.view().sample("raft-node").wait.count == 0
+    assert len(records(fake.shm, "raft-node")) == before
+    assert fake.view().sample("raft-node").wait.count == 0
 
     raft_node.observer.switch(on=True)
     gateway.links.send("raft-node", Propose(7, 2, 1, b""))
     raft_node.handle()
-    assert records(paper.shm, "raft-node")[-1].correlation == 2
+    assert records(fake.shm, "raft-node")[-1].correlation == 2
 
 
 def test_message_that_overflows_an_edge_is_recorded_as_dropped(
-    paper: Paper, pair: tuple[Player, Player]
+    fake: Paper, pair: tuple[Player, Player]
 ) -> None:
     gateway, _ = pair
 
     while gateway.links.send("raft-node", CommittedTo(1)):
         pass
 
-    assert records(paper.shm, "gateway-0")[-1].kind == Kind.DROPPED
-    assert paper.view().sample("raft-node").dropped == 1
+    assert records(fake.shm, "gateway-0")[-1].kind == Kind.DROPPED
+    assert fake.view().sample("raft-node").dropped == 1
 
 
 def test_depth_and_rates_of_a_flooded_actor_are_exact(
-    paper: Paper, pair: tuple[Player, Player]
+    fake: Paper, pair: tuple[Player, Player]
 ) -> None:
     gateway, raft_node = pair
-    before = paper.view().sample("raft-node")
+    before = fake.view().sample("raft-node")
 
     for number in range(700):
         assert gateway.links.send("raft-node", Propose(7, number, 2, b"x"), 2)
     for _ in range(300):
         raft_node.handle()
 
-    view = paper.view()
+    view = fake.view()
     after, waiting = view.sample("raft-node"), view.waiting("raft-node")
     assert after.depth == 400
     assert after.handled - before.handled == 300
