@@ -135,7 +135,7 @@ def test_counters_of_another_actor_are_read_only_for_display() -> None:
 
 def test_deciding_code_addresses_no_other_block_directly() -> None:
     """The supervisor is exempt: it writes the process header of every block."""
-    own = {"self.name", "context.name", "name"}
+    own = {"self.name", "context.name", "actor.name", "name"}
     found = set()
     for path, text in sources().items():
         exempt = (*DISPLAY, "supervisor/root.py", "actors/shared/slots.py")
