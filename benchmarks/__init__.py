@@ -1,1 +1,1 @@
-"""Load beside a real etcd, in the same run."""
+"""Benchmarks that measure trouped and a real etcd in the same run."""

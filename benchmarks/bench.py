@@ -1,7 +1,7 @@
-"""trouped beside etcd, `make bench`: the same load in turn, both running, one loaded at a time.
+"""`make bench`: compares trouped with etcd. Both servers run, and are loaded alternately.
 
-Writes its section of docs/benchmarks.md, whatever it says, and every run as JSON into build/. With
---only, --tls or --no-docs the table is printed and no file is written.
+Writes its section of docs/benchmarks.md, whatever the results are, and saves every run as JSON in
+build/. With --only, --tls or --no-docs it prints the table and writes no file.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ class Loaded(Protocol):
 
     @property
     def endpoint(self) -> str:
-        """host:port of the client API, or several with commas between."""
+        """The client API's host:port, or several separated by commas."""
 
     @property
     def tls_endpoint(self) -> str:
-        """The same by TLS."""
+        """Like `endpoint`, for TLS."""
 
     @property
     def certificate(self) -> Path | None:
-        """What vouches for it, if it is to be loaded by TLS."""
+        """The server's certificate, if the load is to use TLS."""
 
     def cpu_seconds(self) -> float:
         """CPU time of all processes since they started."""
@@ -61,9 +61,9 @@ def parser(description: str | None = __doc__) -> argparse.ArgumentParser:
     options = argparse.ArgumentParser(description=description)
     add = options.add_argument
     add("--subject", default="trouped", help="program under test")
-    add("--reference", default="etcd", help="program beside it; may be the same, to see the noise")
+    add("--reference", default="etcd", help="program to compare with; the same one shows the noise")
     add("--directory", type=Path, help="parent of the data directories (one file system)")
-    add("--quick", action="store_true", help="a look, not a measurement")
+    add("--quick", action="store_true", help="a short smoke run, not a measurement")
     add("--no-docs", action="store_true", help="print the table, write no file")
     return options
 
@@ -76,14 +76,14 @@ def pairs_parser(
     add = options.add_argument
     add("--pairs", type=int, help=f"pairs of runs for each workload ({pairs})")
     add("--seconds", type=float, help="length of a run (5)")
-    add("--only", nargs="+", choices=workloads, help="some workloads; no docs")
+    add("--only", nargs="+", choices=workloads, help="run only these; write no file")
     return options
 
 
 def paired(
     given: argparse.Namespace, both: Sequence[Server], pairs: int, keys: int
 ) -> dict[str, Any]:
-    """Return what the result of such a benchmark begins with."""
+    """Return the fields that the result of every paired benchmark starts with."""
     return {
         "facts": results.facts(*both),
         "labels": [server.label for server in both],
@@ -137,7 +137,7 @@ def measure(member: Loaded, workload: Workload, seconds: float, seed: int) -> di
 
 
 def idle_cpu_percent(pair: Sequence[Loaded], seconds: float) -> list[float]:
-    """Return the share of one core that each member takes when nobody asks it anything."""
+    """Return each member's CPU use while idle, as a percentage of one core."""
     begun = [member.cpu_seconds() for member in pair]
     time.sleep(seconds)
     spent = [member.cpu_seconds() - cpu for member, cpu in zip(pair, begun, strict=True)]
@@ -153,7 +153,7 @@ def fill(member: Loaded, keys: int, op: str = "fill") -> float:
 def compare(
     pair: Sequence[Loaded], workload: Workload, pairs: int, seconds: float
 ) -> dict[str, Any]:
-    """Run a workload in turn on both; `runs` are the figures of each server in the order taken."""
+    """Run a workload alternately on both servers. `runs` holds each server's figures in order."""
     runs: list[list[dict[str, Any]]] = [[], []]
     for number, order in enumerate(turns(pairs)):
         for which in order:
@@ -183,8 +183,8 @@ def count_syncs(pair: Sequence[Member]) -> list[dict[str, Any]]:
     ]
 
 
-def told_connects(pair: Sequence[Member], pairs: int, seconds: float) -> str:
-    """Say how many connections by TLS each server opens a second, in turn."""
+def print_connects(pair: Sequence[Member], pairs: int, seconds: float) -> str:
+    """Print how many TLS connections per second each server accepts."""
     runs: list[list[float]] = [[], []]
     for order in turns(pairs):
         for which in order:
@@ -205,7 +205,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark; exit code 1 when a floor is not met."""
     known = {workload.name: workload for workload in WORKLOADS}
     options = pairs_parser(__doc__, known, PAIRS)
-    options.add_argument("--tls", action="store_true", help="load both by TLS; no docs")
+    options.add_argument("--tls", action="store_true", help="use TLS for both; write no file")
     given = options.parse_args(arguments)
     both = servers(given)
     result = paired(given, both, PAIRS, KEYS)
@@ -217,7 +217,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         chosen = [known[name] for name in given.only or known]
         result["workloads"] = [compare(pair, each, pairs, seconds) for each in chosen]
         if given.tls:
-            print(told_connects(pair, pairs, seconds))
+            print(print_connects(pair, pairs, seconds))
         result["syncs"] = count_syncs(pair) if not (given.only or given.tls) else []
     print(report.bench_section(result))
     if not (given.only or given.no_docs or given.tls):

@@ -1,7 +1,7 @@
-"""gRPC calls of any kind on one HTTP/2 connection, an answer at a time: for clients that take part.
+"""A small gRPC client for benchmarks that must read responses, over one HTTP/2 connection.
 
-Slower than the load generator's connection, which only counts. A call has a function that is
-called with each message that comes for it and the time of the read it came with.
+It is slower than the load generator's connection, which only counts responses. Each call has a
+callback, which receives every response message and the time at which it was read.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _STATUS: Final = b"grpc-status"
 
 
 class CallsError(Exception):
-    """A call ended with another status than OK, or the connection was lost."""
+    """A call ended with a status other than OK, or the connection was lost."""
 
 
 class Calls(asyncio.Protocol):
-    """One connection. `error` is why it is of no more use, None as long as all went well."""
+    """One client connection. `error` is the reason why it failed, or None."""
 
     def __init__(self, authority: str) -> None:
         self.error: CallsError | None = None
@@ -49,7 +49,7 @@ class Calls(asyncio.Protocol):
         self.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Note the loss, unless it was us who closed it."""
+        """Record an error, unless this side closed the connection."""
         if not self.closing:
             self.error = self.error or CallsError(f"connection lost: {exc}")
 
@@ -75,13 +75,13 @@ class Calls(asyncio.Protocol):
         self.send(self.open(path, answered), message, end=True)
 
     def flush(self) -> None:
-        """Write what the engine has to say."""
+        """Write the HTTP/2 engine's pending output."""
         data = self._engine.data_to_send()
         if data and self._transport is not None:
             self._transport.write(data)
 
     def data_received(self, data: bytes) -> None:
-        """Hand out the messages that have come, and forget calls that ended."""
+        """Pass received messages to their callbacks, and forget calls that have ended."""
         self._engine.receive_data(data)
         now = time.monotonic()
         for event in self._engine.events():

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 _RUN_IF_PARENT_LIVES: Final = '[ "$PPID" = "$0" ] && exec "$@"'
-"""A parent that ends before `setpriv` has set the signal triggers none."""
+"""Checks that the parent is alive: one that exits before `setpriv` runs triggers no signal."""
 
 
 def tied_to_parent(command: Sequence[str | Path]) -> list[str]:

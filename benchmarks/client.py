@@ -1,12 +1,12 @@
-"""A gRPC load client: many HTTP/2 connections, many streams, no coroutine and no future a request.
+"""A gRPC load client with many HTTP/2 connections and streams, and no per-request coroutine.
 
-A connection turns what it reads into finished calls and asks its load what to send next; all of
-that happens in one `data_received`, so the answers of a read are followed by one write.
-The engine is ngh2, as in the server's own API, but the client end of it: 3 us a call.
+A connection parses what it reads into finished calls, and asks its Load what to send next. Both
+happen in one `data_received`, so each read is followed by a single write. The HTTP/2 engine is
+ngh2, as in the server, and costs 3 us per call.
 
-A request counts from the moment it was *due*. In a closed loop that is when the answer before
-it came; in an open loop it is the time on the schedule, whatever the server was doing then, so a
-stall of one second shows in every request that was due in that second.
+Latency is measured from the moment a request was *due*, which avoids coordinated omission. In a
+closed loop that is when the previous response arrived. In an open loop it is the scheduled time, so
+a one-second stall shows in every request that was due during that second.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _STREAMS_UNTIL_SETTINGS: Final = 4096
 
 
 class Record:
-    """What has been answered. `due` and `latencies` are parallel, in seconds."""
+    """The completed requests. `due` and `latencies` are parallel arrays, in seconds."""
 
     __slots__ = ("due", "errors", "latencies", "response_bytes")
 
@@ -54,10 +54,10 @@ class Record:
 
 
 class Load:
-    """The loop that feeds the connections; `ClosedLoop` and `OpenLoop` say when.
+    """Feeds requests to the connections. `ClosedLoop` and `OpenLoop` decide when.
 
-    The record in use is replaced at the edge between warm-up and window. Issues at most `count`
-    requests when given.
+    The Record is replaced when the warm-up ends and the measurement window opens. At most `count`
+    requests are sent, if it is given.
     """
 
     def __init__(self, requests: Iterator[Request], count: int | None = None) -> None:
@@ -97,7 +97,7 @@ class Load:
         return granted
 
     def lost(self, connection: LoadConnection) -> None:
-        """Take a connection out; its open calls are errors."""
+        """Remove a lost connection, and count its calls in flight as errors."""
         for _ in connection.open:
             self.record.fail("connection lost")
         connection.open.clear()
@@ -112,7 +112,7 @@ class Load:
 
 
 class ClosedLoop(Load):
-    """A fixed number of requests in flight on every connection: an answer frees a place."""
+    """Keeps a fixed number of requests in flight: each response triggers the next request."""
 
     def __init__(
         self, requests: Iterator[Request], in_flight: int, count: int | None = None
@@ -121,7 +121,7 @@ class ClosedLoop(Load):
         self._places = in_flight
 
     def begin(self) -> None:
-        """Fill the places, spread evenly over the connections."""
+        """Send the initial requests, spread evenly over the connections."""
         share, rest = divmod(self._places, len(self.connections))
         now = time.monotonic()
         for number, connection in enumerate(self.connections):
@@ -130,7 +130,7 @@ class ClosedLoop(Load):
             connection.flush()
 
     def answered(self, connection: LoadConnection, free: int, now: float) -> None:
-        """Fill the places that this read freed."""
+        """Send one new request for each response of this read."""
         send = connection.send
         for _ in range(self.take(free)):
             send(now)
@@ -139,9 +139,9 @@ class ClosedLoop(Load):
 
 
 class OpenLoop(Load):
-    """`rate` requests a second on a schedule, at most `in_flight` at once.
+    """Sends `rate` requests per second on a schedule, with at most `in_flight` outstanding.
 
-    A request whose time has come while all places are taken waits here, and its latency runs; those
+    A request that is due while the limit is reached waits, and the wait counts as latency. Requests
     that were due before `stop` are still sent after it.
     """
 
@@ -161,7 +161,7 @@ class OpenLoop(Load):
         self._tick()
 
     def answered(self, connection: LoadConnection, free: int, now: float) -> None:
-        """Send what is overdue through the connection that has places again."""
+        """Send overdue requests on the connection that has capacity again."""
         while self._next_due <= now and free and self._send(connection):
             free -= 1
         if self.stopped:
@@ -231,7 +231,7 @@ class LoadConnection(asyncio.Protocol):
         self.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the load, unless it has closed us."""
+        """Report the loss to the Load, unless the Load closed this connection."""
         if self in self._load.connections:
             self._load.lost(self)
 
@@ -248,7 +248,7 @@ class LoadConnection(asyncio.Protocol):
         self.open[stream_id] = due
 
     def flush(self) -> None:
-        """Write what the engine has to say."""
+        """Write the HTTP/2 engine's pending output."""
         data = self._unsent()
         if data and self._transport is not None:
             self._transport.write(data)

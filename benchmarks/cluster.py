@@ -1,9 +1,9 @@
-"""Three members of trouped beside three of etcd, `make bench-cluster`: as `make bench` does it.
+"""`make bench-cluster`: like `make bench`, but with three members of trouped and three of etcd.
 
-All six run on this machine, one cluster is loaded at a time, and they take turns. Connections are
-spread over all members unless --target leader. With --tls all of them speak TLS, with clients and
-with each other; the floors are then those of the ratios without it. Writes its section of
-docs/benchmarks.md, whatever it says; with --only, --quick or --no-docs no file is written.
+All six run on this machine, and the two clusters are loaded alternately. Connections are spread
+over all members, unless --target leader is given. With --tls, clients and peers use TLS, and the
+floors are derived from the ratios without TLS. Writes its section of docs/benchmarks.md, whatever
+the results are; with --only, --quick or --no-docs it writes no file.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ WORKLOADS: Final = (
     Workload("serializable", 100, None),
 )
 TLS_FLOOR: Final = 0.9
-"""How much of a ratio has to be left when all speak TLS."""
+"""The fraction of the plaintext ratio that must remain with TLS."""
 _PROGRESS: Final = re.compile(r".*\r|^\s*\d+ / \d+.*%.*$", re.MULTILINE)
 
 

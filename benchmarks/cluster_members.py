@@ -1,6 +1,6 @@
-"""Clusters for the benchmark: some members of one server on loopback, seen as one thing to load.
+"""Starts a cluster of trouped or etcd on loopback, and presents it as one benchmark target.
 
-With a certificate they speak TLS with clients and with each other.
+If a certificate is given, the members use TLS for both clients and peers.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Node(Member):
 
     @property
     def peer_url(self) -> str:
-        """Where other members reach it."""
+        """The URL at which peers reach this member."""
         return f"http{'s' if self.certificate else ''}://127.0.0.1:{self.peer_port}"
 
     def command(self) -> list[str]:
@@ -68,7 +68,7 @@ class Cluster:
         target: str,
         certificate: Path | None = None,
     ) -> Cluster:
-        """Prepare a cluster whose data is below a folder; nothing is started."""
+        """Prepare a cluster with its data under a directory, without starting it."""
         nodes = []
         for number in range(1, size + 1):
             home = folder / f"m{number}"
@@ -104,7 +104,7 @@ class Cluster:
 
     @property
     def leader(self) -> Node:
-        """The leader when it was last looked for. Raises MemberError before the start."""
+        """The leader that `find_leader` last found. Raises MemberError before the start."""
         if self._leader is None:
             raise MemberError(f"{self.server.label} is not running")
         return self._leader
@@ -116,12 +116,12 @@ class Cluster:
 
     @property
     def tls_endpoint(self) -> str:
-        """The same by TLS."""
+        """Like `endpoint`, for TLS."""
         return ",".join(node.tls_endpoint for node in self._loaded())
 
     @property
     def certificate(self) -> Path | None:
-        """What vouches for all members, if they speak TLS."""
+        """The certificate that all members share, if they use TLS."""
         return self.nodes[0].certificate
 
     def _loaded(self) -> list[Node]:
@@ -166,7 +166,7 @@ def clusters(
     *,
     tls: bool = False,
 ) -> Iterator[list[Cluster]]:
-    """Give a started cluster of each server; stop and delete at the end. Raises MemberError."""
+    """Yield a started cluster of each server, and remove them afterwards. Raises MemberError."""
     with folder_for_servers(parent) as folder:
         certificate = make_certificate(folder) if tls else None
         made: list[Cluster] = []

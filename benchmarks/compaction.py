@@ -1,9 +1,9 @@
-"""Puts while history is compacted, `make bench-compaction`: nobody may wait for the pruning.
+"""`make bench-compaction`: checks that pruning compacted history does not stall puts.
 
-Puts come on a schedule at half the measured saturation and are timed from when they were due, so
-a stall shows whoever waits in it. Each round makes the history anew, looks at a window, calls
-Compact (physical, everything) and looks at an equally long window from that call on. Writes
-its section of docs/benchmarks.md.
+Puts are sent on a schedule, at half the measured saturation rate, and are timed from when they were
+due, so a stall shows in every put that it delays. Each round rebuilds the history, measures one
+window, calls Compact (physical, all history), and measures an equally long window from that call
+on. Writes its section of docs/benchmarks.md.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ FILL_IN_FLIGHT: Final = 1_000
 WINDOW_SECONDS: Final = 20.0  # longer than Compact takes: 8 to 19 s
 SETTLE_SECONDS: Final = 2.0
 BIN_SECONDS: Final = 0.02
-# Puts due just before the call may wait in a stall of its making: they belong to it, and a gap
-# between the windows keeps them out of the one before.
+# Puts that are due just before the Compact call may be delayed by it. They are attributed to it,
+# and a gap between the windows keeps them out of the earlier one.
 MARGIN_SECONDS: Final = 0.1
 GAP_SECONDS: Final = 1.0
 

@@ -1,7 +1,7 @@
-"""New connections a second: `python -m benchmarks.connects --endpoint 127.0.0.1:2379`.
+"""Measures new connections per second: `python -m benchmarks.connects --endpoint HOST:PORT`.
 
-Each one is opened, with TLS if --cacert is given, says what every HTTP/2 client says first, waits
-for the first answer and closes. Prints the number a second.
+Each connection is opened (with TLS if --cacert is given), sends the HTTP/2 preface, waits for the
+first response, and is closed. Prints the rate.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ PATIENCE: Final = 30.0
 
 
 class Visit(asyncio.Protocol):
-    """One connection; `over` is done when the server has answered, or hung up."""
+    """One connection. `over` completes when the server has responded or disconnected."""
 
     def __init__(self, over: asyncio.Future[bool]) -> None:
         self._over = over
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Say what a client says first."""
+        """Send the HTTP/2 preface."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.write(GREETING)
 
     def data_received(self, data: bytes) -> None:
-        """Leave."""
+        """Close the connection on the first response."""
         del data
         if not self._over.done():
             self._over.set_result(True)
@@ -47,14 +47,14 @@ class Visit(asyncio.Protocol):
             self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell whether there was an answer."""
+        """Report whether the server responded."""
         del exc
         if not self._over.done():
             self._over.set_result(False)
 
 
 async def visit(host: str, port: int, tls: ssl.SSLContext | None) -> None:
-    """Open one connection and close it. Raises GeneratorError where nobody answers."""
+    """Open and close one connection. Raises GeneratorError if the server does not respond."""
     loop = asyncio.get_running_loop()
     over = loop.create_future()
     await loop.create_connection(lambda: Visit(over), host, port, ssl=tls)
@@ -98,9 +98,9 @@ def main(arguments: Sequence[str] | None = None) -> None:
     options.add_argument("--endpoint", default="127.0.0.1:2379", help="host:port of the client API")
     options.add_argument("--seconds", type=float, default=5.0)
     options.add_argument("--at-once", type=int, default=20, help="connections being opened")
-    options.add_argument("--cacert", type=Path, help="speak TLS; vouches for the server")
-    options.add_argument("--cert", type=Path, help="certificate to show")
-    options.add_argument("--key", type=Path, help="its key")
+    options.add_argument("--cacert", type=Path, help="use TLS, with this CA certificate")
+    options.add_argument("--cert", type=Path, help="client certificate")
+    options.add_argument("--key", type=Path, help="client key")
     given = options.parse_args(arguments)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         print(round(runner.run(run(given)), 1))

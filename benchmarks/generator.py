@@ -1,4 +1,4 @@
-"""The load generator from the outside: start it, read its JSON."""
+"""Runs the load generator (load.py) as a subprocess, and parses its JSON output."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 
 
 class GeneratorError(Exception):
-    """A load generator that broke, or whose requests failed where none may."""
+    """The load generator crashed, or requests failed although no failure was allowed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,10 +39,10 @@ class Options:
     samples: Path | None = None
     token: str | None = None
     cacert: Path | None = None
-    """Speak TLS, to a server whose certificate this vouches for."""
+    """Use TLS, and verify the server against this CA certificate."""
 
     def arguments(self) -> list[str]:
-        """Return them as a command line has them."""
+        """Return the options as command-line arguments."""
         found: list[str] = []
         for name in self.__slots__:
             given = getattr(self, name)

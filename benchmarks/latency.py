@@ -1,4 +1,4 @@
-"""Figures of one run: exact percentiles of all latencies, and the worst request of each moment."""
+"""The statistics of one run: exact latency percentiles, and the worst latency per time bin."""
 
 from __future__ import annotations
 

@@ -1,13 +1,12 @@
-"""Leases beside etcd, `make bench-leases`: many that are kept alive, and expiry under load.
+"""`make bench-leases`: compares lease keep-alive and lease expiry with etcd.
 
-Each scene runs on a fresh member of either server, in turn:
+Each scenario runs on a fresh member of each server:
+- kept: 100,000 leases are granted at full speed, renewed three times per TTL for longer than the
+  TTL, and then renewed at full speed. Measures memory, CPU and rates. No lease may be lost.
+- expiring: 150 leases per second, with one key each, expire while puts saturate the server. A
+  watcher measures how long after its TTL each key is deleted. None may be deleted early.
 
-  kept      100,000 leases, granted as fast as it goes, then each renewed three times in its TTL
-            for longer than that TTL, then as fast as it goes: memory, CPU, rates; none may be lost
-  expiring  150 leases a second with a key each, never renewed, while puts saturate the server: how
-            long after its TTL each key is deleted, by a watcher; none may go early
-
-Writes its section of docs/benchmarks.md, unless --quick, --only or --no-docs.
+Writes its section of docs/benchmarks.md, unless --quick, --only or --no-docs is given.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ KEEP_ALIVE_PATH: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 WATCH_PATH: Final = "/etcdserverpb.Watch/Watch"
 CONNECTIONS: Final = 10
 GRANTS_IN_FLIGHT: Final = 200
-RENEWALS_IN_FLIGHT: Final = 100  # on each connection, when it goes as fast as it can
+RENEWALS_IN_FLIGHT: Final = 100  # per connection, at full speed
 RENEWALS_PER_TTL: Final = 3
 TICK_SECONDS: Final = 0.005
 PUTS_IN_FLIGHT: Final = 1000
@@ -48,7 +47,7 @@ PATIENCE_SECONDS: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """How much of everything; times in seconds. `kept_ttl` is shorter than `kept_seconds`."""
+    """The scale of a run; times are in seconds. `kept_ttl` is shorter than `kept_seconds`."""
 
     leases: int
     kept_ttl: int
@@ -103,7 +102,7 @@ async def grant_all(endpoint: str, count: int, ttl: int) -> float:
 
 
 class Renewals:
-    """One stream of keep-alives. `due` are the times of those under way, in order."""
+    """One keep-alive stream. `due` holds the due times of the renewals in flight, in order."""
 
     def __init__(self, calls: Calls, leases: Sequence[int]) -> None:
         self.calls = calls
@@ -125,7 +124,7 @@ class Renewals:
 
     @property
     def under_way(self) -> int:
-        """How many have not been answered yet."""
+        """The number of renewals in flight."""
         return len(self._due)
 
     def _take(self, message: bytes, now: float) -> None:
@@ -162,7 +161,7 @@ async def _drained(streams: Sequence[Renewals]) -> None:
 
 
 async def kept(member: Member, size: Size) -> dict[str, float]:
-    """Grant, keep alive on a schedule, keep alive as fast as it goes."""
+    """Grant leases, and renew them on a schedule and then at full speed."""
     before = member.pss_bytes()
     granted = await grant_all(member.endpoint, size.leases, size.kept_ttl)
     after = member.pss_bytes()
@@ -215,7 +214,7 @@ async def kept(member: Member, size: Size) -> dict[str, float]:
 
 
 class Expiries:
-    """Grants leases with a key each and sees the keys go. Times by number of the lease."""
+    """Grants leases with one key each, and records by lease number when each key is deleted."""
 
     def __init__(self, calls: Calls, watching: Calls, ttl: int) -> None:
         self.asked: dict[int, float] = {}
@@ -303,7 +302,7 @@ SCENES: Final = {"kept": kept, "expiring": expiring}
 
 
 def run(server: Server, scene: str, size: Size, folder: Path | None) -> dict[str, float]:
-    """Run one scene on a fresh member and return its figures."""
+    """Run one scenario on a fresh member, and return its figures."""
     with folder_for_servers(folder) as directory:
         member = Member(server, directory)
         try:
@@ -314,7 +313,7 @@ def run(server: Server, scene: str, size: Size, folder: Path | None) -> dict[str
 
 
 def wrong(scenes: Mapping[str, Sequence[Sequence[Mapping[str, float]]]]) -> list[str]:
-    """Return what must not be and was: leases lost, expired early, too late or never."""
+    """Return the violations: leases that were lost, or expired early, too late or never."""
     names = ("lost", "early", "over_a_second", "never")
     subject = [run for runs in scenes.values() for run in runs[0]]
     return [name for name in names if any(run.get(name) for run in subject)]
@@ -324,7 +323,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark; exit code 1 when the subject did something `wrong`."""
     options = bench.parser(__doc__)
     options.add_argument("--rounds", type=int, help="rounds for each server (3)")
-    options.add_argument("--only", choices=list(SCENES), nargs="+", help="some scenes; no docs")
+    options.add_argument(
+        "--only", choices=list(SCENES), nargs="+", help="run only these; write no file"
+    )
     given = options.parse_args(arguments)
     size = QUICK if given.quick else FULL
     both = bench.servers(given)

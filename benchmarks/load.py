@@ -1,7 +1,7 @@
-"""The load generator, a process of its own: `python -m benchmarks.load --endpoint 127.0.0.1:2379`.
+"""The load generator process: `python -m benchmarks.load --endpoint 127.0.0.1:2379`.
 
-Prints one JSON object (see `benchmarks.latency.LoadResult`); with --announce one before it, with
-the moment the window opens, in CLOCK_MONOTONIC.
+Prints one JSON object (see `benchmarks.latency.LoadResult`). With --announce it first prints
+another, with the CLOCK_MONOTONIC time at which the measurement window opens.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ def parser() -> argparse.ArgumentParser:
     add(
         "--endpoint",
         default="127.0.0.1:2379",
-        help="host:port of the client API; of several, with commas between, connections take turns",
+        help="host:port of the client API; connections are spread over a comma-separated list",
     )
     add("--op", choices=(*OPS, *V2_OPS), default="put")
     add("--in-flight", type=int, default=100, help="requests at once, over all connections")
     add("--connections", type=int, help="default: connections_for(in-flight)")
     add("--seconds", type=float, default=5.0, help="length of the window")
-    add("--count", type=int, help="send exactly so many, whatever the time")
+    add("--count", type=int, help="send exactly this many requests")
     add("--warmup", type=float, default=0.5, help="seconds of load before the window")
     add("--rate", type=float, help="requests a second on a schedule (open loop)")
     add("--keys", type=int, default=100_000)
@@ -51,26 +51,26 @@ def parser() -> argparse.ArgumentParser:
     add("--seed", type=int, default=1)
     add("--timeline", type=float, metavar="SECONDS", help="also the worst request of each bin")
     add("--samples", type=Path, help="write every (due, latency) here, as pairs of doubles")
-    add("--token", default="", help="of a user, as Authenticate gives it")
-    add("--cacert", type=Path, help="speak TLS to servers whose certificate this vouches for")
-    add("--cert", type=Path, help="certificate to show them")
-    add("--key", type=Path, help="its key")
-    add("--announce", action="store_true", help="say when the window opens")
+    add("--token", default="", help="a token from Authenticate")
+    add("--cacert", type=Path, help="use TLS, and verify servers with this CA certificate")
+    add("--cert", type=Path, help="client certificate")
+    add("--key", type=Path, help="client key")
+    add("--announce", action="store_true", help="print when the window opens")
     return options
 
 
 def connections_for(in_flight: int) -> int:
-    """Return how many connections carry so many requests: ten each once there are enough."""
+    """Return the number of connections for `in_flight` requests: ten each, if there are enough."""
     return 1 if in_flight <= 10 else in_flight // 10
 
 
 def tls_of(options: argparse.Namespace) -> ssl.SSLContext | None:
-    """Return what connections speak TLS with; None for plaintext."""
+    """Return the TLS context for the connections, or None for plaintext."""
     if options.cacert is None:
         return None
     context = ssl.create_default_context(cafile=options.cacert)
     context.set_alpn_protocols(["h2"])
-    # The same for every server, and quick, whatever this machine's OpenSSL is told to prefer.
+    # Use the same fast choice for every server, whatever the local OpenSSL configuration prefers.
     context.set_ecdh_curve("prime256v1")
     if options.cert is not None:
         context.load_cert_chain(options.cert, options.key)

@@ -1,10 +1,12 @@
-"""Puts while a million keys are backed up and defragmented, `make bench-maintenance`.
+"""`make bench-maintenance`: measures puts while a million keys are backed up and defragmented.
 
-Puts come on a schedule at a quarter of the measured saturation, each timed from when it was due: a
-window before, and one while the work is done, by the same `etcdctl` for both servers. First a
-snapshot is saved, in memory, as a backup belongs on another disk than the member's, and restored
-into a directory of its own. Then four fifths of the keys are deleted, their history is compacted,
-and when that is done the file is defragmented. Writes its section of docs/benchmarks.md.
+Puts are sent on a schedule, at a quarter of the measured saturation rate, and are timed from when
+they were due. One window is measured before each task and one during it. The same `etcdctl` is used
+for both servers.
+
+First a snapshot is saved, and restored into a separate directory. It is saved to memory, because a
+backup belongs on a different disk from the member's. Then four fifths of the keys are deleted,
+their history is compacted, and the file is defragmented. Writes its section of docs/benchmarks.md.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ from trouped.etcdpb import rpc_pb2
 from trouped.pytest_trouped.member import distro_binary
 
 STORED: Final = 1_000_000
-LEFT: Final = 5  # of the keys one in so many stays
+LEFT: Final = 5  # one key in this many is kept
 WINDOW_SECONDS: Final = 10.0
 WORK_SECONDS: Final = 600.0  # longer than any of the work takes
 DELETED_AT_ONCE: Final = 10_000
@@ -46,7 +48,7 @@ SIZE: Final = "etcd_mvcc_db_total_size_in_bytes"
 
 
 class Memory:
-    """The most that a member took while the block ran."""
+    """Records a member's peak memory use during a `with` block."""
 
     def __init__(self, member: Member) -> None:
         self.most = 0

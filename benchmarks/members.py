@@ -30,7 +30,7 @@ _PROBE_PAUSE: Final = 0.002
 
 
 class MemberError(Exception):
-    """A server that did not start, or ended by itself; holds the end of its log."""
+    """A server failed to start, or exited unexpectedly. The message has the end of its log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +56,9 @@ class Server:
 
 @dataclass(slots=True)
 class Member:
-    """A server as a subprocess; its tree is its own session.
+    """A server that runs as a subprocess, in a session of its own.
 
-    With a `certificate`, whose key is beside it, it also serves clients by TLS at `tls_endpoint`.
+    With a `certificate`, whose key is in the same directory, it also serves TLS at `tls_endpoint`.
     """
 
     server: Server
@@ -81,7 +81,7 @@ class Member:
 
     @property
     def peer_url(self) -> str:
-        """Where other members reach it."""
+        """The URL at which peers reach this member."""
         return f"http://127.0.0.1:{self.peer_port}"
 
     @property
@@ -91,7 +91,7 @@ class Member:
 
     @property
     def pid(self) -> int:
-        """The root of the tree. Raises MemberError when it is not running."""
+        """The pid of the server's top process. Raises MemberError if it is not running."""
         if self.process is None:
             raise MemberError(f"{self.server.label} is not running")
         return self.process.pid
@@ -174,7 +174,7 @@ class Member:
         _kill_session(pids[1:], process.pid)
 
     def kill(self) -> None:
-        """Kill its root with SIGKILL, then what is left of its tree."""
+        """Send SIGKILL to the top process, and then to its remaining descendants."""
         process, self.process = self.process, None
         if process is None:
             return
@@ -192,7 +192,7 @@ class Member:
         return procfs.pss_bytes(self.pid)
 
     def metrics(self) -> dict[str, float]:
-        """Return the samples of /metrics without labels, by name; empty when there is no page."""
+        """Return the unlabelled samples of /metrics by name; empty if there is no such endpoint."""
         try:
             with urllib.request.urlopen(f"http://{self.endpoint}/metrics", timeout=10) as page:
                 text = page.read().decode()
@@ -205,7 +205,7 @@ class Member:
 
 
 def _kill_session(pids: Iterable[int], session: int) -> None:
-    """Kill those of our orphans that still live: the session tells them from a reused pid."""
+    """Kill the orphans that are still alive. The session id guards against reused pids."""
     for pid in pids:
         try:
             if os.getsid(pid) == session:
@@ -225,7 +225,7 @@ def parse_metrics(text: str) -> dict[str, float]:
 
 
 def free_port() -> int:
-    """Return a loopback port that nobody listens on now."""
+    """Return a loopback port that is currently unused."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port: int = probe.getsockname()[1]
@@ -233,7 +233,7 @@ def free_port() -> int:
 
 
 def make_certificate(folder: Path) -> Path:
-    """Make a certificate for 127.0.0.1 that vouches for itself, with its key beside it."""
+    """Create a self-signed certificate for 127.0.0.1, with its key in the same directory."""
     from trouped.supervisor.startup import client_tls
 
     until = datetime.now(UTC) + timedelta(days=1)
@@ -246,7 +246,7 @@ def make_certificate(folder: Path) -> Path:
 
 @contextmanager
 def folder_for_servers(parent: Path | None) -> Iterator[Path]:
-    """Give a folder that is deleted at the end. Until then SIGTERM and SIGHUP raise SystemExit."""
+    """Yield a temporary directory. While it exists, SIGTERM and SIGHUP raise SystemExit."""
     exiting = False
 
     def end(number: int, _: object) -> None:
@@ -268,9 +268,9 @@ def folder_for_servers(parent: Path | None) -> Iterator[Path]:
 def members(
     servers: Sequence[Server], parent: Path | None = None, *, tls: bool = False
 ) -> Iterator[list[Member]]:
-    """Give a started member of each server, all folders below one; stop and delete at the end.
+    """Yield a started member of each server, under one directory, and remove them afterwards.
 
-    With `tls` they share a certificate. Raises MemberError when one does not start.
+    With `tls` they share a certificate. Raises MemberError if one does not start.
     """
     with folder_for_servers(parent) as folder:
         certificate = make_certificate(folder) if tls else None

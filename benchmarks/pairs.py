@@ -1,7 +1,8 @@
-"""Turns and ratios: how two servers are compared on a machine whose speed drifts.
+"""Compares two servers fairly on a machine whose speed drifts, by using paired runs.
 
-The servers take turns as A B, B A, A B, ... so that a drift hurts both alike, and each pair gives
-one ratio. The runs of one server that follow each other give the noise: their true ratio is 1.
+The servers run in the order A B, B A, A B, and so on, so that drift affects both equally. Each pair
+yields one ratio. Consecutive runs of the same server measure the noise, because their true ratio is
+1.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ class Spread:
 
 
 def turns(pairs: int) -> list[tuple[int, int]]:
-    """Return who runs first and second in each pair: (0, 1), (1, 0), (0, 1), ..."""
+    """Return the order of the two servers in each pair: (0, 1), (1, 0), (0, 1), ..."""
     return [(0, 1) if number % 2 == 0 else (1, 0) for number in range(pairs)]
 
 

@@ -26,7 +26,7 @@ V2_PUT: Final = "v2-put"
 V2_GET: Final = "v2-get"
 V2_FILL: Final = "v2-fill"
 V2_OPS: Final = (V2_PUT, V2_GET, V2_FILL)
-"""Of v2_load.py."""
+"""The operations that v2_load.py implements."""
 MIXED_RANGES_PER_PUT: Final = 4
 _GRPC_PREFIX: Final = struct.Struct(">BI")
 _KEY_DIGITS: Final = 10

@@ -1,8 +1,8 @@
-"""The sections of docs/benchmarks.md, from the results of the benchmarks.
+"""Renders the sections of docs/benchmarks.md from the benchmark results.
 
-Each benchmark puts its section into the page, in the place of the one before. Figures of several
-runs are medians; a ratio is the median of the ratios pair by pair, with the least and the greatest
-beside it. `python -m benchmarks.report` writes the sections of all results that are here anew.
+Each benchmark replaces its own section of the page. Figures from several runs are medians. A ratio
+is the median of the pairwise ratios, shown with their minimum and maximum. `python -m
+benchmarks.report` rewrites the sections of all saved results.
 """
 
 from __future__ import annotations
@@ -371,7 +371,7 @@ def watch_section(result: Mapping[str, Any]) -> str:
     ):
         if scene in scenes:
             rows.append([title, *_figures(scenes[scene], name, digits), floors.get(name, "")])
-    if "idle" in scenes:  # etcd's fits into what its heap had free
+    if "idle" in scenes:  # etcd's idle watchers fit in the free space of its heap
         next(row for row in rows if row[0].startswith("memory"))[2] = "not to be seen"
     incomplete = sum(
         not run.get("complete", True) for runs in scenes.values() for each in runs for run in each
@@ -457,7 +457,7 @@ SECTIONS: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
 
 
 def put(page: str, section: str) -> str:
-    """Return the page with a section in the place of the one that has its heading."""
+    """Return the page with `section` replacing the section that has the same heading."""
     heading = section.partition("\n")[0]
     there = re.compile(rf"^{re.escape(heading)}\n.*?(?=^## |\Z)", re.M | re.S)
     if there.search(page) is None:
@@ -466,7 +466,7 @@ def put(page: str, section: str) -> str:
 
 
 def write(*names: str, folder: Path = results.FOLDER, target: Path = PAGE) -> None:
-    """Put these sections into the page, all without names, as far as there are results."""
+    """Write the named sections (all by default) to the page, where results exist."""
     found = results.load_sections(folder)
     page = target.read_text()
     for name, render in SECTIONS.items():

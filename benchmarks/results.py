@@ -1,4 +1,4 @@
-"""Results as JSON, every run of them, a file for each section: in build/, out of the tree."""
+"""Saves the results of every run as JSON in build/, one file per section."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SECTIONS: Final = (
 
 
 def facts(*servers: Server) -> dict[str, Any]:
-    """Return where and when: processor, cores, memory, kernel, Python, date, commit, versions."""
+    """Return the environment: CPU, cores, memory, kernel, Python, date, commit and versions."""
     return {
         "cpu": _processor(),
         "cores": len(os.sched_getaffinity(0)),

@@ -1,7 +1,7 @@
-"""A million keys, `make bench-scale`: how starts and memory change with the store.
+"""`make bench-scale`: measures startup time and memory with a million keys.
 
-Both members are measured side by side, their starts in turn. Readiness is the first linearizable
-range answered. Writes its section of docs/benchmarks.md.
+Both servers run side by side, and are restarted alternately. A server is ready when it answers its
+first linearizable range. Writes its section of docs/benchmarks.md.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def restart(member: Member, how: signal.Signals = signal.SIGTERM) -> float:
 def restarts(
     pair: Sequence[Member], rounds: int, how: signal.Signals = signal.SIGTERM
 ) -> list[list[float]]:
-    """Restart both in turn, `rounds` times; the seconds of each start, by member."""
+    """Restart both members alternately, `rounds` times. Return each one's startup seconds."""
     found: list[list[float]] = [[], []]
     for order in turns(rounds):
         for which in order:
@@ -54,12 +54,12 @@ def idle_pss(pair: Sequence[Member], seconds: float) -> list[int]:
 
 
 def read(member: Member, count: int, keys: int) -> None:
-    """Read so many keys at random, 100 in flight: what a member keeps for its readers."""
+    """Read `count` random keys, 100 in flight, to fill the member's read caches."""
     load(member.endpoint, Options(op="range", in_flight=100, count=count, keys=keys))
 
 
 def data_bytes(folder: Path) -> int:
-    """Return the bytes on disk of all files below a folder: blocks, not lengths."""
+    """Return the disk space allocated to all files under a directory, in bytes."""
     return sum(
         os.lstat(Path(root) / name).st_blocks * 512
         for root, _, names in os.walk(folder)

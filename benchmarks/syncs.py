@@ -1,8 +1,8 @@
-"""How many puts share one fdatasync: by the server's own counters, and by strace.
+"""Measures group commit: how many puts share one fdatasync, by server metrics and by strace.
 
-strace slows every system call of what it traces, so its run is short and nothing else is measured
-in it; counting is all it is good for. It also sees the syncs that are not the log's (checkpoints,
-snapshots), so it names the process that made each.
+strace slows down every system call, so its run is short and is used only for counting. It also sees
+syncs of files other than the Raft log (checkpoints, snapshots), so the counts are given per
+process.
 """
 
 from __future__ import annotations

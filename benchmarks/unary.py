@@ -1,4 +1,4 @@
-"""One gRPC call at a time over a plain socket: for probes, where a channel's back-off would lie."""
+"""Blocking gRPC calls over a plain socket, for probes that a channel's backoff would distort."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ class CallError(Exception):
 
 
 def call(endpoint: str, path: str, body: bytes, timeout: float = 5.0) -> bytes:
-    """Make one unary call on a new connection and return the message.
+    """Make one unary call on a new connection, and return the response message.
 
-    `body` is framed, `timeout` in seconds. Raises CallError, and OSError (TimeoutError among them)
-    when nobody answers.
+    `body` is already framed, and `timeout` is in seconds. Raises CallError, or OSError (including
+    TimeoutError) if the server does not respond.
     """
     host, _, port = endpoint.rpartition(":")
     deadline = time.monotonic() + timeout

@@ -1,7 +1,7 @@
-"""What users and permissions cost, `make bench-users`: two members of trouped, one with them.
+"""`make bench-users`: measures the cost of authentication, with two trouped members.
 
-That one has 1,000 users and as many roles with ten ranges each; the load comes from one of them.
-Both are loaded in turn. Prints a table.
+One member has authentication enabled, with 1,000 users and 1,000 roles of ten ranges each. Its load
+comes from one of those users. The members are loaded alternately. Prints a table.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def ask(endpoint: str, method: str, request: Any) -> bytes:
 
 
 def add_user(endpoint: str, number: int) -> None:
-    """Add a user with a role of its own; that of number 0 is for the load."""
+    """Add a user with a role of its own. User 0 is the one that sends the load."""
     name = f"user-{number}"
     add = pb.AuthUserAddRequest(name=name, options={"no_password": True})
     if not number:
@@ -51,7 +51,7 @@ def add_user(endpoint: str, number: int) -> None:
 
 
 def let_in(endpoint: str) -> str:
-    """Add users and roles, turn authentication on; return the token of one of them."""
+    """Add users and roles, and enable authentication. Return the token of the load's user."""
     ask(endpoint, "UserAdd", pb.AuthUserAddRequest(name="root", password="root"))
     ask(endpoint, "UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
     with ThreadPoolExecutor(ADDED_AT_ONCE) as threads:

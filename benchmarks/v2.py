@@ -1,7 +1,7 @@
-"""The v2 API of trouped beside etcd's, `make bench-v2`: the same load in turn, as `make bench`.
+"""`make bench-v2`: like `make bench`, but compares the v2 APIs of trouped and etcd.
 
-Writes its section of docs/benchmarks.md, whatever it says; with --only, --quick or --no-docs the
-table is printed and no file is written.
+Writes its section of docs/benchmarks.md, whatever the results are. With --only, --quick or
+--no-docs it prints the table and writes no file.
 """
 
 from __future__ import annotations

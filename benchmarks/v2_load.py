@@ -1,9 +1,9 @@
-"""The load generator for the v2 API: HTTP/1.1 on bare sockets, without an event loop's cost.
+"""The load generator for the v2 API: HTTP/1.1 on raw sockets, without the cost of an event loop.
 
-HTTP/1.1 has one request at a time on a connection, so there are as many connections as requests in
-flight, all kept alive. Requests are bytes that are made before the clock starts. An answer is whole
-when it ends as every body of the v2 API does: values have to be short enough for servers to tell
-its length, which etcd does up to 2 KiB.
+HTTP/1.1 allows one request at a time per connection, so there is one keep-alive connection per
+request in flight. Requests are built before the clock starts. A response is complete when it ends
+the way every v2 body does. Values must therefore be short enough for the server to send a
+Content-Length, which etcd does up to 2 KiB.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def requests(
 
 
 class V2Load:
-    """A closed loop: who is answered asks again at once."""
+    """A closed loop: each connection sends its next request as soon as it has a response."""
 
     def __init__(self, endpoint: str, source: Iterator[bytes], in_flight: int) -> None:
         """Connect. Raises OSError."""
@@ -70,8 +70,8 @@ class V2Load:
         self._source = source
         self._poller = select.epoll()
         self._links: dict[int, socket.socket] = {}
-        self._due: dict[int, float] = {}  # of those that are in flight
-        self._parts: dict[int, bytes] = {}  # of answers that did not come in one piece
+        self._due: dict[int, float] = {}  # of the requests in flight
+        self._parts: dict[int, bytes] = {}  # of partially received responses
         for _ in range(in_flight):
             link = socket.create_connection((host, int(port)))
             link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -122,7 +122,7 @@ class V2Load:
         os.write(descriptor, next(self._source))
 
     def _whole(self, descriptor: int, data: bytes) -> bytes:
-        """Return an answer once all of it is there; nothing before, and if none will come."""
+        """Return a response once it is complete; nothing before that, or if none will arrive."""
         if not data:
             self._poller.unregister(descriptor)
             if self._due.pop(descriptor, None) is not None:

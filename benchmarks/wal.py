@@ -1,4 +1,4 @@
-"""How fast the log is: python -m benchmarks.wal [folder]."""
+"""Measures the speed of the Raft WAL: `python -m benchmarks.wal [directory]`."""
 
 from __future__ import annotations
 

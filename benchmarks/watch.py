@@ -1,15 +1,16 @@
-"""Watchers beside etcd, `make bench-watch`: latency, events per second, idle watchers, catching up.
+"""`make bench-watch`: compares watch latency, fan-out, idle cost and catch-up with etcd.
 
-Four scenes, each on a fresh member of either server, in turn:
+Each scenario runs on a fresh member of each server:
+- latency: one writer at 1,000 puts/s, and 1,000 watchers of one prefix. Measures put-to-event p50
+  and p99.
+- fan-out: 100 watchers of all keys, and puts at full speed. Measures events delivered per second.
+- idle: 10,000 watchers of distinct keys. Measures memory, and put throughput with and without them.
+- catch-up: 100 watchers start 100,000 revisions back. Measures the duration, and put p99 before and
+  during it.
 
-  latency   1 writer at 1,000 puts/s, 1,000 watchers of one prefix: put -> event p50, p99
-  fan-out   100 watchers of all keys, puts as fast as they go: events delivered per second
-  idle      10,000 watchers of distinct keys: put throughput with and without them, memory
-  catch-up  100 watchers from 100,000 revisions back: put p99 before and meanwhile, duration
-
-The client counts events by a mark in their values and does not parse protobuf: what is measured
-is the server. Every put's value holds the time it was sent, so an event tells its own latency.
-Writes its section of docs/benchmarks.md, unless --quick, --only or --no-docs.
+The client counts events by a marker in their values instead of parsing protobuf, so that the server
+is what is measured. Each value holds the time of its put, which gives the event's latency. Writes
+its section of docs/benchmarks.md, unless --quick, --only or --no-docs is given.
 """
 
 from __future__ import annotations
@@ -189,7 +190,7 @@ async def delivered(watching: list[WatchConnection], wanted: int, patience: floa
 
 
 async def latency(member: Member, seconds: float) -> dict[str, float]:
-    """Scene (a)."""
+    """Measure put-to-event latency with many watchers of one prefix."""
     watching = await connect(member.endpoint, all_keys(1000))
     first = await write(member.endpoint, 1.0, rate=1000)
     for each in watching:
@@ -208,7 +209,7 @@ async def latency(member: Member, seconds: float) -> dict[str, float]:
 
 
 async def fan_out(member: Member, seconds: float) -> dict[str, float]:
-    """Scene (b)."""
+    """Measure events delivered per second while puts run at full speed."""
     watching = await connect(member.endpoint, all_keys(100))
     began = time.monotonic()
     result = await write(member.endpoint, seconds)
@@ -219,7 +220,7 @@ async def fan_out(member: Member, seconds: float) -> dict[str, float]:
 
 
 async def idle(member: Member, seconds: float) -> dict[str, float]:
-    """Scene (c)."""
+    """Measure the cost of idle watchers in put throughput and memory."""
     await write(member.endpoint, 1.0)
     without = await write(member.endpoint, seconds)
     before = member.pss_bytes()
@@ -240,7 +241,7 @@ async def idle(member: Member, seconds: float) -> dict[str, float]:
 
 
 async def catch_up(member: Member, seconds: float, history: int) -> dict[str, float]:
-    """Scene (d). What writes is a process of its own: this one is busy with what it receives."""
+    """Measure watchers catching up. A subprocess writes, since this one is busy receiving."""
     written = 0
     while written < history:
         result = await write(member.endpoint, min(2.0, seconds), in_flight=1000)
@@ -278,7 +279,7 @@ NAMES: Final = (*SCENES, "catch-up")
 def run(
     server: Server, scene: str, seconds: float, history: int, folder: Path | None
 ) -> dict[str, Any]:
-    """Run one scene on a fresh member and return its figures."""
+    """Run one scenario on a fresh member, and return its figures."""
     with folder_for_servers(folder) as directory:
         member = Member(server, directory)
         try:
@@ -293,7 +294,7 @@ def run(
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark; exit code 1 when a floor is not met."""
     options = bench.parser(__doc__)
-    options.add_argument("--only", choices=NAMES, nargs="+", help="some scenes; no docs")
+    options.add_argument("--only", choices=NAMES, nargs="+", help="run only these; write no file")
     options.add_argument("--rounds", type=int, help="rounds for each server (3)")
     options.add_argument("--seconds", type=float, help="length of a run (5)")
     given = options.parse_args(arguments)

@@ -1,4 +1,4 @@
-"""The seconds of a run that count, between the warm-up and what is answered after the end."""
+"""The measurement window of a run: after the warm-up, and before the final responses drain."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from benchmarks.latency import LoadResult, percentile, timeline, write_samples
 
 
 class Window:
-    """Opens when it is made, and says so on the standard output if that is wanted."""
+    """A measurement window. It opens on creation, and optionally announces that on stdout."""
 
     def __init__(self, options: argparse.Namespace, warmed_up: int) -> None:
-        """`warmed_up` requests were answered before."""
+        """`warmed_up` is the number of requests that completed during the warm-up."""
         self.started = time.monotonic()
         self._options = options
         self._warmed_up = warmed_up
@@ -26,7 +26,7 @@ class Window:
             print(json.dumps({"started": self.started}), flush=True)
 
     def close(self, record: Record) -> None:
-        """End it; what `record` gets from now on counts for latencies alone."""
+        """Close the window. Later responses count only for latency, not for throughput."""
         self._seconds = time.monotonic() - self.started
         self._cpu = _cpu_seconds() - self._cpu
         self._ops = len(record.latencies)

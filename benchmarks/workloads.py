@@ -1,4 +1,4 @@
-"""What `make bench` runs, and the least ratio (trouped / etcd, in operations a second) promised."""
+"""The workloads of `make bench`, each with its floor: the least trouped/etcd throughput ratio."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Workload:
 
     @property
     def connections(self) -> int:
-        """Connections that carry it."""
+        """The number of connections that the workload uses."""
         return self.in_flight if self.op in V2_OPS else connections_for(self.in_flight)
 
 

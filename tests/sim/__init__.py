@@ -1,1 +1,1 @@
-"""Simulation: a whole cluster in one process under a seeded world, and what checks it."""
+"""Deterministic simulation: a whole cluster in one process, driven by a seed, and its checkers."""

@@ -1,11 +1,11 @@
-"""Run seeds: `python -m tests.sim --seeds 0..2000 --minutes 10`, `python -m tests.sim --seed 7`.
+"""Runs seeds: `python -m tests.sim --seeds 0..2000 --minutes 10`, `python -m tests.sim --seed 7`.
 
-A single seed is run with its trace, which is the same every time. A row of seeds ends with a
-summary in words and as one line of JSON.
+A single seed prints its trace, which is the same every time. A range of seeds ends with a summary,
+as text and as one line of JSON.
 
-`--seeds A..B` means all of them: the exit status is 1 if any failed, if the minutes were over
-before the last one, or if a long row did not meet every situation of POINTS. `--seeds A..` has no
-end: it takes as many as the minutes allow.
+`--seeds A..B` requires all of them. The exit status is 1 if any seed failed, if time ran out before
+the last one, or if a long run did not reach every coverage point in POINTS. `--seeds A..` runs as
+many seeds as the time allows.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ POINTS: Final = (
     "torn tail cut off",
     "write torn by a power loss",
 )
-"""Situations that a long run must have met."""
+"""The coverage points that a long run must reach."""
 LONG_RUN: Final = 1000
-"""Seeds from which on a run must have met them all."""
+"""A run with at least this many seeds must reach every coverage point."""
 
 
 def _numbers(text: str) -> range | count[int]:
@@ -71,26 +71,26 @@ def _numbers(text: str) -> range | count[int]:
 
 
 class _InTime:
-    """Seeds until the time is over; `over` says that there were more."""
+    """Yields seeds until time runs out. `over` is True if some seeds were left."""
 
     def __init__(self, seeds: Iterable[int], seconds: float, jobs: int) -> None:
         self._seeds = seeds
         self._until = time.monotonic() + seconds
-        # A pool would take all at once.
-        self._room = Semaphore(2 * jobs)
+        # Without a limit, the pool would consume all seeds at once.
+        self._capacity = Semaphore(2 * jobs)
         self.over = False
 
     def __iter__(self) -> Iterator[int]:
         for seed in self._seeds:
-            self._room.acquire()
+            self._capacity.acquire()
             if time.monotonic() >= self._until:
                 self.over = True
                 return
             yield seed
 
     def done(self) -> None:
-        """One of them is through."""
-        self._room.release()
+        """Record that one seed has finished."""
+        self._capacity.release()
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -144,7 +144,7 @@ def _reports(seeds: Iterable[int], jobs: int) -> Iterator[Report]:
 
 
 def summarize(reports: list[Report], seconds: float) -> dict[str, Any]:
-    """Return what many runs came to."""
+    """Return the summary of many runs."""
     faults: Counter[str] = Counter()
     points: Counter[str] = Counter()
     for report in reports:

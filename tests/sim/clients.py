@@ -1,4 +1,4 @@
-"""Clients: each does one thing after the other, and remembers what it was told."""
+"""Simulated clients. Each makes one call at a time, and records it in the history."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ BIG_BYTES = 66_000
 
 
 class Call:
-    """One call of a client; what a gateway's Proposals and Reads ask of it."""
+    """One client call, with the interface that a gateway's Proposals and Reads expect."""
 
     def __init__(self, client: Client, number: int, request: Request) -> None:
         self.client = client
@@ -47,13 +47,13 @@ class Call:
         self.client.unanswered(self)
 
     def disconnected(self) -> None:
-        """The gateway died: the outcome is open."""
+        """Handle the death of the gateway, which leaves the outcome unknown."""
         if not self.closed:
             self._end()
             self.client.unanswered(self)
 
     def expired(self) -> None:
-        """The client has waited long enough."""
+        """Handle the client's timeout."""
         if not self.closed:
             self._end()
             self.client.unanswered(self)
@@ -65,7 +65,7 @@ class Call:
 
 
 class Compacting:
-    """A call nobody keeps account of."""
+    """A compaction call, which is not recorded in the history."""
 
     closed = False
 
@@ -77,7 +77,7 @@ class Compacting:
 
 
 class Client:
-    """See the module docstring."""
+    """A client that sends random requests to random members, one at a time."""
 
     def __init__(self, cluster: Cluster, id_: int) -> None:
         self.cluster = cluster
@@ -88,7 +88,7 @@ class Client:
         self._member = 0
 
     def start(self) -> None:
-        """Do the next thing, in a while."""
+        """Schedule the next call after a pause."""
         if self.stopped:
             return
         world = self.cluster.world
@@ -96,7 +96,7 @@ class Client:
         world.after(pause, self.act)
 
     def act(self, request: Request | None = None) -> None:
-        """Make one call to some member; if it can't be reached nothing has happened."""
+        """Make one call to some member. If the member is unreachable, nothing is recorded."""
         world = self.cluster.world
         if self.busy:
             return

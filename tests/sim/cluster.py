@@ -1,11 +1,10 @@
-"""A cluster in a simulated world: a phase that tries to break safety, then one that must live.
+"""Runs one seed: a phase of faults that tests safety, and then a phase that tests liveness.
 
-    report = run_seed(7)
-
-Phase one: clients work while the nemesis does its worst. Phase two: everything is healed; within a
-bounded time somebody must lead, every call of every client be answered, and all members of the
-configuration hold the same. In the end the clients' history must be linearizable, and every write
-that was acknowledged be in it once.
+In phase one, clients send requests while the nemesis injects faults. In phase two, all faults are
+healed. Within a bounded time there must be a leader, every client call must be answered, and all
+members of the configuration must hold the same state. Finally the clients' history must be
+linearizable, and must contain every acknowledged write exactly once. `run_seed(7)` returns the
+Report.
 """
 
 from __future__ import annotations
@@ -37,22 +36,22 @@ from trouped.raft.errors import RaftError
 MEMBERS_MAX = 6
 RECOVERY_SECONDS_MAX = 40.0
 CLIENTS = 4
-JUDGE_STEPS_MAX = 500_000  # seconds; whoever is not through by then would take for ever
+JUDGE_STEPS_MAX = 500_000  # a few seconds; a search that needs more would hardly ever finish
 
 
 @dataclass(slots=True)
 class Report:
-    """What became of one seed."""
+    """The outcome of one seed."""
 
     seed: int
     error: str = ""
     seconds: float = 0.0
-    """Simulated."""
+    """The simulated duration."""
     events: int = 0
     operations: int = 0
     unknown: int = 0
     undecided: bool = False
-    """Whether the history was too tangled to be judged in the time there is."""
+    """Whether the linearizability check gave up at its step limit."""
     elections: int = 0
     recovery_seconds: float = 0.0
     """From healing until all members agreed."""
@@ -62,15 +61,15 @@ class Report:
 
 
 class Cluster:
-    """Everything of one run."""
+    """The members, network, clients and checkers of one run."""
 
     raft_node: Callable[[Any], Any] = SimRaftNode
     applier: Callable[[Any], Any] = Applier
     sizes: tuple[int, ...] = (1, 3, 3, 3, 5)
     faults: tuple[str, ...] = ()
-    """Names of those that the nemesis is to choose from; empty: each seed has its own."""
+    """The faults that the nemesis may choose from. If empty, each seed picks its own."""
     direct_links: bool | None = None
-    """Whether raft nodes have connections of their own; None: they have in odd seeds."""
+    """Whether raft nodes use direct connections. None means that they do in odd seeds."""
 
     def __init__(self, seed: int, *, tracing: bool = False) -> None:
         self.world = World(seed, tracing=tracing)
@@ -113,7 +112,7 @@ class Cluster:
         return member
 
     def lost(self, member: Member) -> None:
-        """All of a member's processes are gone: others may see their connections close."""
+        """Handle the death of a whole member. Peers may see their connections close."""
         for other in self.members.values():
             if other is not member and self.world.often(0.7):
                 other.processes["raft-node"].deliver(PeerLinks([], [member.id]))
@@ -132,7 +131,7 @@ class Cluster:
         return set(config.all_voters() | config.learners)
 
     def serving(self) -> list[int]:
-        """Return the members that a client may turn to."""
+        """Return the members that a client may call."""
         return sorted(self.voters() or self.members) if self._final else sorted(self.members)
 
     # --- phases -----------------------------------------------------------------------------------
@@ -180,7 +179,7 @@ class Cluster:
         )
 
     def agreed(self) -> bool:
-        """Tell whether somebody leads, all is applied everywhere, and no client waits."""
+        """Return whether there is a leader, all members are caught up, and no client is waiting."""
         leader = self.leader()
         if leader is None or leader.node is None or any(client.busy for client in self.clients):
             return False
@@ -215,10 +214,10 @@ class Cluster:
             leader.processes["raft-node"].poke()
 
     def _last_calls(self) -> None:
-        """Every client writes and reads once more, and is answered.
+        """Require one more successful write and read from every client.
 
-        A gateway may find only now that its session was closed, its member having been removed
-        and added again: then it starts anew, and so does the call.
+        A gateway may discover only now that its session was closed, because its member was removed
+        and added again. It then restarts, and the call is repeated.
         """
         for is_read in (False, True):
             waiting = list(self.clients)
@@ -237,7 +236,7 @@ class Cluster:
             require(not waiting, "calls in a healthy cluster fail")
 
     def _judge(self) -> None:
-        """Check the history, and that members which have applied the same are the same."""
+        """Check the history, and that members with the same applied index have the same state."""
         for op in self.history:
             if op.returned is not None and isinstance(op.request, Put):
                 assert op.answer is not None
@@ -289,7 +288,7 @@ def run_seed(seed: int, *, tracing: bool = False, make: Callable[..., Cluster] =
 
 
 class _Run:
-    """Whatever a run raises becomes the error of its report."""
+    """Turns any exception of a run into the error of its report."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

@@ -1,8 +1,8 @@
-"""TCP between raft nodes: bytes in order, late or never, cut anywhere.
+"""Simulated TCP between raft nodes: bytes arrive in order, late or never, and split anywhere.
 
-What speaks over it is real (actors.raft_node.peer_connections, transport.peers.tcp.connection). A packet that the
-network loses is sent again; a connection on which nothing gets through for long ends for its
-sender, and its receiver is not told.
+The code on both ends is real (raft_node/peer_connections.py, peers/tcp/connection.py). A lost
+packet is retransmitted. A connection on which nothing gets through for a long time fails at the
+sender, and the receiver is not notified.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ RESEND_SECONDS: Final = 0.2
 USER_TIMEOUT_SECONDS: Final = 0.5
 HANDSHAKE_SECONDS: Final = 2.0
 WINDOWS: Final = (600, 1 << 20)
-"""Bytes that may be sent and not read; one of these."""
+"""The possible window sizes: bytes that may be sent but not yet read."""
 _FIN: Final = b""
 
 
 class End:
-    """One end of a connection, as a socket of TLS that does not wait."""
+    """One end of a connection, which behaves like a non-blocking TLS socket."""
 
     other: End
 
@@ -45,7 +45,7 @@ class End:
         self._unsent: deque[bytes] = deque()
         self._owed = 0  # bytes that the other end has not read
         self._unread = bytearray()
-        self._is_ended = False  # by the other side, behind what is unread
+        self._is_ended = False  # closed by the peer; seen after the unread bytes
         self._is_reset = False
         self.is_closed = False
         self.on_news: Callable[[], None] = process.poke
@@ -64,7 +64,7 @@ class End:
         return bool(self._unread) or self._is_ended or self._is_reset or has_room
 
     def send(self, data: bytes | memoryview) -> int:
-        """Take as much as there is room for."""
+        """Accept as many bytes as fit in the window."""
         assert not self.is_closed
         self._process.moment()
         if self._is_reset:
@@ -113,7 +113,7 @@ class End:
         self._world.after(network.delay(), self._carry, self._world.now)
 
     def _carry(self, since: float) -> None:
-        """Bring over what is unsent, or the first part of it."""
+        """Deliver the unsent bytes, or a prefix of them."""
         world, unsent, other = self._world, self._unsent, self.other
         network = self._process.member.cluster.network
         if not unsent:
@@ -150,7 +150,7 @@ class End:
 
 
 class _Queue(list):
-    """What a descriptor tells of."""
+    """A list that stands in for a descriptor, which is readable while it has items."""
 
     __hash__ = object.__hash__
     __eq__ = object.__eq__

@@ -1,8 +1,8 @@
-"""A member's database in memory: transactional, committed across crashes, durable by checkpoints.
+"""An in-memory database with SQLite's durability: commits survive a crash, but not a power loss.
 
-As SQLite in WAL mode with synchronous=NORMAL: what is committed survives a killed process; a power
-loss takes it back to the last checkpoint or to any commit after that. Every committed state is a
-value of its own that nobody changes, so a snapshot, a view or a durable state is a reference.
+This models WAL mode with synchronous=NORMAL. A power loss reverts to the last checkpoint, or to any
+later commit. Every committed state is an immutable value, so a snapshot, a view or the durable
+state is just a reference.
 """
 
 from __future__ import annotations
@@ -135,14 +135,14 @@ class View:
 
 
 class SimReader:
-    """A gateway's connection: it stays on its file until it looks which one is in use."""
+    """A gateway's connection, which stays on its file until `reopen` is called."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
         self.reopen()
 
     def reopen(self) -> None:
-        """Go over to the file in use."""
+        """Switch to the current database file."""
         self._generation = self._database.current
         self._store = self._database.store
 
@@ -158,7 +158,7 @@ class SimReader:
 
 
 class Database:
-    """The database folder of one member."""
+    """The database directory of one member."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -184,7 +184,7 @@ class Database:
         return self._store_of(self.files[snapshot_name(term, index)])
 
     def set_current(self, name: str) -> None:
-        """Go over to another file, durably."""
+        """Durably switch to another database file."""
         self.current = name
         self.store = self._store_of(self.files[name])
         self._durable = self.files[name]

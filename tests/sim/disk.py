@@ -1,9 +1,9 @@
-"""Files in memory with a page cache: what is synced survives a power loss, the rest may or may not.
+"""In-memory files with a page cache: synced data survives a power loss, and other data may not.
 
-The rules are those of tests/support/storage/power/disk.py: a write that was not synced is there or not, or
-in part by sectors; of the names that were not synced some first ones are there, or any of them. A
-failed fdatasync leaves what was written in the cache and drops it from what will ever reach the
-disk. A killed process loses nothing: the cache is the machine's.
+The rules are those of tests/support/storage/power/disk.py. An unsynced write survives fully, not at
+all, or in some sectors. Of the unsynced directory entries, a prefix or an arbitrary subset
+survives. After a failed fdatasync the data stays in the cache, but never reaches the disk. A killed
+process loses nothing, because the cache belongs to the machine.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class CachedFile(File):
         self.writes: list[tuple[int, bytes]] = []
 
     def flush(self) -> None:
-        """Carry out the writes that wait."""
+        """Make the pending writes durable."""
         for offset, data in self.writes:
             _write(self.content, offset, data)
         self.writes.clear()
@@ -99,7 +99,7 @@ class SimFiles:
         self._open[descriptor].flush()
 
     def truncate(self, descriptor: int, length: int) -> None:
-        """See Files. Nobody truncates yet."""
+        """See Files. The simulated code never truncates."""
         raise NotImplementedError
 
     def rename(self, old: Path, new: Path) -> None:
@@ -156,7 +156,7 @@ class SimFiles:
         self._open.clear()
 
     def lose_power(self) -> None:
-        """Keep what is durable, and of the rest what chance leaves."""
+        """Keep what is durable, and a random part of the rest."""
         chance = self._chance
         unsynced = [place for place, (_, change) in enumerate(self._changes) if change.number]
         if chance.random() < 0.5:

@@ -1,8 +1,8 @@
-"""Streams between the processes of one member, as transport.local.streams promises them.
+"""Simulated streams between one member's processes, with the guarantees of local/streams.py.
 
-In order, without gaps; a stream begins when its receiver has said Hello, with a Welcome. What is
-under way when either end is replaced is lost, and so is everything when a gap breaks the stream:
-then the receiver opens a new one from what it has.
+Messages arrive in order and without gaps. A stream begins with a Welcome, after its receiver has
+sent Hello. Messages in flight are lost when either end restarts, or when a gap breaks the stream.
+The receiver then opens a new stream from its current position.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ class Edges:
         self._edges = {pair: _Edge() for pair in PAIRS}
 
     def is_open(self, sender: str, receiver: str) -> bool:
-        """Tell whether the receiver has opened a stream from the sender."""
+        """Return whether the receiver has opened a stream from the sender."""
         edge = self._edges.get((sender, receiver))
         return edge is not None and edge.is_open
 
     def started(self, name: str) -> None:
-        """A process begins: all its streams, in and out, begin anew."""
+        """Reopen all streams to and from a process that has just started."""
         for sender, receiver in PAIRS:
             if name in (sender, receiver):
                 self.open_later(sender, receiver)
@@ -62,7 +62,7 @@ class Edges:
         world.after(delay, self._open, sender, receiver, edge.epoch)
 
     def break_one(self) -> None:
-        """Lose what is under way on some stream, as when a queue overflows."""
+        """Lose the messages in flight on one stream, as a queue overflow would."""
         sender, receiver = self._member.world.chance.choice(PAIRS)
         if self._edges[sender, receiver].is_open:
             self._member.world.fault("stream broken", f"m{self._member.id} {sender}->{receiver}")
@@ -73,7 +73,7 @@ class Edges:
         one = self._member.processes[sender]
         other = self._member.processes[receiver]
         if edge.epoch != epoch or not one.alive or not other.alive:
-            return  # whoever starts next says Hello again
+            return  # the next process to start sends Hello again
         thaw = max(one.frozen_until, other.frozen_until)
         if thaw > self._member.world.now:
             delay = thaw - self._member.world.now

@@ -1,6 +1,6 @@
-"""A gateway without its sockets: real sessions and retries (Proposals), real reads (Reads).
+"""A gateway without sockets, with the real sessions and retries (Proposals) and reads (Reads).
 
-What holds them together is actors.gateway.actor's, told again here in as many lines as it needs.
+The glue between them is a minimal copy of that in actors/gateway/actor.py.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SLOT = 0
 
 
 class SimGateway:
-    """See the module docstring."""
+    """A simulated gateway, which simulated clients call directly."""
 
     tick_seconds = 0.1
 
@@ -56,11 +56,11 @@ class SimGateway:
         """Nothing is to be read before the first message."""
 
     def have(self, sender: str) -> int:
-        """Tell the applier the session."""
+        """Return the session id, for the Hello to the applier."""
         return self._session if sender == "applier" else 0
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Nothing to tell."""
+        """Return an empty Welcome."""
         return []
 
     # --- clients ----------------------------------------------------------------------------------
@@ -209,7 +209,7 @@ class SimGateway:
                 self._proposals.applied(first_id, answers)
 
     def applied_word(self) -> int:
-        """Return the applied index as the board tells it."""
+        """Return the applied index from shared memory."""
         return self._member.shm.word("applier", ApplierState.applied_index)
 
     def _send(self, message: Propose) -> bool:

@@ -1,9 +1,9 @@
-"""What must hold at any time, whatever the world does.
+"""The safety invariants, which are checked throughout a run.
 
-Election safety, leader append-only, log matching, leader completeness and state-machine safety
-are figure 3 of the Raft paper. Besides: votes and acknowledgements that left are kept across
-crashes; the same index gives the same hash; the same row of history is the same everywhere; no
-value that a client put once is put twice.
+Election safety, leader append-only, log matching, leader completeness and state machine safety come
+from figure 3 of the Raft paper. In addition: votes and acknowledgements that were sent survive
+crashes; equal indexes have equal hashes; each history row is the same on all members; and a value
+that a client put once is never put twice.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Invariants:
     # --- the raft node ----------------------------------------------------------------------------
 
     def raft_turn(self, member: Member) -> None:
-        """A turn of a raft node is over."""
+        """Check a raft node after each batch of messages."""
         actor = member.node
         if actor is None:
             return
@@ -168,7 +168,7 @@ class Invariants:
     # --- the applier ------------------------------------------------------------------------------
 
     def applied(self, member: Member) -> None:
-        """A turn of an applier is over."""
+        """Check an applier after each batch of messages."""
         database = member.database
         state = database.store.committed.state
         progress = state.progress
@@ -194,7 +194,10 @@ class Invariants:
     # --- reads ------------------------------------------------------------------------------------
 
     def asks(self, gateway: int, read_id: int) -> None:
-        """A gateway asks for a read index: it must cover whatever anybody has applied by now."""
+        """Record a ReadIndex request.
+
+        Its result must cover all that any member has applied so far.
+        """
         self._asked.setdefault(gateway, []).append((read_id, self._applied_index))
 
     def confirmed(self, gateway: int, read_id: int, index: int) -> None:
@@ -213,7 +216,7 @@ class Invariants:
         require(index >= needed, text)
 
     def reads_at_once(self, member: Member) -> None:
-        """A gateway reads without an index, as that of the only voter may."""
+        """Check a read without ReadIndex, which only a sole voter's gateway may make."""
         index = member.database.store.committed.state.progress.applied_index
         text = f"stale read: the only voter {member} has {index}, others {self._applied_index}"
         require(index >= self._applied_index, text)

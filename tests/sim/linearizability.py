@@ -1,19 +1,18 @@
-"""Is a history of client operations linearizable? etcd's model (model.py), two methods.
+"""Checks whether a history of client operations is linearizable under etcd's model (model.py).
 
-`revisions` uses that etcd tells its revision with every answer: writes that were acknowledged stand
-in the order of their revisions, and whatever changed nothing stands right behind the write whose
-revision it tells. What is left to find is which operation of unknown outcome made the revisions
-that nobody was told of: only there it searches. Near linear, and complete.
+`check(history)` returns a Verdict, using one of two methods.
 
-`search` is the algorithm of Wing and Gong with Lowe's cache (as in porcupine): it tries operations
-that may come first, and remembers (done, state). It needs no revisions; it is split by key if no
-operation spans keys and none compares revisions.
+`revisions` exploits the revision in every etcd response. Acknowledged writes are ordered by
+revision, and an operation that changed nothing follows the write whose revision it reports. A
+search is needed only to find which operations of unknown outcome made the revisions that no client
+saw. The method is complete, and nearly linear.
 
-    verdict = check(history)
-    assert verdict, verdict.text
+`search` is Wing and Gong's algorithm with Lowe's cache, as in porcupine: it tries each operation
+that may come first, and caches (done, state). It needs no revisions. The history is split by key if
+no operation spans keys or compares revisions.
 
-An operation without a return time was never answered: it may take effect at any time after its
-call, also long after its client has gone on, or never.
+An operation without a return time was never answered. It may take effect at any time after its
+call, even long after its client has moved on, or never.
 """
 
 from __future__ import annotations
@@ -41,10 +40,10 @@ def check(
     keys: Mapping[bytes, KV] | None = None,
     steps_max: int = STEPS_MAX,
 ) -> Verdict:
-    """Judge a history that began at a revision with these keys; nobody else may have written.
+    """Check a history that starts from a given revision and keys, and contains all writers.
 
-    `auto` takes `revisions` if every answer tells its own. Raises UndecidedError after `steps_max`
-    steps of search, ValueError for a history that is none (a return before its call).
+    `auto` uses `revisions` if every response has a revision. Raises UndecidedError after
+    `steps_max` search steps, and ValueError for an invalid history (a return before its call).
     """
     operations = [op for op in history if not (op.returned is None and op.serializable)]
     for op in operations:
@@ -73,7 +72,7 @@ def check(
 def _parts(
     operations: Sequence[Operation], keys: Mapping[bytes, KV]
 ) -> dict[bytes, list[Operation]] | None:
-    """Split by key; None if that can't be done, or revisions are told and so tie keys together."""
+    """Split by key. Return None if that is impossible, or if revisions tie the keys together."""
     parts: dict[bytes, list[Operation]] = {}
     for op in operations:
         names = touched(op.request)
@@ -116,7 +115,7 @@ class _Node:
 
 
 class _Search:
-    """One search; see the module docstring."""
+    """One run of Wing and Gong's linearizability search."""
 
     def __init__(
         self, operations: Sequence[Operation], start: State, steps_max: int, *, relative: bool

@@ -1,4 +1,4 @@
-"""A member: processes, a board, a disk, a database; and how all of it dies and comes back."""
+"""A simulated member: its processes, shared memory, disk and database, and their crashes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 LOG: Final = Path("/wal")
 SEGMENT_BYTES: Final = (1 << 14, 768)
-"""One of these; with small ones the log often rolls while what it leaves is not synced."""
+"""The possible segment sizes. With the small one, the Raft log often rolls before a sync."""
 
 
 class Member:
@@ -47,7 +47,7 @@ class Member:
         self._began = (0.0, 0.0)
         self.slow_sync = 0.0
         self.epoch_of_log = 0
-        """Grows whenever the raft node ends: syncs under way are nobody's then."""
+        """Incremented when the raft node dies, which invalidates the syncs in flight."""
         self.power = True
         self.lose_power_in = -1
         self.shm = SimTable()
@@ -162,7 +162,7 @@ class Member:
             process.start()
 
     def failed(self, process: Process, error: BaseException) -> bool:
-        """A process raised; return whether that may be: anything else ends the run."""
+        """Handle an exception in a process. Return False if it is unexpected and ends the run."""
         if isinstance(error, WalDiskError):
             self.world.point("member ended by its disk")
             self.kill(power=False)
@@ -221,7 +221,7 @@ class Member:
         return chance.uniform(1e-3, 0.1)
 
     def syncer_has_news(self, process: Process) -> bool:
-        """Tell whether the sync thread has woken the raft node."""
+        """Return whether the sync thread has woken the raft node."""
         syncer = process.actor._log.syncer
         return bool(syncer is not None and syncer.news)
 
@@ -234,7 +234,7 @@ class Member:
         return node
 
     def checked(self, process: Process) -> None:
-        """A turn is over."""
+        """Check the invariants after a process has handled a batch of messages."""
         if process.name == "raft-node":
             self.cluster.invariants.raft_turn(self)
         elif process.name == "applier":

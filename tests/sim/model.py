@@ -1,10 +1,10 @@
-"""etcd's key-value API as a sequential model: what requests answer when nothing is concurrent.
+"""A sequential model of etcd's key-value API: the response to each request, without concurrency.
 
-Written from the description of the API, apart from kv/: it is the measure that kv/ and real
-clusters are held against. Small and slow on purpose.
+It was written from the API's documentation, independently of kv/, and is the reference against
+which kv/ and real clusters are checked. It is deliberately small and slow.
 
-A state is (revision, {key: KV}). A request that changes keys gives the store its next revision,
-whatever it changes; every change of a request has that revision (etcd's main revision).
+A state is (revision, {key: KV}). A request that changes any keys advances the revision by one, and
+all of its changes get that revision (etcd's main revision).
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ def apply(revision: int, keys: Keys, request: Request) -> tuple[Answer, Changes]
 
 
 def holds(keys: Keys, compare: Compare) -> bool:
-    """Tell whether a compare holds."""
+    """Return whether a comparison holds."""
     kv = keys.get(compare.key)
     if compare.target == "value":
         if kv is None:  # etcd compares no value of a key that is not there
@@ -157,7 +157,7 @@ def holds(keys: Keys, compare: Compare) -> bool:
 
 
 def within(key: bytes, request: Range | Delete) -> bool:
-    """Tell whether a key is in the range of a request."""
+    """Return whether a key is in the range of a request."""
     if not request.end:
         return key == request.key
     return request.key <= key and (request.end == b"\0" or key < request.end)
@@ -179,7 +179,7 @@ def touched(request: Request) -> set[bytes] | None:
 
 
 def written(request: Request) -> list[Put]:
-    """Return every put a request may carry out."""
+    """Return every put that a request may execute."""
     if isinstance(request, Txn):
         return [op for op in request.success + request.failure if isinstance(op, Put)]
     return [request] if isinstance(request, Put) else []

@@ -1,6 +1,6 @@
-"""Broken cores: each must be caught, or the simulation proves nothing.
+"""Mutants: deliberate bugs that the simulation must catch, to show that it can find real ones.
 
-A mutant replaces functions of the real code by name while `planted` lasts.
+A mutant replaces functions of the real code, by name, inside a `planted` block.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ Change = tuple[Any, str, Any]
 
 
 def commit_without_quorum() -> list[Change]:
-    """A leader commits what anybody has."""
+    """A leader commits an entry as soon as any one member has it."""
 
     def any_index(incoming: Any, outgoing: Any, acked: Any) -> int:
         return max(acked.values(), default=0)
@@ -45,7 +45,7 @@ def commit_without_quorum() -> list[Change]:
 
 
 def votes_before_fsync() -> list[Change]:
-    """A vote leaves before it is durable."""
+    """A vote is sent before it is durable."""
     store = SimLogWriter.store
 
     def hasty(self: Any, order: MsgStorageAppend, *, must_sync: bool) -> None:
@@ -80,7 +80,7 @@ def reads_without_a_round() -> list[Change]:
 
 
 def requests_vouch_for_everybody() -> list[Change]:
-    """A leader takes a follower's request for the word of a quorum, however many that needs."""
+    """A leader treats one follower's ReadIndex request as a quorum, whatever the cluster size."""
     needs_round = trouped.raft.leader.needs_round
 
     def trusting(r: Any, message: Any) -> bool:
@@ -114,7 +114,7 @@ def old_terms_are_committed() -> list[Change]:
 
 
 def no_log_matching() -> list[Change]:
-    """A follower takes entries whatever stands before them."""
+    """A follower accepts entries without checking the term of the preceding entry."""
     maybe_append = trouped.raft.log.RaftLog.maybe_append
 
     def trusting(self: Any, index: int, term: int, entries: Any, commit: int) -> int | None:
@@ -126,7 +126,7 @@ def no_log_matching() -> list[Change]:
 
 
 def votes_twice() -> list[Change]:
-    """A member forgets whom it has voted for."""
+    """A member forgets its vote."""
     on_vote = trouped.raft.step.on_vote
 
     def forgetful(r: Any, message: Any) -> None:
@@ -137,7 +137,7 @@ def votes_twice() -> list[Change]:
 
 
 def hard_state_is_lost() -> list[Change]:
-    """A restarted raft node does not know whom it voted for."""
+    """A restarted raft node forgets its vote."""
     recover = Member.recover
 
     def forgetful(self: Member, resume_at: int) -> Any:
@@ -188,12 +188,12 @@ def snapshots_recorded_without_sync() -> list[Change]:
 
 
 def copies_are_not_looked_up() -> list[Change]:
-    """A request that comes again is carried out again."""
+    """A retried request is executed again."""
     return [(Sessions, "seen", lambda self, session, batch: {})]
 
 
 def only_retries_are_looked_up() -> list[Change]:
-    """A copy that comes late is looked up only if its gateway still waits for it."""
+    """A late duplicate is detected only if its gateway is still waiting for it."""
     seen = Sessions.seen
 
     def without_mark(self: Any, session: Session, batch: Batch) -> Any:
@@ -239,7 +239,7 @@ def reads_of_the_only_voter_beside_learners() -> list[Change]:
 
 
 def reads_are_not_as_new_as_their_index() -> list[Change]:
-    """What was found while an index was asked for is told, whichever is confirmed."""
+    """A speculative read is returned even if it is older than the confirmed read index."""
     original = Reads.confirmed
 
     def confirmed(self: Reads, read_id: int, index: int) -> None:
@@ -263,12 +263,12 @@ def read_ids_begin_anew() -> list[Change]:
 
 
 def changes_of_members_are_not_looked_up() -> list[Change]:
-    """A leader appends whatever change of the members a client asks for."""
+    """A leader appends membership changes without validating them."""
     return [(ConfChangeFilter, "__call__", lambda self, entry: True)]
 
 
 def what_was_replaced_is_kept() -> list[Change]:
-    """A leader that leads no more leaves its applier with entries that others replace."""
+    """A deposed leader does not take back speculative entries that the new leader replaces."""
     return [(ApplyQueue, "take_back", lambda self: None)]
 
 
@@ -299,7 +299,7 @@ MUTANTS: Final[tuple[Callable[[], list[Change]], ...]] = (
 
 @contextmanager
 def planted(changes: list[Change]) -> Iterator[None]:
-    """Have the broken functions in place."""
+    """Install a mutant's changes for the duration of a `with` block."""
     before = [(where, name, _get(where, name)) for where, name, _ in changes]
     for where, name, value in changes:
         _set(where, name, value)
@@ -311,7 +311,7 @@ def planted(changes: list[Change]) -> Iterator[None]:
 
 
 def _handlers(handler: Any, broken: Any) -> list[Change]:
-    """Return the changes that put `broken` wherever raft.step looks `handler` up."""
+    """Return the changes that replace `handler` with `broken` in raft.step's dispatch tables."""
     tables = [table for table in vars(trouped.raft.step).values() if isinstance(table, dict)]
     tables += [inner for table in tables for inner in table.values() if isinstance(inner, dict)]
     return [

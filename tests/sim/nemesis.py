@@ -1,4 +1,4 @@
-"""Whoever does all the harm: faults at random times, of kinds that each run chooses."""
+"""The nemesis: injects faults at random times. Each seed chooses its own kinds of fault."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ if TYPE_CHECKING:
 MEMBERS_MAX = 6
 STALKED = ("snapshot recorded", "snapshot received", "leader elected")
 SEEDS_OF_CLIENTS = (5, 6)
-"""Of eight, those in which clients change the members; the seeds that are kept are others."""
+"""Seeds modulo eight in which clients change the membership. No saved seed is among them."""
 ACTORS = ("raft-node", "applier", "gateway-0", "snapshotter", "transport")
 
 
 class Nemesis:
-    """Does one thing after the other."""
+    """Injects one random fault after another."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -92,7 +92,7 @@ class Nemesis:
             self._world.after(0.5, self._learner)
 
     def stop(self) -> None:
-        """Do nothing any more."""
+        """Stop injecting faults."""
         self._stopped = True
 
     def _later(self) -> None:
@@ -247,7 +247,7 @@ class Nemesis:
             process.kill()
 
     def _stalk(self) -> None:
-        """Wait for somebody to get somewhere, and strike then."""
+        """Wait for a member to reach a particular state, and inject a fault at that moment."""
         self._stalked = self._chance.choice(STALKED)
 
     def _reached(self, name: str, member: Member) -> None:
@@ -275,7 +275,7 @@ class Nemesis:
             leader.processes["raft-node"].deliver(TransferLeader(to.id))
 
     def _leave_behind(self) -> None:
-        """Cut a follower off for long, and have the leader let go of its log meanwhile."""
+        """Cut a follower off for a long time, while the leader compacts its Raft log."""
         leader, member = self._cluster.leader(), self._member()
         if leader is None or leader is member:
             return
@@ -330,9 +330,9 @@ class Nemesis:
         process.poke()
 
     def _as_client(self, change: ConfChange, process: Process) -> None:
-        """Have a change made as a gateway does: copies of it come late and by other members.
+        """Request a membership change as a gateway does, with late retries through other members.
 
-        Some are checked anew, by what that member knows then.
+        Some retries are validated again, against that member's view at the time.
         """
         asked = decode_member_change(change.context)
         assert asked is not None
@@ -403,10 +403,10 @@ class Nemesis:
         return ConfChangeV2(changes, transition)
 
     def _is_bearable(self, config: object, change: Change) -> bool:
-        """Tell whether a change leaves a cluster that can go on.
+        """Return whether the cluster can still make progress after a change.
 
-        Who is removed may stop to take part before the others know, so no more voters go at once
-        than the configuration can lose.
+        A removed member may stop before the others learn of its removal, so no more voters are
+        removed at once than the configuration can lose.
         """
         voters = config.voters  # type: ignore[attr-defined]
         try:

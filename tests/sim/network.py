@@ -1,4 +1,4 @@
-"""The network between members: late, out of order, twice, or never."""
+"""The simulated network between members, which delays, reorders, duplicates and drops messages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Network:
         self.loss = 0.0
         self.repeats = 0.0
         self.slowness = 0.0
-        """Seconds added to messages at most."""
+        """The maximum extra delay of a message, in seconds."""
         self.holding = 0.0
         """Probability that a cut link keeps a message until it is mended."""
         self.echoing: set[int] = set()
@@ -50,7 +50,7 @@ class Network:
                 self.cut(other, one)
 
     def mend(self) -> None:
-        """Mend all links; what was kept is on its way again."""
+        """Heal all links, and deliver the messages that they were holding."""
         self._cuts.clear()
         held, self._held = self._held, []
         for sender, receiver, from_epoch, to_epoch, since, message in held:
@@ -59,13 +59,13 @@ class Network:
                 self._travel(sender, receiver, from_epoch, to_epoch, message)
 
     def calm(self) -> None:
-        """Lose, repeat and delay nothing any more."""
+        """Stop dropping, duplicating and delaying messages."""
         self.loss = self.repeats = self.slowness = self.holding = 0.0
         self.echoing.clear()
         self.mend()
 
     def forget(self, member: int) -> None:
-        """A transport has died, and with it what was under way from it and to it."""
+        """Drop the messages in flight to and from a transport that has died."""
         self._epochs[member] = self._epochs.get(member, 0) + 1
 
     def passes(self, sender: int, receiver: int) -> bool:
@@ -74,7 +74,7 @@ class Network:
         return (sender, receiver) not in self._cuts and not world.often(self.loss)
 
     def delay(self) -> float:
-        """Return how long something is under way that is sent now."""
+        """Return a random delay for a message that is sent now."""
         chance = self._world.chance
         return chance.uniform(2e-4, 2e-3) + self.slowness * chance.random()
 

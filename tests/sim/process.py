@@ -1,12 +1,12 @@
-"""Processes of a simulated member, and what stands in for the machine under its actors.
+"""The processes of a simulated member, and the fake operating system under their actors.
 
-The actors are the real ones, raft node and applier: only their base class's constructor, their
-clock, their chance, the sync thread, sockets and the database file are replaced, by name, while
-`installed` lasts. A process takes turns as transport.local.mailbox does: a Tick if one is due, what it
-was sent, what it watches, then a Flush.
+The raft node and the applier are the real actors. Inside `installed`, only their base class's
+constructor, clocks, randomness, sync thread, sockets and database file are replaced, by name. A
+process runs the same loop as the real mailbox: a Tick if one is due, queued messages, watched
+descriptors, and then a Flush.
 
-A process may be killed at any moment it shows itself to others: before each change of a file,
-before each send, around a commit. `die_in` counts these moments down.
+A process may be killed at any externally visible step: before each file change, before each send,
+and around a commit. `die_in` counts these steps down.
 """
 
 from __future__ import annotations
@@ -66,30 +66,30 @@ READ_TAIL: Final = replay.Opening._read_tail
 
 
 class ProcessKilledError(BaseException):
-    """The process that was running is dead: nothing may catch this."""
+    """Raised to kill the running process. Actor code must not catch it."""
 
 
 class SimTable:
-    """The member's counters; they outlive every process."""
+    """The member's shared-memory table, which outlives every process."""
 
     def __init__(self) -> None:
         self.names = NAMES
         self.slots = memoryview(bytearray(8 * BLOCK_SLOTS * len(NAMES))).cast("Q")
 
     def block(self, name: str) -> int:
-        """See transport.shm.table.Board."""
+        """See transport.shm.table.SharedTable."""
         return NAMES.index(name) * BLOCK_SLOTS
 
     def get(self, name: str, cell: int) -> int:
-        """See transport.shm.table.Board."""
+        """See transport.shm.table.SharedTable."""
         return self.slots[self.block(name) + cell]
 
     def word(self, name: str, metric: Slot | int) -> int:
-        """Return a metric word."""
+        """Return the value of a slot or counter."""
         return self.slots[self.block(name) + cell_of(metric)]
 
     def set_slot(self, name: str, metric: Slot | int, value: int) -> None:
-        """Set a metric word."""
+        """Set the value of a slot or counter."""
         self.slots[self.block(name) + cell_of(metric)] = value
 
 
@@ -97,19 +97,19 @@ class Source(Protocol):
     """Stands in for a descriptor."""
 
     def is_ready(self, events: int) -> bool:
-        """Whether there is something to read, or room if `events` ask for that too."""
+        """Return whether the source is readable, or writable if `events` asks for that."""
 
 
 class Inbox:
-    """What actors do with their mailbox besides receiving."""
+    """The timer and descriptor-watching parts of an actor's mailbox."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
         self.next_tick = 0.0
         self.watched: Callable[[], None] | None = None
-        """What the sync thread wakes."""
+        """The callback for a finished background sync."""
         self.sources: dict[Source, tuple[Callable[[], None], int]] = {}
-        """Of the raft node's own connections, with what they are watched for."""
+        """The raft node's direct connections, each with its callback and event mask."""
 
     def wake_at(self, when: float) -> None:
         """See transport.local.mailbox.Mailbox."""
@@ -133,7 +133,7 @@ class Inbox:
 
 
 class SimLinks:
-    """What actors do with their streams."""
+    """An actor's streams to the other actors of its member."""
 
     faults = None
 
@@ -205,7 +205,7 @@ class Process:
         self.frozen_until = max(self.frozen_until, self.world.now + seconds)
 
     def moment(self) -> None:
-        """The process shows itself: a kill that was ordered may hit here."""
+        """Mark an externally visible step, at which a pending kill may strike."""
         if self.die_in >= 0:
             self.die_in -= 1
             if self.die_in < 0:
@@ -215,7 +215,7 @@ class Process:
         """Return a context in which code runs as this process."""
         return Running(self)
 
-    # --- turns ------------------------------------------------------------------------------------
+    # --- the event loop ---------------------------------------------------------------------------
 
     def deliver(self, message: object) -> None:
         """Put a message into the mailbox."""
@@ -224,7 +224,7 @@ class Process:
             self.poke()
 
     def poke(self, delay: float | None = None) -> None:
-        """Have a turn soon."""
+        """Schedule an iteration of the event loop."""
         if self._turn_at >= 0:
             return
         chance = self.world.chance
@@ -235,7 +235,7 @@ class Process:
 
     def plan_tick(self) -> None:
         """See to it that the next Tick comes when it is due."""
-        # A little late rather than early by a rounding error: the turn would find nothing due.
+        # Wake slightly late: if rounding made it early, the Tick would not be due yet.
         due = self.member.world_time(self.inbox.next_tick) + 1e-6
         if self._tick_at < 0 or due < self._tick_at:
             self._tick_at = max(due, self.world.now)
@@ -278,7 +278,7 @@ class Process:
 
 
 class Running:
-    """Code runs as one process: it may be killed, and what it raises is the member's affair."""
+    """A context in which code runs as one process. Its member handles kills and exceptions."""
 
     __slots__ = ("_before", "_process")
 
@@ -304,7 +304,7 @@ class Running:
 
 
 class Machine:
-    """The machine that patched modules see: it is always that of the process that runs."""
+    """The clock and randomness that patched modules see: always those of the running process."""
 
     CLOCK_BOOTTIME = 7
     process: Process = None  # type: ignore[assignment]
@@ -314,7 +314,7 @@ class Machine:
         return self.process.member.local_now()
 
     def monotonic_ns(self) -> int:
-        """Return it in ns."""
+        """Return the member's CLOCK_MONOTONIC in ns."""
         return int(self.monotonic() * 1e9)
 
     def clock_gettime_ns(self, clock: int) -> int:
@@ -322,7 +322,7 @@ class Machine:
         return self.monotonic_ns()
 
     def sleep(self, seconds: float) -> None:
-        """Nobody may sleep."""
+        """Fail: an actor must not sleep in the simulation."""
         raise AssertionError("an actor sleeps")
 
     def random_source(self) -> random.Random:
@@ -337,8 +337,8 @@ class Machine:
 MACHINE: Final = Machine()
 
 
-class _Watching(Machine):
-    """Time for the applier: it passes while it looks at the raft node's word."""
+class _ApplierTime(Machine):
+    """The applier's clock, which advances while the applier polls the commit index."""
 
     def __init__(self) -> None:
         self._passed = 0
@@ -354,13 +354,13 @@ class _Watching(Machine):
 
 
 class _DiskTime(Machine):
-    """Time for the log: a sync in the middle of a turn seems to take as long as any other."""
+    """The Raft log's clock, on which an inline sync seems to take as long as a background one."""
 
     def __init__(self) -> None:
         self._passed = 0
 
     def monotonic_ns(self) -> int:
-        """Return a time in ns that runs ahead by one sync with every look."""
+        """Return a time in ns that advances by one sync's duration on every call."""
         self._passed += int(MACHINE.process.member.sync_seconds() * 1e9)
         return MACHINE.monotonic_ns() + self._passed
 
@@ -370,7 +370,7 @@ class _DiskTime(Machine):
 
 
 class SimSyncer:
-    """Stands in for actors.raft_node.sync_thread.SyncThread: a sync takes a while, then a turn follows."""
+    """Stands in for SyncThread: a sync takes simulated time, and then wakes the raft node."""
 
     descriptor = 0
 
@@ -433,7 +433,7 @@ class SimSyncer:
 
 
 class SimCpuWait:
-    """Stands in for actors.runtime.cpu_pressure.CpuWait: the CPUs of a process are idle, or busy by chance."""
+    """Stands in for CpuWait: each process randomly sees idle or busy CPUs."""
 
     def __init__(self) -> None:
         chance = MACHINE.process.world.chance
@@ -444,10 +444,10 @@ class SimCpuWait:
 
 
 class NullLog:
-    """A logger that says nothing."""
+    """A logger that writes only to the simulation's trace."""
 
     def info(self, text: str, **fields: object) -> None:
-        """Say nothing."""
+        """Add the line to the trace, if tracing is on."""
         process = MACHINE.process
         if process.world.tracing:
             process.world.trace(f"m{process.member.id} {process.name}: {text} {fields}")
@@ -506,7 +506,7 @@ def _database() -> Any:
 
 
 def _remember(past: Past, members: dict[int, Facts], change: MemberChange) -> Past:
-    """Want of a client's change what its leader saw to: that it fits, and comes once."""
+    """Assert that the leader validated a client's membership change, and appended it once."""
     if change.request:
         if change.request in past.requests:
             raise InvariantBrokenError(f"{change} is applied twice")
@@ -520,7 +520,7 @@ def _remember(past: Past, members: dict[int, Facts], change: MemberChange) -> Pa
 
 
 def set_sizes(message_bytes: int, inflight: int) -> None:
-    """Set the limits of messages and of appends under way."""
+    """Set the Raft core's limits on message size and on appends in flight."""
     core.MSG_BYTES_MAX = message_bytes  # type: ignore[misc]
     core.INFLIGHT_MAX = inflight  # type: ignore[misc]
 
@@ -541,7 +541,7 @@ class _Ballast:
 def _clocks() -> list[tuple[Any, str, Any]]:
     """Return the replacements for the `time` module in every actor module that uses it."""
     raft_modules = (raft_node, applied, apply_queue, elections, leadership, peer_sender)
-    applier_clock = _Watching()
+    applier_clock = _ApplierTime()
     return [
         (raft_log, "time", _DiskTime()),
         *((module, "time", MACHINE) for module in (*raft_modules, peer_connections, boottime)),
@@ -551,14 +551,14 @@ def _clocks() -> list[tuple[Any, str, Any]]:
 
 @contextmanager
 def installed() -> Iterator[None]:
-    """Put the simulated machine under the actors."""
+    """Patch the actors' modules so that they run on the simulated machine."""
     chance = SimpleNamespace(SystemRandom=MACHINE.random_source)
     elsewhere = SimpleNamespace(urandom=MACHINE.urandom)
     replaced: list[tuple[Any, str, Any]] = [
         (Actor, "__init__", _construct),
         (Actor, "on_receive", _receive),
         (raft_node, "recover", lambda context, log, at: MACHINE.process.member.recover(at)),
-        (admission, "LEAVE_SECONDS", inf),  # who was removed goes on being a nuisance
+        (admission, "LEAVE_SECONDS", inf),  # a removed member stays and disrupts
         (PeerStatus, "longest_active", lambda _, members: min(members, default=0)),
         (conf_changes, "Reader", lambda directory: SimReader(_database())),
         (machine, "remember", _remember),
@@ -593,7 +593,7 @@ def installed() -> Iterator[None]:
     ]
     sizes = ("MSG_BYTES_MAX", "INFLIGHT_MAX")
     replaced += [(core, name, getattr(core, name)) for name in sizes]
-    replaced.append((applier, "APPLY_SECONDS_MAX", inf))  # of a real clock
+    replaced.append((applier, "APPLY_SECONDS_MAX", inf))  # the limit is meant for a real clock
     replaced += _clocks()
     before = [(where, name, getattr(where, name)) for where, name, _ in replaced]
     for where, name, value in replaced:

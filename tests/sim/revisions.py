@@ -1,12 +1,12 @@
-"""Linearizability by revisions: see linearizability.py.
+"""Checks linearizability by using revisions; linearizability.py introduces the method.
 
-Slot R holds the write that made revision R and then everything that saw R and changed nothing.
-The order of slots is the linearization, so what is checked is:
-1. real time: nothing in a slot was called after something in a later slot had returned;
-2. the model: each answer is the one the model gives in its slot;
-3. a slot whose write nobody was told of has one operation of unknown outcome that fits: its call
-   is no later than any return from this slot on, and it explains every key-value pair that
-   anybody was shown with this mod revision.
+Slot R holds the write that made revision R, followed by every operation that saw R and changed
+nothing. The order of the slots is the linearization, so three rules are checked:
+1. Real time: no operation in a slot was called after an operation in a later slot had returned.
+2. The model: each response is the one that the model gives in its slot.
+3. A slot whose write no client saw is filled by one operation of unknown outcome. Its call is no
+   later than any return from this slot on, and it explains every key-value pair that was returned
+   with this mod revision.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ CONTRADICTION = -1
 
 
 class ByRevision:
-    """One check."""
+    """One revision-based check of a history."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class ByRevision:
                     self._pinned.setdefault(next(iter(who)), revision)
 
     def _search(self) -> None:
-        """Rules 2 and 3, depth first over the revisions nobody was told of."""
+        """Check rules 2 and 3, depth first over the revisions whose writes no client saw."""
         revision, keys = self._run(self._start, dict(self._keys))
         if revision > self._end:
             return

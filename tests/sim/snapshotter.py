@@ -1,8 +1,8 @@
-"""Snapshotter and transport, reduced to what raft sees of them.
+"""A simulated snapshotter and transport, reduced to what the raft node sees of them.
 
-A checkpoint makes the database durable now and then and tells the raft node. A snapshot is one
-message that takes long: made from a committed state, carried by the network or lost, written and
-synced by the other snapshotter, then reported to both raft nodes.
+A periodic checkpoint makes the database durable, and notifies the raft node. A snapshot is one slow
+message. It is made from a committed state, delivered or lost by the network, written and synced by
+the receiving snapshotter, and then reported to both raft nodes.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class SimTransport:
-    """Passes messages on to the network. What is under way when it dies is lost."""
+    """Passes messages to the network. Messages in flight are lost when it dies."""
 
     def __init__(self, process: Process) -> None:
         self._member = process.member
@@ -45,7 +45,7 @@ class SimTransport:
         return 0
 
     def on_receive(self, message: object) -> None:
-        """Send what the raft node has for others; tell it whom it can dial."""
+        """Send the raft node's messages to peers, and give it the addresses that it can dial."""
         if isinstance(message, Tick) and self._is_direct:
             others = [id_ for id_ in self._member.cluster.members if id_ != self._member.id]
             count = len(others)
@@ -58,7 +58,7 @@ class SimTransport:
 
 
 class SimSnapshotter:
-    """See the module docstring."""
+    """Checkpoints the simulated database, and sends and receives snapshots."""
 
     tick_seconds = 0.7
 
@@ -75,18 +75,18 @@ class SimSnapshotter:
         return 0
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Nothing to tell."""
+        """Return an empty Welcome."""
         return []
 
     def on_receive(self, message: object) -> None:
-        """Take orders of the raft node."""
+        """Handle a request from the raft node."""
         if isinstance(message, SendSnapshot):
             self._send(message)
         elif isinstance(message, Tick) and self._world.often(0.7):
             self.checkpoint()
 
     def checkpoint(self) -> None:
-        """Make the database durable and say how far."""
+        """Make the database durable, and report the index to the raft node."""
         self._process.moment()
         index, term = self._member.database.checkpoint()
         self._process.moment()
@@ -135,7 +135,7 @@ class SimSnapshotter:
             self._tell(SnapshotStatus(to, index, ok))
 
     def take(self, message: MsgSnap, data: Any) -> None:
-        """Write and sync a snapshot file, then tell the raft node."""
+        """Write and sync a snapshot file, and then notify the raft node."""
         metadata = message.snapshot.metadata
         self._process.moment()
         self._member.database.files.setdefault(snapshot_name(metadata.term, metadata.index), data)

@@ -1,14 +1,14 @@
-"""Seeded runs of raft's core alone, apart from the raft node that drives it: both modes of storage.
+"""Seeded runs of the Raft core without the raft node, with synchronous and asynchronous storage.
 
-The simulation of whole members (cluster.py) knows only asynchronous writes, as the raft node does.
+The whole-member simulation (cluster.py) covers only asynchronous writes, which the raft node uses.
 
-Safety: messages are lost, repeated and reordered, members crash and lose what was not synced,
+Safety: messages are lost, duplicated and reordered, members crash and lose unsynced data, and
 leadership and membership change. After each step:
-- at most one leader per term (election safety);
-- whatever any member has applied at an index, all others have applied there too;
-- what a member has promised (its term and vote) it keeps.
+- there is at most one leader per term (election safety);
+- all members have applied the same entry at each index;
+- no member has forgotten its term or vote.
 
-Liveness: the world is well again; then somebody leads and everybody applies the same.
+Liveness: once the faults stop, a leader is elected and all members apply the same entries.
 """
 
 from __future__ import annotations
@@ -196,7 +196,7 @@ class Machine:
 
 
 class World:
-    """All members, the messages under way, and what must never happen."""
+    """All members, the messages in flight, and the safety checks."""
 
     def __init__(self, seed: int, is_async: bool) -> None:
         self.chance = random.Random(seed)
@@ -239,7 +239,7 @@ class World:
         self.check()
 
     def deliver(self) -> None:
-        """Deliver, lose or repeat any message under way."""
+        """Deliver, lose or duplicate a random message in flight."""
         if not self.network:
             return
         place = self.chance.randrange(len(self.network))
@@ -252,13 +252,13 @@ class World:
 
     def give(self, message: Message) -> None:
         """Deliver one message."""
-        # Proposals are dropped, and strangers answer.
+        # Proposals may be dropped, and responses may come from non-members.
         with suppress(RaftError):
             self.machines[message.to].node.step(message)
         self.report(message, ok=True)
 
     def report(self, message: Message, *, ok: bool) -> None:
-        """Tell the sender of a snapshot what became of it."""
+        """Report the outcome of a snapshot to its sender."""
         if isinstance(message, MsgSnap):
             self.machines[message.from_].node.report_snapshot(message.to, ok)
 
@@ -269,10 +269,10 @@ class World:
             machine.node.propose((b"%d" % self.proposed,))
 
     def change(self, machine: Machine) -> None:
-        """Propose a change of the configuration.
+        """Propose a configuration change.
 
-        Who is removed may stop to take part before the others know, so no more voters go at once
-        than the configuration can lose.
+        A removed member may stop before the others learn of its removal, so no more voters are
+        removed at once than the configuration can lose.
         """
         chance = self.chance
         ids = chance.sample(range(1, MEMBERS + 1), chance.randint(1, 3))
@@ -318,7 +318,7 @@ class World:
         raise AssertionError("no agreement in a world that is well")
 
     def agreed(self) -> bool:
-        """Tell whether all members of the leader's configuration have applied its whole log."""
+        """Return whether all members of the leader's configuration have applied its whole log."""
         leading = [m for m in self.machines.values() if m.node.is_leader]
         if not leading:
             return False

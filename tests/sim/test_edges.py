@@ -1,4 +1,4 @@
-"""The simulation's streams keep their promise: what they reorder, no real member would see."""
+"""The simulated streams must preserve order, because the real ones do."""
 
 from __future__ import annotations
 

@@ -165,7 +165,7 @@ def test_a_range_is_one_moment_for_all_its_keys(method: Method) -> None:
 
 
 @both
-def test_a_delete_tells_how_many_keys_there_were(method: Method) -> None:
+def test_a_delete_reports_how_many_keys_there_were(method: Method) -> None:
     puts = [put(1, (0, 1), b"a", 2)]
     right = op(1, (2, 3), Delete(b"k", prev=True), 3, Deleted(1, (kv(b"a", 2, 2, 1),)))
     none = op(1, (2, 3), Delete(b"k"), 2, Deleted(0))

@@ -1,4 +1,4 @@
-"""The command that runs many seeds: what it prints, and when it says that all is well."""
+"""The output and exit status of `python -m tests.sim`."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def test_all_seeds_run_and_are_summed_up(
     assert " a second, 0.025 simulated hours, 0 failed, 0 histories undecided" in told
 
 
-def test_a_row_that_was_not_finished_in_time_is_a_failure(run: Callable[..., int]) -> None:
+def test_a_seed_range_that_runs_out_of_time_is_a_failure(run: Callable[..., int]) -> None:
     assert run("--seeds", "0..10", "--minutes", "0") == 1
 
 
-def test_a_row_without_end_is_over_when_the_time_is(run: Callable[..., int]) -> None:
+def test_an_open_seed_range_ends_when_time_runs_out(run: Callable[..., int]) -> None:
     assert run("--seeds", "0..", "--minutes", "0.001") == 0
 
 
@@ -58,7 +58,7 @@ def test_a_seed_that_fails_is_a_failure(
 
 
 @pytest.mark.parametrize(("seeds", "status"), [(command.LONG_RUN, 1), (command.LONG_RUN - 1, 0)])
-def test_a_long_row_must_have_met_every_situation(
+def test_a_long_run_must_reach_every_coverage_point(
     run: Callable[..., int], seeds: int, status: int
 ) -> None:
     assert run("--seeds", f"0..{seeds}", seed=Report) == status

@@ -1,4 +1,4 @@
-"""Two members become one, which loses power at once: the other has ended and can't be asked."""
+"""A two-member cluster shrinks to one, which loses power just after the other has stopped."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def a_pair(seed: int) -> Cluster:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_who_is_left_leads_after_a_power_loss(seed: int) -> None:
+def test_the_remaining_member_leads_after_a_power_loss(seed: int) -> None:
     with installed():
         cluster = a_pair(seed)
         gone, left = cluster.members[1], cluster.members[2]

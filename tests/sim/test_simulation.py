@@ -1,4 +1,4 @@
-"""Seeds of the simulation, and broken cores that it must catch."""
+"""Runs seeds of the simulation, and checks that it catches every mutant."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ QUICK: Final = {
 
 
 class ByTransports(Cluster):
-    """Raft nodes have no connections of their own: messages come twice, and out of order."""
+    """A cluster without direct connections, so messages can be duplicated and reordered."""
 
     direct_links = False
 
 
 class Directly(Cluster):
-    """They have, and use the transports while one is down."""
+    """A cluster with direct connections, which falls back to the transport while one is down."""
 
     direct_links = True
 
@@ -50,7 +50,7 @@ class Divided(ByTransports):
 
 
 class LosesItsLog(ByTransports):
-    """What the log had not synced is lost, what a checkpoint has is not."""
+    """A cluster that loses unsynced Raft log entries, but keeps checkpointed data."""
 
     sizes = (3,)
     faults = ("slow_disk", "slow_disk", "lose_power", "lose_power_soon", "leave_behind")
@@ -64,7 +64,7 @@ class AloneWithALearner(ByTransports):
 
 
 class NewGateways(ByTransports):
-    """Gateways follow each other while answers are on their way."""
+    """A cluster whose gateways restart while responses are in flight."""
 
     sizes = (1, 3, 3)
     faults = ("echo", "kill_actor", "weather", "isolate_leader")
@@ -76,7 +76,7 @@ RARE: Final = {
     "reads_of_the_only_voter_beside_learners": AloneWithALearner,
     "read_ids_begin_anew": NewGateways,
 }
-"""Mutants that show once in a thousand seeds, with worlds in which they do once in thirty."""
+"""Mutants that show in one of a thousand seeds, with clusters that raise it to one in thirty."""
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""Between the model's requests and answers and etcd's protobuf messages."""
+"""Converts between the model's requests and answers and etcd's protobuf messages."""
 
 from __future__ import annotations
 

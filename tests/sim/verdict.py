@@ -1,4 +1,4 @@
-"""What a checker of histories is given and what it says."""
+"""The input and output types of the linearizability checkers."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def describe(op: Operation) -> str:
 
 
 def is_effective(op: Operation) -> bool:
-    """Tell whether an answered operation changed keys, by its answer."""
+    """Return whether an answered operation changed any key, judging by its response."""
     assert op.answer is not None
     body = op.answer.body
     if isinstance(body, Txned):

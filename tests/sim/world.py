@@ -1,8 +1,8 @@
-"""Simulated time and chance: events on a heap, one seed for everything.
+"""Simulated time and randomness: a heap of events, and one seed for everything.
 
-Nothing in a run depends on anything but the seed: no clock, no thread, no address of an object.
-Whatever is random asks `chance`; whatever happens later is an event. Events of the same moment
-happen in the order they were made.
+A run depends only on its seed, never on a clock, a thread or an object's address. All randomness
+comes from `chance`, and all future work is an event. Events with the same time run in the order in
+which they were scheduled.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 
 
 class InvariantBrokenError(AssertionError):
-    """A checker found what must never be: the run has failed."""
+    """A checker found a violated invariant, so the run has failed."""
 
 
 class World:
@@ -72,10 +72,10 @@ class World:
             self.on_point(name, member)
 
     def trace(self, text: str) -> None:
-        """Keep a line of what happens, if anybody wants it."""
+        """Add a line to the trace, if tracing is on."""
         if self.tracing:
             self.log.append(f"{self.now:11.6f} {text}")
 
     def often(self, probability: float) -> bool:
-        """Throw a dice."""
+        """Return True with the given probability."""
         return self.chance.random() < probability

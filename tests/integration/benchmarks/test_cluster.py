@@ -47,7 +47,7 @@ def section(subject: float) -> dict[str, Any]:
     }
 
 
-def test_every_member_is_told_of_all(tmp_path: Path) -> None:
+def test_every_member_is_configured_with_all_peers(tmp_path: Path) -> None:
     made = Cluster.of(SERVER, tmp_path, 3, "all")
 
     commands = [node.command() for node in made.nodes]
@@ -68,7 +68,7 @@ def test_members_with_a_certificate_speak_tls_with_all(tmp_path: Path) -> None:
 
 
 @pytest.mark.e2e
-def test_a_member_that_ends_is_said_to_have_ended(tmp_path: Path) -> None:
+def test_a_member_that_exits_is_reported(tmp_path: Path) -> None:
     made = Cluster.of(SERVER, tmp_path, 3, "all")
 
     with pytest.raises(MemberError, match="exit code 1"):
@@ -84,14 +84,14 @@ def test_the_section_has_the_ratio_and_the_verdict_of_etcdctl() -> None:
     assert "**not met**" in report.cluster_section(section(50.0))
 
 
-def test_by_tls_there_is_a_section_of_its_own() -> None:
+def test_tls_results_have_their_own_section() -> None:
     plain, secure = (report.cluster_section(section(150.0) | {"tls": tls}) for tls in (False, True))
 
     page = report.put(report.put("# Benchmarks\n", plain), secure)
     assert page.count("## Three members\n") == page.count("## Three members by TLS\n") == 1
 
 
-def test_floors_by_tls_follow_from_the_ratios_without(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tls_floors_follow_from_the_plaintext_ratios(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "load_sections", lambda: {"cluster": section(150.0)})
 
     floors = {each.name: each.floor for each in cluster.tls_workloads()}

@@ -1,4 +1,4 @@
-"""The benchmarks of watchers and leases: small runs end well, and the page says what they say."""
+"""The watch and lease benchmarks: small runs succeed, and the report matches their results."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def watch_result(**figures: float) -> dict[str, Any]:
     }
 
 
-def test_the_page_has_the_scenes_that_were_run() -> None:
+def test_the_report_has_the_scenarios_that_were_run() -> None:
     text = report.watch_section(watch_result())
 
     assert (
@@ -44,7 +44,7 @@ def test_the_page_has_the_scenes_that_were_run() -> None:
     assert "not told everything in time: 0." in text
 
 
-def test_a_watcher_that_was_not_told_everything_is_said_aloud() -> None:
+def test_a_watcher_that_missed_events_is_reported() -> None:
     assert "in time: 1." in report.watch_section(watch_result(complete=False))
 
 
@@ -77,7 +77,7 @@ def test_every_scene_has_a_floor(scene: str, ours: dict[str, float], met: bool) 
 
 
 @pytest.mark.parametrize("name", ["lost", "early", "over_a_second", "never"])
-def test_a_lease_that_was_not_treated_well_fails_the_run(name: str) -> None:
+def test_a_lease_violation_fails_the_run(name: str) -> None:
     well: dict[str, float] = dict.fromkeys(("lost", "early", "over_a_second", "never"), 0)
 
     assert leases.wrong({"expiring": [[well], [well | {name: 1}]]}) == []

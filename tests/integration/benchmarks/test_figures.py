@@ -1,4 +1,4 @@
-"""Percentiles, turns, ratios and counts: the arithmetic behind the tables."""
+"""The arithmetic behind the tables: percentiles, run order, ratios and counts."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_percentiles_are_ranks_of_the_sorted_latencies(percent: float, expected:
     assert percentile(range(1, 101), percent) == expected
 
 
-def test_nothing_has_no_percentile() -> None:
+def test_an_empty_sequence_has_no_percentile() -> None:
     assert math.isnan(percentile([], 50))
 
 

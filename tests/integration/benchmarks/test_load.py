@@ -1,4 +1,4 @@
-"""The load generator against a server that knows what it was asked."""
+"""The load generator, against a fake server that records its requests."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_counted_load_sends_exactly_that_many() -> None:
         assert 0 < result.p50 <= result.p90 <= result.p99 <= result.max
 
 
-def test_a_load_by_tls_shows_its_certificate(
+def test_a_tls_load_presents_its_client_certificate(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     authority = Authority(tmp_path)
@@ -196,7 +196,7 @@ def test_a_run_with_errors_is_not_a_result() -> None:
 
 
 @pytest.mark.e2e
-def test_nobody_at_the_endpoint_breaks_the_generator() -> None:
+def test_an_unreachable_endpoint_fails_the_generator() -> None:
     with TinyServer() as server:
         endpoint = server.endpoint
 

@@ -1,4 +1,4 @@
-"""Members are real processes: a real etcd where there is one."""
+"""Starting and measuring servers as real processes, including etcd if it is installed."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_the_time_and_memory_of_a_tree_hold_those_of_its_children() -> None:
             found = procfs.tree(parent.pid)
             while procfs.cpu_seconds(child) < 0.1:
                 pass
-            freeze_all([child])  # or it has more by the time that it is looked at
+            freeze_all([child])  # otherwise its usage would grow before it is read
 
             assert [stat.pid for stat in found] == [parent.pid, child]
             assert procfs.cpu_seconds(parent.pid) >= procfs.cpu_seconds(child) >= 0.1
@@ -62,7 +62,7 @@ def test_a_program_that_ends_is_reported_with_its_log(tmp_path: Path) -> None:
         member.start()
 
 
-def test_a_program_nobody_has_is_an_error() -> None:
+def test_a_missing_program_is_an_error() -> None:
     with pytest.raises(MemberError, match="no program nosuchserver"):
         Server.named("nosuchserver")
 

@@ -1,4 +1,4 @@
-"""The page says what the results say, good or bad."""
+"""The benchmark report must state the results faithfully, whether they are good or bad."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_the_ratio_is_the_median_of_the_pairs_with_least_and_greatest() -> None:
     assert report.floors_met(result)
 
 
-def test_a_floor_that_is_missed_is_said_aloud() -> None:
+def test_a_missed_floor_is_reported() -> None:
     result = bench_result(subject=[9_400.0], reference=[10_000.0], floor=0.95)
 
     text = report.bench_section(result)

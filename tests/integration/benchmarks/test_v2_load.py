@@ -1,4 +1,4 @@
-"""The load of the v2 API against a server that knows what it was asked."""
+"""The v2 load generator, against a fake server that records its requests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NODE = b'{"action":"get"}\n'
 
 
 class Site(ThreadingHTTPServer):
-    """Answers every request alike, but each `refuses`-th."""
+    """Gives every request the same response, but refuses every `refuses`-th one."""
 
     daemon_threads = True
 

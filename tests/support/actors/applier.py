@@ -1,4 +1,4 @@
-"""Shared by the tests of applier and other test modules."""
+"""A harness that drives a real applier by direct calls, and builders for the entries it applies."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ NAMES = [
 
 
 class Bench:
-    """An applier on a bench: messages in by hand, messages out in a list."""
+    """A real applier without a mailbox.
+
+    Tests call its handlers, and read what it sent in `sent`.
+    """
 
     def __init__(self, folder: Path, **config: float) -> None:
         (folder / "data" / "member").mkdir(parents=True)
@@ -72,7 +75,10 @@ class Bench:
         first: int = 0,
         contested: bool = False,
     ) -> None:
-        """Hand over entries after the last ones; committed unless said otherwise."""
+        """Send the next entries and flush.
+
+        They are committed, unless `committed` says otherwise.
+        """
         first = first or self.index + 1
         self.index = first + len(batches) - 1
         count = len(batches)
@@ -82,14 +88,14 @@ class Bench:
         self.actor.flush(Flush())
 
     def answers(self) -> list[list[Any]]:
-        """What gateways may tell their clients."""
+        """Return the result batches that were sent to gateways."""
         return [batch for _, m in self.sent if isinstance(m, Applied) for batch in m.batches]
 
     def word(self, word: Slot | int) -> int:
         return self.actor.shm.get("applier", cell_of(word))
 
     def told(self) -> list[str]:
-        """Who was told of what was applied."""
+        """Return the receivers of the Applied messages, in order."""
         return [receiver for receiver, m in self.sent if isinstance(m, Applied)]
 
     def value(self, key: bytes) -> bytes | None:

@@ -1,4 +1,4 @@
-"""Shared by the tests of cluster and other test modules."""
+"""A harness of three real raft nodes in one process, whose messages the test delivers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ CONFIG = {
 
 
 class Node:
-    """One raft node on a bench, and what it has sent."""
+    """One real raft node without a mailbox, and the messages that it has sent."""
 
     def __init__(
         self,
@@ -67,17 +67,17 @@ class Node:
         return True
 
     def standing(self, standing: MembershipStatus) -> None:
-        """Have a peer tell how this member stands with it."""
+        """Set this member's membership status, as if a peer had reported it."""
         word = TransportState.standing.cell
         self.actor.shm.set("transport", word, standing)
 
     def word(self, word: Slot | int) -> int:
-        """Return a word of the board."""
+        """Return a value from the raft node's block of shared memory."""
         return self.actor._shm_slots[self.actor._block + cell_of(word)]
 
     def turn(self) -> list[PeerMessages]:
-        """Flush; wait for syncs under way; apply at once; return what goes to peers."""
-        self.actor._clients.note(inf)  # as if all had clients: nobody is told later
+        """Flush, wait for syncs in flight, and apply. Return the messages for peers."""
+        self.actor._clients.note(inf)  # as if every member had clients, so that nothing is delayed
         for member in self.actor._applied.conf_state.voters:
             self.actor._sender.outbox.has_clients(member, inf)
         self.actor.flush(Flush())
@@ -94,7 +94,7 @@ class Node:
         return self.take(PeerMessages)
 
     def apply(self) -> None:
-        """Be the applier: have done all that is committed."""
+        """Stand in for the applier: mark all committed entries as applied."""
         applied = self.actor._shm_slots[self.applied_word]
         for apply in self.take(Apply):
             assert apply.contested or apply.first_index + len(apply.datas) - 1 <= apply.committed
@@ -104,19 +104,19 @@ class Node:
         self.actor._shm_slots[self.applied_word] = applied
 
     def take(self, kind: type[Any]) -> list[Any]:
-        """Take out the messages of one kind."""
+        """Remove and return the sent messages of one type."""
         found = [message for _, message in self.sent if type(message) is kind]
         self.sent = [(to, message) for to, message in self.sent if type(message) is not kind]
         return found
 
     def kill(self) -> None:
-        """End it as a SIGKILL would: nothing is told to anybody."""
+        """Stop the node as SIGKILL would, without notifying any other actor."""
         self.actor._log.close()
         self.actor.links.close()
 
 
 class Bench:
-    """Three members and the wire between them."""
+    """Three raft nodes, and the network between them."""
 
     def __init__(self, folder: Path) -> None:
         self.now = 0.0
@@ -129,7 +129,7 @@ class Bench:
         self.settle()
 
     def settle(self) -> None:
-        """Carry messages until nobody has any more to say."""
+        """Deliver messages until no node sends any more."""
         for _ in range(200):
             said = [self.carry(node) for node in list(self.nodes.values())]
             if not any(said):
@@ -137,7 +137,7 @@ class Bench:
         raise AssertionError("they never stop talking")
 
     def carry(self, node: Node) -> bool:
-        """Take one turn of a node and deliver what it says; whether it said anything."""
+        """Flush one node and deliver its messages. Return whether it sent any."""
         said = False
         for order in node.turn():
             for to, payload in zip(order.to, order.payloads, strict=True):

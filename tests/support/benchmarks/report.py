@@ -1,4 +1,4 @@
-"""Shared by the tests of report and other test modules."""
+"""Sample data for the tests of the benchmark report."""
 
 from __future__ import annotations
 

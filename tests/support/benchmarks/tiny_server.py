@@ -1,4 +1,4 @@
-"""A gRPC server of a few lines on a socket: counts what it is asked, answers as it is told."""
+"""A minimal gRPC server for testing load generators: it counts calls and gives set responses."""
 
 from __future__ import annotations
 

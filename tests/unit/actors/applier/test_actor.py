@@ -1,4 +1,4 @@
-"""The applier alone, over a real database; what it sends is caught."""
+"""The applier in isolation, with a real database. The messages that it sends are captured."""
 
 from __future__ import annotations
 
@@ -64,10 +64,10 @@ def test_committed_entries_are_answered_to_the_gateway_of_their_session(bench: B
     assert AppliedTo(3) in [m for _, m in bench.sent]
 
 
-def test_what_takes_long_is_committed_entry_by_entry(
+def test_slow_entries_are_committed_one_at_a_time(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else who is killed in the middle, as stuck, had to begin again with all that waits."""
+    """Otherwise an applier that is killed as stuck would have to repeat all waiting entries."""
     monkeypatch.setattr(applier_module, "APPLY_SECONDS_MAX", 0.0)
 
     bench.apply(*(put(number, b"k", b"v") for number in range(1, 4)))
@@ -77,7 +77,7 @@ def test_what_takes_long_is_committed_entry_by_entry(
     assert bench.answers() == [[SESSION, 1, [2]], [SESSION, 2, [3]], [SESSION, 3, [4]]]
 
 
-def test_slow_requests_say_that_they_go_on(bench: Bench) -> None:
+def test_slow_requests_report_progress_to_the_watchdog(bench: Bench) -> None:
     before = bench.actor.shm.get("applier", Cell.LOOPS)
     delete = DeleteRangeRequest(key=b"a", range_end=b"z").SerializeToString()
 
@@ -104,7 +104,7 @@ def test_large_responses_end_their_transaction(
     assert [batch[1] for batch in bench.answers()] == [2, 3, 4, 5, 6]
 
 
-def test_a_gateway_is_told_of_others_batches_only_while_it_asks_for_that(bench: Bench) -> None:
+def test_a_gateway_is_notified_of_other_commits_only_while_subscribed(bench: Bench) -> None:
     bench.actor.welcome("gateway-1", SESSION + 1)
     bench.apply(put(1, b"k", b"v"))
     assert bench.told() == ["gateway-0"]
@@ -115,7 +115,7 @@ def test_a_gateway_is_told_of_others_batches_only_while_it_asks_for_that(bench: 
     assert bench.sent[-1][1] == Applied(3, 3, [])
 
 
-def test_what_is_carried_out_ahead_is_neither_answered_nor_seen(bench: Bench) -> None:
+def test_speculative_entries_are_neither_answered_nor_visible(bench: Bench) -> None:
     bench.apply(put(1, b"k", b"v"), committed=1)
 
     assert bench.answers() == []
@@ -185,10 +185,10 @@ def test_a_commit_short_of_the_last_entry_commits_nothing(bench: Bench) -> None:
     assert bench.value(b"k") is None
 
 
-def test_what_another_leader_may_replace_is_committed_by_message_alone(
+def test_contested_entries_commit_only_on_a_message(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The word on the board may be of the entry that has replaced it."""
+    """The commit index in shared memory may refer to the entry that replaced it."""
     monkeypatch.setattr(speculation, "POLL_NS", 10_000_000_000)
     bench.actor.shm.set("raft-node", RaftState.committed_index.cell, 2)
 
@@ -203,7 +203,7 @@ def test_what_another_leader_may_replace_is_committed_by_message_alone(
     assert bench.value(b"k") == b"v"
 
 
-def test_what_another_leader_has_replaced_leaves_no_trace(bench: Bench) -> None:
+def test_replaced_entries_leave_no_trace(bench: Bench) -> None:
     bench.apply(put(1, b"k", b"replaced"), committed=1, contested=True)
 
     bench.actor.take_back(TakeBack(1))
@@ -213,7 +213,7 @@ def test_what_another_leader_has_replaced_leaves_no_trace(bench: Bench) -> None:
     assert bench.value(b"k") == b"kept"
 
 
-def test_what_is_committed_stays_when_the_rest_is_taken_back(bench: Bench) -> None:
+def test_take_back_keeps_committed_entries(bench: Bench) -> None:
     batches = put(1, b"a", b"stays"), put(2, b"b", b"replaced")
     bench.apply(*batches, committed=1, contested=True)
 
@@ -224,7 +224,7 @@ def test_what_is_committed_stays_when_the_rest_is_taken_back(bench: Bench) -> No
     assert (bench.value(b"a"), bench.value(b"b")) == (b"stays", None)
 
 
-def test_a_new_stream_takes_back_what_was_carried_out_ahead(bench: Bench) -> None:
+def test_a_new_stream_rolls_back_speculative_entries(bench: Bench) -> None:
     bench.apply(put(1, b"k", b"lost"), committed=1)
 
     bench.actor.welcomed(Welcome("raft-node", 2, []))
@@ -242,7 +242,7 @@ def test_have_counts_only_what_is_committed(bench: Bench) -> None:
     assert bench.actor.have("raft-node") == 1
 
 
-def test_entries_it_has_already_are_passed_over(bench: Bench) -> None:
+def test_already_applied_entries_are_skipped(bench: Bench) -> None:
     bench.apply(put(1, b"k", b"v"))
     bench.sent.clear()
 
@@ -252,7 +252,7 @@ def test_entries_it_has_already_are_passed_over(bench: Bench) -> None:
     assert bench.value(b"k") == b"w"
 
 
-def test_a_gap_in_the_log_asks_for_the_stream_anew(bench: Bench) -> None:
+def test_a_gap_in_the_entries_reopens_the_stream(bench: Bench) -> None:
     before = bench.actor.links._incoming["raft-node"].stream
 
     bench.apply(put(2, b"k", b"w"), first=3)
@@ -261,7 +261,7 @@ def test_a_gap_in_the_log_asks_for_the_stream_anew(bench: Bench) -> None:
     assert bench.value(b"k") is None
 
 
-def test_the_same_request_again_is_answered_and_not_carried_out_again(bench: Bench) -> None:
+def test_a_retried_request_is_answered_but_not_executed_again(bench: Bench) -> None:
     bench.apply(put(1, b"k", b"v"))
     bench.apply(put(1, b"k", b"v"))
 
@@ -270,7 +270,7 @@ def test_the_same_request_again_is_answered_and_not_carried_out_again(bench: Ben
         assert view.revision == 2
 
 
-def test_a_compaction_is_told_to_the_compactor_and_pruned_in_slices(bench: Bench) -> None:
+def test_a_compaction_is_sent_to_the_compactor_and_pruned_in_slices(bench: Bench) -> None:
     bench.apply(*(put(n, b"k", b"%d" % n) for n in range(1, 11)))
     request = CompactionRequest(revision=10).SerializeToString()
 
@@ -288,7 +288,7 @@ def test_a_compaction_is_told_to_the_compactor_and_pruned_in_slices(bench: Bench
 
 
 def defragment(bench: Bench, *, shorten: bool) -> Vacuuming:
-    """Order one slice; return what the compactor is told."""
+    """Request one vacuum slice, and return the outcome that the compactor receives."""
     bench.sent.clear()
     bench.actor.vacuum(Vacuum(shorten))
     bench.actor.flush(Flush())
@@ -352,7 +352,7 @@ def test_the_file_is_shortened_after_a_checkpoint_of_a_long_log(
     assert defragment(bench, shorten=True) == Vacuuming.DONE
 
 
-def test_pages_move_on_after_a_checkpoint_of_a_log_that_is_too_long(
+def test_vacuum_resumes_after_an_oversized_wal_is_checkpointed(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     emptied(bench)
@@ -369,7 +369,7 @@ def test_pages_move_on_after_a_checkpoint_of_a_log_that_is_too_long(
     assert defragment(bench, shorten=False) != Vacuuming.WAITS
 
 
-def test_long_reads_rest_until_a_log_that_has_outgrown_its_limit_has_begun_anew(
+def test_long_reads_pause_until_an_oversized_wal_is_reset(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sqlite_wal_reset, "LOG_BYTES_MAX", 100_000)
@@ -394,7 +394,7 @@ def test_long_reads_rest_until_a_log_that_has_outgrown_its_limit_has_begun_anew(
     reader.close()
 
 
-def test_a_defragmentation_the_disk_has_no_room_for_changes_nothing(
+def test_defragmentation_on_a_full_disk_changes_nothing(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     emptied(bench)
@@ -409,7 +409,7 @@ def test_a_defragmentation_the_disk_has_no_room_for_changes_nothing(
     assert bench.value(b"k") == b"after"
 
 
-def test_a_slow_batch_is_counted_and_logged_in_etcds_words(tmp_path: Path) -> None:
+def test_a_slow_batch_is_counted_and_logged_with_etcds_message(tmp_path: Path) -> None:
     bench = Bench(tmp_path, warning_apply_duration_seconds=0.0)
     bench.apply(put(1, b"k", b"v"))
     quick = Bench(tmp_path / "quick", warning_apply_duration_seconds=60.0)

@@ -1,4 +1,4 @@
-"""The raft node alone, over a real log; what it sends is caught."""
+"""The raft node in isolation, with a real Raft log. The messages that it sends are captured."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class KilledError(Exception):
 def start(
     folder: Path, incarnation: int, config: dict[str, Any] = CONFIG
 ) -> tuple[RaftNode, list[tuple[str, Any]]]:
-    """Start a raft node; the second of the pair is what it has sent."""
+    """Start a raft node. Return it, and the list of messages that it sends."""
     node = RaftNode(context(folder, "raft-node", config, incarnation))
     sent: list[tuple[str, Any]] = []
 
@@ -54,12 +54,12 @@ def start(
 
 
 def stop(node: RaftNode) -> None:
-    """End it as a SIGKILL would: nothing is told to anybody."""
+    """Stop the node as SIGKILL would, without notifying any other actor."""
     node._log.close()
     node.links.close()
 
 
-def test_a_log_is_made_in_a_folder_that_is_there_already_and_holds_no_log(tmp_path: Path) -> None:
+def test_a_log_is_created_in_an_existing_directory_without_one(tmp_path: Path) -> None:
     """As etcd's wal.Exist has it: a volume that is mounted at --wal-dir is empty or nearly so."""
     make_shm(tmp_path)
     wal_dir = tmp_path / "volume"
@@ -80,7 +80,7 @@ def test_a_log_is_made_in_a_folder_that_is_there_already_and_holds_no_log(tmp_pa
     stop(again)
 
 
-def test_a_new_log_whose_names_may_not_be_durable_is_not_written_to_before_they_are(
+def test_a_new_log_is_not_written_before_its_directory_is_synced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     make_shm(tmp_path)
@@ -120,7 +120,7 @@ def test_the_only_voter_leads_once_its_configuration_is_applied(tmp_path: Path) 
     stop(node)
 
 
-def test_a_configuration_whose_applied_notice_died_with_a_raft_node_is_taken_up(
+def test_a_configuration_takes_effect_although_its_applied_to_was_lost(
     tmp_path: Path,
 ) -> None:
     make_shm(tmp_path)
@@ -185,7 +185,7 @@ def test_each_batch_is_one_observed_write_and_one_observed_sync(tmp_path: Path) 
     stop(node)
 
 
-def test_expiries_are_appended_before_the_puts_of_the_same_turn(tmp_path: Path) -> None:
+def test_expiries_are_appended_before_the_puts_of_the_same_flush(tmp_path: Path) -> None:
     make_shm(tmp_path)
     node, _ = start(tmp_path, 1)
     node.applied_to(AppliedTo(1))
@@ -202,7 +202,7 @@ def test_expiries_are_appended_before_the_puts_of_the_same_turn(tmp_path: Path) 
     stop(node)
 
 
-def test_it_waits_awake_for_a_lone_client_and_not_for_many(tmp_path: Path) -> None:
+def test_the_mailbox_busy_waits_for_a_single_client_but_not_for_many(tmp_path: Path) -> None:
     make_shm(tmp_path)
     node, _ = start(tmp_path, 1)
     node.applied_to(AppliedTo(1))

@@ -1,4 +1,4 @@
-"""Members without a history: nothing of raft before a peer has told how they stand."""
+"""A member without history takes no part in Raft until a peer has reported its status."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ def test_it_waits_for_an_answer_and_asks_once(standing: list[MembershipStatus]) 
 
     standing[0] = MembershipStatus.NEW
     assert admission.granted()
-    standing[0] = MembershipStatus.BOOTSTRAPPED  # by now it has told its own URLs
+    standing[0] = MembershipStatus.BOOTSTRAPPED  # by now it has published its own URLs
     assert admission.granted()
 
 
-def test_who_has_been_up_and_has_no_history_is_refused_for_ever(
+def test_a_member_that_lost_its_history_is_refused_permanently(
     standing: list[MembershipStatus],
 ) -> None:
     admission = Admission(0xAB, lambda: standing[0], asks=True)
@@ -44,13 +44,13 @@ def test_who_has_been_up_and_has_no_history_is_refused_for_ever(
             admission.granted()
 
 
-def test_who_has_a_history_asks_nobody(standing: list[MembershipStatus]) -> None:
+def test_a_member_with_history_needs_no_admission(standing: list[MembershipStatus]) -> None:
     standing[0] = MembershipStatus.BOOTSTRAPPED
 
     assert Admission(7, lambda: standing[0], asks=False).granted()
 
 
-def test_a_member_that_begins_anew_neither_votes_nor_campaigns_until_a_peer_has_answered(
+def test_a_fresh_member_neither_votes_nor_campaigns_until_a_peer_answers(
     tmp_path: Path,
 ) -> None:
     bench = Bench(tmp_path)
@@ -90,7 +90,7 @@ def test_a_member_with_a_history_is_not_asked_about_it(tmp_path: Path) -> None:
         node.kill()
 
 
-def test_who_founds_a_cluster_after_all_forgets_what_it_was_to_join(tmp_path: Path) -> None:
+def test_bootstrapping_discards_earlier_join_information(tmp_path: Path) -> None:
     (tmp_path / "member").mkdir()
     make_shm(tmp_path)
     invite(tmp_path, JoinInfo(5, 7))

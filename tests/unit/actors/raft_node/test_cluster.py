@@ -1,4 +1,4 @@
-"""Three raft nodes over real logs; their messages are carried by hand, appliers are a number."""
+"""Three raft nodes with real Raft logs. The test delivers their messages and fakes the appliers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
         node.kill()
 
 
-def test_a_leader_is_elected_and_everybody_says_so(bench: Bench) -> None:
+def test_a_leader_is_elected_and_all_members_publish_it(bench: Bench) -> None:
     leader = bench.elect()
 
     assert {node.word(RaftState.leader) for node in bench.nodes.values()} == {leader.id}
@@ -155,8 +155,8 @@ def test_a_follower_that_comes_back_does_not_campaign(bench: Bench) -> None:
     assert leader.word(RaftState.is_leader)
 
 
-def test_what_a_lone_client_puts_is_carried_out_early_and_taken_back(bench: Bench) -> None:
-    """While the others are asked; another leader need not have it."""
+def test_a_single_clients_put_is_sent_speculatively_and_taken_back(bench: Bench) -> None:
+    """The put is executed during replication, and the next leader may not have it."""
     leader = bench.elect()
     leader.actor.propose(Propose(1, 1, 1, b"batch"))
     leader.actor.flush(Flush())
@@ -221,7 +221,7 @@ def test_messages_that_are_not_the_senders_own_are_refused(bench: Bench) -> None
     assert two.word(RaftMetric.PEER_MESSAGES_REFUSED) == 1
 
 
-def test_refused_messages_are_told_once_a_second_at_most(
+def test_refused_messages_are_logged_at_most_once_per_second(
     bench: Bench, capfd: pytest.CaptureFixture[str]
 ) -> None:
     leader = bench.elect()

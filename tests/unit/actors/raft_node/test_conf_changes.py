@@ -1,4 +1,4 @@
-"""Which changes of members a leader takes, by what its database says."""
+"""Which membership changes a leader appends, given the membership in its database."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MEMBERS = [Member(id_, f"m{id_}", (f"http://{id_}:1",)) for id_ in (1, 2, 3)]
 
 
 class Leader:
-    """Member 1 of three, which leads; `raft` is what is asked of the core."""
+    """A fake leader: member 1 of three. `raft` has the parts of the core that the filter uses."""
 
     def __init__(self, folder: Path) -> None:
         (folder / "member").mkdir()
@@ -61,7 +61,7 @@ def proposed(change: MemberChange) -> Entry:
     return Entry(0, 0, order.data, EntryType(order.kind))
 
 
-def test_a_change_that_fits_is_taken_once(leader: Leader) -> None:
+def test_a_valid_change_is_accepted_once(leader: Leader) -> None:
     change = MemberChange("add", Member(4, peer_urls=("http://4:1",)), 77)
 
     first = leader.takes(proposed(change))
@@ -72,7 +72,7 @@ def test_a_change_that_fits_is_taken_once(leader: Leader) -> None:
     assert not copy
 
 
-def test_what_was_checked_against_other_members_is_left_out(leader: Leader) -> None:
+def test_a_change_validated_against_another_membership_is_dropped(leader: Leader) -> None:
     first = MemberChange("add", Member(4, peer_urls=("http://4:1",)), 77)
     second = MemberChange("add", Member(5, peer_urls=("http://5:1",)), 78)
     before = leader.takes(proposed(second))
@@ -84,11 +84,11 @@ def test_what_was_checked_against_other_members_is_left_out(leader: Leader) -> N
     assert leader.takes(proposed(replace(second, after=77)))
 
 
-def test_what_does_not_fit_is_left_out(leader: Leader) -> None:
+def test_an_invalid_change_is_dropped(leader: Leader) -> None:
     assert not leader.takes(proposed(MemberChange("remove", Member(9), 77)))
 
 
-def test_nothing_is_taken_while_another_change_is_under_way(leader: Leader) -> None:
+def test_no_change_is_accepted_while_another_is_in_flight(leader: Leader) -> None:
     change = proposed(MemberChange("remove", Member(3), 77))
     leader.raft.log.applied = 2
     pending = leader.takes(change)
@@ -102,7 +102,7 @@ def test_nothing_is_taken_while_another_change_is_under_way(leader: Leader) -> N
 @pytest.mark.parametrize(
     ("since", "to"), [({2: 5, 3: 4}, [3]), ({2: 0, 3: 4, 9: 1}, [3]), ({}, [])]
 )
-def test_a_leader_that_is_to_go_hands_over_first(
+def test_a_leader_transfers_leadership_before_its_removal(
     leader: Leader, since: dict[int, int], to: list[int]
 ) -> None:
     for slot, (peer, began) in enumerate(since.items()):
@@ -114,7 +114,7 @@ def test_a_leader_that_is_to_go_hands_over_first(
     assert leader.leadership_to == to
 
 
-def test_what_no_client_asked_for_is_rafts_own_affair(leader: Leader) -> None:
+def test_a_change_without_a_client_request_is_not_checked(leader: Leader) -> None:
     context_ = encode_member_change(MemberChange("remove", Member(9)))
     kind, data = encode(ConfChange(ConfChangeType.REMOVE_NODE, 9, context_))
     leave, nothing = encode(None)

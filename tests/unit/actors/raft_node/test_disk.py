@@ -1,4 +1,4 @@
-"""Raft nodes on disks that take for ever over the log's next segment, or long over every sync."""
+"""Raft nodes on disks where preallocating the next segment hangs, or every sync is slow."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def test_a_full_segment_waits_for_no_sync_of_the_next_one(bench: Bench, files: H
 
 
 def pass_time(bench: Bench) -> float:
-    """Take a turn of every node without waiting for any sync; return the longest turn's seconds."""
+    """Flush every node without waiting for syncs. Return the seconds of the slowest flush."""
     longest = 0.0
     for node in bench.nodes.values():
         watch, actor = Stopwatch(), node.actor

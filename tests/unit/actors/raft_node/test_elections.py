@@ -1,4 +1,4 @@
-"""Campaigns beyond raft's own timeouts."""
+"""Early campaigns, role publication and the leader lease."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def asked(node: RawNode) -> set[type]:
     return {type(message) for message in node.ready().messages}
 
 
-def test_a_licensed_node_campaigns_with_force_once() -> None:
+def test_a_restarted_leader_forces_one_campaign() -> None:
     node = follower()
     rules = elections(node, licence=0.5)
 
@@ -80,14 +80,14 @@ def test_a_licensed_node_campaigns_with_force_once() -> None:
     assert not rules.connected()
 
 
-def test_a_licence_that_has_run_out_is_none() -> None:
+def test_no_campaign_is_forced_after_the_window() -> None:
     node = follower()
     rules = elections(node, licence=1e-9)
     assert not rules.connected()
     assert not node.has_ready()
 
 
-def test_a_licence_is_none_in_a_later_term() -> None:
+def test_no_campaign_is_forced_in_a_later_term() -> None:
     """Another member asks for votes already, and may have been elected without ours."""
     node = follower()
     rules = elections(node, licence=0.5)
@@ -107,13 +107,13 @@ def test_without_pre_votes_a_lost_leader_is_waited_for() -> None:
     assert node.raft.lead == 2
 
 
-def test_a_node_without_licence_waits() -> None:
+def test_a_node_that_did_not_lead_waits() -> None:
     node = follower()
     assert not elections(node).connected()
     assert not node.has_ready()
 
 
-def test_a_node_that_hears_a_leader_does_not_use_its_licence() -> None:
+def test_a_node_that_hears_a_leader_forces_no_campaign() -> None:
     node = follower()
     rules = elections(node, licence=0.5)
     node.step(MsgHeartbeat(1, 2, 5))
@@ -136,7 +136,7 @@ def test_a_follower_whose_leader_is_gone_asks_for_pre_votes() -> None:
     assert MsgPreVote in asked(node)
 
 
-def test_who_was_refused_asks_again_until_an_election_timeout_has_passed() -> None:
+def test_a_refused_pre_vote_is_retried_for_one_election_timeout() -> None:
     node = follower()
     rules = elections(node)
     node.step(MsgHeartbeat(1, 2, 5))
@@ -152,7 +152,7 @@ def test_who_was_refused_asks_again_until_an_election_timeout_has_passed() -> No
 
 
 @pytest.mark.parametrize("round_trip", [0.08, 0.15, 0.3])
-def test_far_members_take_turns_that_are_long_enough_for_both_votes(round_trip: float) -> None:
+def test_distant_members_stagger_campaigns_to_allow_for_both_votes(round_trip: float) -> None:
     tries = []
     began = time.monotonic()
     for member in (1, 3, 4, 5):
@@ -172,7 +172,7 @@ def test_far_members_take_turns_that_are_long_enough_for_both_votes(round_trip: 
         assert later - earlier >= 2 * round_trip - (time.monotonic() - began)
 
 
-def test_who_hears_of_a_leader_asks_no_more() -> None:
+def test_campaigning_stops_once_a_leader_is_known() -> None:
     node = follower()
     rules = elections(node)
     node.step(MsgHeartbeat(1, 2, 5))
@@ -213,28 +213,28 @@ def test_leaving_without_leadership_needs_no_waiting(tmp_path: Path) -> None:
     assert rules.may_stop(time.monotonic()) == 0.0
 
 
-class Words:
-    """A block of the board."""
+class SharedBlock:
+    """The raft node's block of shared memory."""
 
     def __init__(self) -> None:
         self.shared = RaftStateWriter(cast("Any", SimTable()))
         self.counted: list[RaftMetric] = []
 
     def roles(self, descriptor: int | None = None) -> RoleStatus:
-        """Return the words of one incarnation, which logs to a descriptor."""
+        """Return the RoleStatus of one incarnation, which logs to a descriptor."""
         nowhere = os.open(os.devnull, os.O_WRONLY) if descriptor is None else descriptor
         log = Logger(nowhere, "raft-node")
         return RoleStatus(self.shared, self.counted.append, log, HEARTBEAT, TIMEOUT)
 
 
-def led(words: Words, term: int, ago: float) -> None:
-    """Say that the incarnation before led a term and died so many seconds ago."""
+def led(words: SharedBlock, term: int, ago: float) -> None:
+    """Record that the previous incarnation led a term, and died some seconds ago."""
     words.shared.led_term = term
     words.shared.led_at = boottime_ns() - int(ago * 1e9)
 
 
-def test_the_licence_is_for_the_term_that_was_led_a_moment_ago_and_once() -> None:
-    words = Words()
+def test_the_force_window_is_granted_once_for_a_recently_led_term() -> None:
+    words = SharedBlock()
     led(words, 5, ago=0.1)
     assert 1.8 < words.roles().take_force_window(5) <= 1.9
     assert not words.roles().take_force_window(5)
@@ -244,11 +244,11 @@ def test_the_licence_is_for_the_term_that_was_led_a_moment_ago_and_once() -> Non
     assert not words.roles().take_force_window(5)
 
 
-def test_who_leads_is_logged_in_etcds_words(tmp_path: Path) -> None:
+def test_leader_changes_are_logged_with_etcds_messages(tmp_path: Path) -> None:
     said = tmp_path / "log"
     descriptor = os.open(said, os.O_WRONLY | os.O_CREAT)
     node = follower()
-    roles = Words().roles(descriptor)
+    roles = SharedBlock().roles(descriptor)
 
     for lead, term in ((0, 1), (2, 2), (2, 2), (3, 4), (0, 5)):
         node.raft.lead, node.raft.term = lead, term
@@ -267,7 +267,7 @@ def test_a_leader_that_ticks_late_has_failed_to_send_heartbeats(
 ) -> None:
     now = 10**9
     monkeypatch.setattr(raft_roles, "boottime_ns", lambda: now)
-    words = Words()
+    words = SharedBlock()
     roles = words.roles()
     node: Any = SimpleNamespace(
         is_leader=True, status=lambda: SimpleNamespace(progress={1: None, 2: None})

@@ -1,4 +1,4 @@
-"""What is written into the log of a member that goes on alone."""
+"""The entries that --force-new-cluster writes to the Raft log."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ADD, REMOVE = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE
 
 
 def make_log(folder: Path, own: int, changes: list[tuple[ConfChangeType, int]]) -> None:
-    """Write a member's log, of which its database has nothing yet."""
+    """Write a member's Raft log, none of which has been applied yet."""
     entries = []
     for index, (kind, member) in enumerate(changes, start=1):
         entry_type, data = encode(ConfChange(kind, member))
@@ -49,7 +49,7 @@ def test_the_members_are_those_after_all_entries() -> None:
     assert members_after(ConfState((1, 2, 3), (5,)), entries) == ({1, 3, 5}, {4})
 
 
-def test_all_others_go_and_a_learner_votes_first() -> None:
+def test_all_others_are_removed_and_a_learner_is_promoted_first() -> None:
     alone = [(change.kind, change.member.id) for change in changes_to(1, {1, 2, 3}, {4})]
     learner = [(change.kind, change.member.id) for change in changes_to(4, {1}, {4})]
 
@@ -66,7 +66,7 @@ def test_all_others_go_and_a_learner_votes_first() -> None:
         pytest.param([], id="invited"),
     ],
 )
-def test_who_is_no_member_is_refused_and_its_log_left_as_it_is(
+def test_a_non_member_is_refused_and_its_log_is_unchanged(
     tmp_path: Path, changes: list[tuple[ConfChangeType, int]]
 ) -> None:
     make_log(tmp_path / "wal", 1, changes)
@@ -79,7 +79,7 @@ def test_who_is_no_member_is_refused_and_its_log_left_as_it_is(
     wal.close()
 
 
-def test_who_is_a_member_writes_the_removal_of_the_others(tmp_path: Path) -> None:
+def test_a_member_writes_the_removal_of_the_others(tmp_path: Path) -> None:
     make_log(tmp_path / "wal", 1, [(ADD, 1), (ADD, 2), (ADD, 3)])
 
     assert go_on_alone(tmp_path / "wal", tmp_path / "db") == [2, 3]

@@ -1,4 +1,4 @@
-"""A raft node's own connections: who gets what, and when the transport has to."""
+"""Direct connections between raft nodes, and the fallback to the transport."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PATIENCE_SECONDS = 10.0
 
 
 class Node:
-    """What a raft node is to its connections; `port` is where the others reach it."""
+    """A fake raft node that owns connections. Peers reach it at `port`."""
 
     def __init__(self, folder: Path, member: int, loop: PollLoop) -> None:
         folder.mkdir()
@@ -50,7 +50,7 @@ class Node:
         return Place(self.member, host, host, port, False)
 
     def turn(self) -> None:
-        """Do what the transport does, and time."""
+        """Stand in for the transport and for the clock."""
         with suppress(BlockingIOError):
             hand_over(self._listener.accept()[0], self.folder, is_secure=False)
         self.direct.tick(time.monotonic())
@@ -121,7 +121,7 @@ def test_what_cannot_go_directly_is_left_to_the_transport(pair: Pair) -> None:
     assert second.got == [(1, Lane.APPEND, [b"entries"])]
 
 
-def test_a_fault_leaves_all_to_the_transport_until_it_is_over(pair: Pair) -> None:
+def test_all_messages_use_the_transport_while_a_fault_is_set(pair: Pair) -> None:
     first, second = pair.nodes
     pair.join()
     order = PeerMessages([1], [Lane.CONTROL], [b"vote"])
@@ -136,7 +136,7 @@ def test_a_fault_leaves_all_to_the_transport_until_it_is_over(pair: Pair) -> Non
     pair.run(lambda: first.direct.reaches(2) and second.direct.reaches(1))
 
 
-def test_who_speaks_first_when_a_fault_is_set_is_let_go(pair: Pair) -> None:
+def test_an_unidentified_connection_is_closed_while_a_fault_is_set(pair: Pair) -> None:
     first, _ = pair.nodes
     with socket.create_connection((first.place.address, first.place.port)) as guest:
         guest.sendall(GREETING)
@@ -153,7 +153,7 @@ def test_who_speaks_first_when_a_fault_is_set_is_let_go(pair: Pair) -> None:
             assert guest.recv(1) == b""
 
 
-def test_a_former_member_is_neither_heard_nor_told(pair: Pair) -> None:
+def test_no_messages_are_exchanged_with_a_former_member(pair: Pair) -> None:
     first, second = pair.nodes
     pair.join()
 
@@ -163,7 +163,7 @@ def test_a_former_member_is_neither_heard_nor_told(pair: Pair) -> None:
     assert not first.direct.reaches(2)
 
 
-def test_figures_of_former_members_make_room(pair: Pair) -> None:
+def test_counter_rows_of_former_members_are_reused(pair: Pair) -> None:
     first, _ = pair.nodes
     pair.join()
     for member in range(3, 3 + 2 * PEER_SLOTS):

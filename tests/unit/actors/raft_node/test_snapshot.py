@@ -1,4 +1,4 @@
-"""A snapshot of the leader and what the raft node does in the turn in which it comes."""
+"""How the raft node handles a snapshot that arrives together with other work."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LEARNER = 0x77
 def test_a_change_applied_when_a_snapshot_comes_is_not_made_on_top_of_it(
     tmp_path: Path, told_by: str
 ) -> None:
-    """The change is in the log and applied; the snapshot is from after it was taken back."""
+    """The change is applied, but the snapshot dates from after a later change reverted it."""
     bench = Bench(tmp_path)
     leader = bench.elect()
     follower = bench.others(leader)[0]

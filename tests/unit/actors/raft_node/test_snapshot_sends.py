@@ -1,4 +1,4 @@
-"""Which log is kept for members that are sent snapshots, and when raft hears of failures."""
+"""Retention of Raft log entries during snapshot transfers, and the reporting of failures."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OWN, FOLLOWER, OTHER = 1, 2, 3
 
 
 class Leader:
-    """What of a RawNode is asked: the log's end and the others' progress."""
+    """A fake RawNode with a last index and the followers' progress."""
 
     def __init__(self) -> None:
         self.is_leader = True
@@ -38,7 +38,7 @@ class Leader:
         self.reported.append((member, ok))
 
 
-class Desk:
+class Harness:
     def __init__(self) -> None:
         leader: Any = Leader()
         self.leader = leader
@@ -65,111 +65,113 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def harness() -> Harness:
+    return Harness()
 
 
-def test_the_log_is_kept_until_the_follower_has_what_there_was(desk: Desk) -> None:
-    desk.begin()
-    assert desk.kept == 100
-    desk.end()
-    assert desk.leader.reported == [(FOLLOWER, True)]
-    assert desk.kept == 150  # the file was newer than the order
+def test_entries_are_retained_until_the_follower_has_caught_up(harness: Harness) -> None:
+    harness.begin()
+    assert harness.kept == 100
+    harness.end()
+    assert harness.leader.reported == [(FOLLOWER, True)]
+    assert harness.kept == 150  # the file was newer than the MsgSnap
 
-    desk.leader.progress[FOLLOWER].match = 180
-    desk.leader.last = 300  # others go on writing meanwhile
-    desk.transfers.tick(11.0)
-    assert desk.kept == 180
+    harness.leader.progress[FOLLOWER].match = 180
+    harness.leader.last = 300  # others go on writing meanwhile
+    harness.transfers.tick(11.0)
+    assert harness.kept == 180
 
-    desk.leader.progress[FOLLOWER].match = 200
-    desk.transfers.tick(12.0)
-    assert desk.kept == inf
+    harness.leader.progress[FOLLOWER].match = 200
+    harness.transfers.tick(12.0)
+    assert harness.kept == inf
 
 
-def test_it_is_not_kept_for_ever(desk: Desk) -> None:
-    desk.begin()
-    desk.transfers.tick(1e6)
-    assert desk.kept == 100  # as long as it is being sent
-    desk.end()
+def test_retention_expires(harness: Harness) -> None:
+    harness.begin()
+    harness.transfers.tick(1e6)
+    assert harness.kept == 100  # as long as it is being sent
+    harness.end()
 
-    desk.transfers.tick(10.0 + KEPT_SECONDS - 0.1)
-    assert desk.kept == 150
-    desk.transfers.tick(10.0 + KEPT_SECONDS)
-    assert desk.kept == inf
+    harness.transfers.tick(10.0 + KEPT_SECONDS - 0.1)
+    assert harness.kept == 150
+    harness.transfers.tick(10.0 + KEPT_SECONDS)
+    assert harness.kept == inf
 
 
 @pytest.mark.parametrize("change", ["deposed", "removed"])
-def test_it_is_not_kept_for_somebody_else_s_follower(desk: Desk, change: str) -> None:
-    desk.begin()
-    desk.end()
+def test_retention_ends_when_the_peer_is_no_longer_our_follower(
+    harness: Harness, change: str
+) -> None:
+    harness.begin()
+    harness.end()
 
     if change == "deposed":
-        desk.leader.is_leader = False
+        harness.leader.is_leader = False
     else:
-        del desk.leader.progress[FOLLOWER]
-    desk.transfers.tick(11.0)
+        del harness.leader.progress[FOLLOWER]
+    harness.transfers.tick(11.0)
 
-    assert desk.kept == inf
-
-
-def test_it_is_kept_from_where_the_one_furthest_behind_needs_it(desk: Desk) -> None:
-    desk.begin(FOLLOWER, 100)
-    desk.begin(OTHER, 120)
-    desk.end(FOLLOWER, 150)
-
-    assert desk.kept == 120
-    desk.end(OTHER, ok=False)
-    assert desk.kept == 150
+    assert harness.kept == inf
 
 
-def test_it_is_not_kept_at_any_price(desk: Desk) -> None:
-    desk.begin()
+def test_retention_starts_at_the_follower_furthest_behind(harness: Harness) -> None:
+    harness.begin(FOLLOWER, 100)
+    harness.begin(OTHER, 120)
+    harness.end(FOLLOWER, 150)
 
-    assert desk.transfers.kept_from(KEPT_BYTES_MAX) == 100
-    assert desk.transfers.kept_from(KEPT_BYTES_MAX + 1) == inf
-    assert desk.kept == inf
-    assert len(desk.warnings) == 1
-    desk.begin(OTHER)
-    desk.end(OTHER)
-    assert desk.kept == 150
-    desk.transfers.restart()  # raft hears of it all the same
-    assert desk.leader.reported == [(OTHER, True), (FOLLOWER, False)]
+    assert harness.kept == 120
+    harness.end(OTHER, ok=False)
+    assert harness.kept == 150
 
 
-def test_raft_orders_the_next_a_moment_after_one_has_failed(desk: Desk) -> None:
-    desk.begin()
-    desk.end(ok=False)
+def test_retention_stops_at_the_memory_limit(harness: Harness) -> None:
+    harness.begin()
 
-    assert desk.kept == inf
-    desk.transfers.tick(10.0 + RETRY_SECONDS - 0.1)
-    assert desk.leader.reported == []
-    desk.transfers.tick(10.0 + RETRY_SECONDS)
-    desk.transfers.tick(20.0)
-    assert desk.leader.reported == [(FOLLOWER, False)]
-
-
-def test_one_that_is_under_way_anew_is_not_told_to_have_failed(desk: Desk) -> None:
-    desk.begin()
-    desk.end(ok=False)
-    desk.begin(index=130)
-
-    desk.transfers.tick(20.0)
-
-    assert desk.leader.reported == []
-    assert desk.kept == 130
+    assert harness.transfers.kept_from(KEPT_BYTES_MAX) == 100
+    assert harness.transfers.kept_from(KEPT_BYTES_MAX + 1) == inf
+    assert harness.kept == inf
+    assert len(harness.warnings) == 1
+    harness.begin(OTHER)
+    harness.end(OTHER)
+    assert harness.kept == 150
+    harness.transfers.restart()  # raft hears of it all the same
+    assert harness.leader.reported == [(OTHER, True), (FOLLOWER, False)]
 
 
-def test_without_a_snapshotter_and_with_a_new_one_raft_is_told_at_once(desk: Desk) -> None:
-    desk.lives = False
-    desk.begin(OTHER)
-    assert desk.leader.reported == [(OTHER, False)]
-    desk.lives = True
-    desk.begin(OTHER)
-    desk.begin(FOLLOWER)
-    desk.end(FOLLOWER)
+def test_a_failure_is_reported_to_raft_after_a_pause(harness: Harness) -> None:
+    harness.begin()
+    harness.end(ok=False)
 
-    desk.transfers.restart()
+    assert harness.kept == inf
+    harness.transfers.tick(10.0 + RETRY_SECONDS - 0.1)
+    assert harness.leader.reported == []
+    harness.transfers.tick(10.0 + RETRY_SECONDS)
+    harness.transfers.tick(20.0)
+    assert harness.leader.reported == [(FOLLOWER, False)]
 
-    assert desk.leader.reported[1:] == [(FOLLOWER, True), (OTHER, False)]
-    assert desk.kept == 150
-    assert [order.to for order in desk.orders] == [OTHER, OTHER, FOLLOWER]
+
+def test_a_restarted_transfer_cancels_the_pending_failure_report(harness: Harness) -> None:
+    harness.begin()
+    harness.end(ok=False)
+    harness.begin(index=130)
+
+    harness.transfers.tick(20.0)
+
+    assert harness.leader.reported == []
+    assert harness.kept == 130
+
+
+def test_a_missing_or_restarted_snapshotter_fails_the_transfer_at_once(harness: Harness) -> None:
+    harness.lives = False
+    harness.begin(OTHER)
+    assert harness.leader.reported == [(OTHER, False)]
+    harness.lives = True
+    harness.begin(OTHER)
+    harness.begin(FOLLOWER)
+    harness.end(FOLLOWER)
+
+    harness.transfers.restart()
+
+    assert harness.leader.reported[1:] == [(FOLLOWER, True), (OTHER, False)]
+    assert harness.kept == 150
+    assert [order.to for order in harness.orders] == [OTHER, OTHER, FOLLOWER]

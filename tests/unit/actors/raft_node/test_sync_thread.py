@@ -15,7 +15,7 @@ from trouped.storage.wal.errors import WalSyncError
 
 
 class Disk:
-    """Syncs when it is let."""
+    """A fake disk whose sync blocks until the test allows it to finish."""
 
     def __init__(self) -> None:
         self.gate = threading.Semaphore(0)
@@ -66,7 +66,7 @@ def test_nothing_is_done_before_its_sync() -> None:
     thread.close()
 
 
-def test_a_sync_nobody_waits_for_wakes_nobody() -> None:
+def test_a_sync_that_is_not_awaited_sends_no_wake_up() -> None:
     disk = Disk()
     thread = SyncThread(disk.sync, "log-sync")
     thread.wakes = False

@@ -1,4 +1,4 @@
-"""Whether a member has clients, by the board and by what gateways ask."""
+"""Detecting whether a member has clients, from connection counts and from gateway requests."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trouped.actors.raft_node.batching.client_activity import (
 from trouped.transport.shm.table import Cell
 
 
-def test_a_member_nobody_asks_has_no_clients(tmp_path: Path) -> None:
+def test_an_idle_member_has_no_clients(tmp_path: Path) -> None:
     clients = ClientActivity(make_shm(tmp_path))
     clients.poll(10.0)
 
@@ -34,7 +34,7 @@ def test_a_connection_is_a_client_for_as_long_as_it_is_open(tmp_path: Path) -> N
     assert not clients.present(10.0 + PRESENT_SECONDS)
 
 
-def test_the_leader_is_told_of_clients_now_and_then(tmp_path: Path) -> None:
+def test_clients_are_signalled_to_the_leader_periodically(tmp_path: Path) -> None:
     clients = ClientActivity(make_shm(tmp_path))
     clients.note(10.0)
 

@@ -1,4 +1,4 @@
-"""What leaves at once, and what is held back for a moment."""
+"""Which Raft messages the outbox sends at once, and which it delays, merges or drops."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ BEAT_SECONDS = 0.1
 
 
 class Wire:
-    """Catches what is sent."""
+    """Captures sent messages, and stands in for the leader's view of its followers."""
 
     def __init__(self) -> None:
         self.sent: list[PeerMessage] = []
@@ -40,7 +40,7 @@ class Wire:
         self.committed = self.confirmed = 0
 
     def send(self, order: PeerMessages, items: int) -> bool:
-        """Take one order."""
+        """Capture one PeerMessages."""
         if self.open:
             self.sent += [decode_peer(payload) for payload in order.payloads]
         return self.open
@@ -50,11 +50,11 @@ class Wire:
         return Outbox(self.send, self, BEAT_SECONDS)
 
     def follows(self, member: int) -> bool:
-        """Tell if what a member is sent is no probe."""
+        """Return whether a peer is in the replicate state."""
         return member not in self.probing
 
     def is_spare(self, member: int) -> bool:
-        """Tell if a quorum comes together without a member."""
+        """Return whether a quorum is expected without a peer."""
         return member in self.spare
 
     def missed(self, member: int) -> None:
@@ -63,11 +63,11 @@ class Wire:
 
 
 def commit(member: int, index: int) -> MsgApp:
-    """Return news of a commit alone."""
+    """Return a MsgApp that carries only a commit index."""
     return MsgApp(member, 1, 1, 1, 5, (), index)
 
 
-def test_what_follows_a_gap_is_counted_in_full() -> None:
+def test_entries_after_a_gap_count_fully_towards_the_size_limit() -> None:
     wire = Wire()
     wire.spare = {2}
     outbox = wire.outbox()
@@ -81,7 +81,7 @@ def test_what_follows_a_gap_is_counted_in_full() -> None:
     assert wire.sent == [MsgApp(2, 1, 1, 1, 5, ENTRY, 5), MsgApp(2, 1, 1, 1, 8, (long,), 5)]
 
 
-def test_what_a_member_needs_to_catch_up_stays_in_as_many_messages() -> None:
+def test_large_catch_up_messages_are_not_merged() -> None:
     wire = Wire()
     outbox = wire.outbox()
     half = bytes(SPARE_BYTES_MAX // 2)
@@ -120,7 +120,7 @@ def test_entries_carry_the_commit_that_was_held() -> None:
     assert wire.sent == [MsgApp(2, 1, 1, 1, 5, ENTRY, 5)]
 
 
-def test_newer_news_replaces_older_without_waiting_longer() -> None:
+def test_a_newer_commit_replaces_the_older_without_extending_the_delay() -> None:
     wire = Wire()
     outbox = wire.outbox()
     outbox.has_clients(2, 9.9)
@@ -134,7 +134,7 @@ def test_newer_news_replaces_older_without_waiting_longer() -> None:
     assert wire.sent == [commit(2, 6)]
 
 
-def test_who_has_forwarded_a_proposal_is_told_of_its_commit_at_once() -> None:
+def test_the_commit_of_a_forwarded_proposal_is_sent_at_once() -> None:
     wire = Wire()
     outbox = wire.outbox()
     outbox.forwarded(3, 5)
@@ -159,7 +159,7 @@ def test_a_probe_and_a_heartbeat_are_never_held() -> None:
     assert wire.sent == [commit(2, 5), MsgHeartbeat(3, 1, 1, 5)]
 
 
-def test_what_cannot_be_sent_is_told() -> None:
+def test_dropped_messages_are_reported() -> None:
     wire = Wire()
     wire.open = False
     outbox = wire.outbox()
@@ -169,8 +169,8 @@ def test_what_cannot_be_sent_is_told() -> None:
     assert outbox.flush(10.0) == ({2, 3}, inf)
 
 
-def test_what_a_leader_held_of_its_log_goes_when_it_leads_no_more() -> None:
-    """It may lead no more because that is committed which removes it: nobody else knows yet."""
+def test_delayed_appends_are_sent_when_the_leader_steps_down() -> None:
+    """It may have stepped down because its removal committed, which no peer knows yet."""
     wire = Wire()
     outbox = wire.outbox()
     outbox.add(commit(2, 5))
@@ -214,7 +214,7 @@ def test_a_spare_member_gets_entries_together_in_one_message() -> None:
     assert wire.spare == {3}
 
 
-def test_it_waits_longer_while_entries_are_committed_without_it_and_not_for_ever() -> None:
+def test_a_spare_members_delay_is_extended_up_to_a_limit() -> None:
     wire = Wire()
     wire.spare = {3}
     outbox = wire.outbox()
@@ -230,7 +230,7 @@ def test_it_waits_longer_while_entries_are_committed_without_it_and_not_for_ever
     assert wire.spare == {3}
 
 
-def test_it_waits_no_longer_when_commits_stop_and_entries_do_not() -> None:
+def test_the_delay_is_not_extended_when_commits_stall() -> None:
     wire = Wire()
     wire.spare = {3}
     wire.committed = 6
@@ -277,7 +277,7 @@ def test_a_spare_member_with_clients_gets_entries_at_once() -> None:
     assert wire.sent == [entries(3, 6, 6, 5), entries(3, 7, 7, 5)]
 
 
-def test_entries_that_do_not_follow_what_is_held_come_behind_it() -> None:
+def test_non_consecutive_entries_are_sent_after_the_delayed_ones() -> None:
     wire = Wire()
     wire.spare = {3}
     outbox = wire.outbox()
@@ -303,7 +303,7 @@ def test_nothing_overtakes_entries_that_are_held() -> None:
 
 
 def beat(member: int, position: int) -> MsgHeartbeat:
-    """Return a heartbeat that asks for reads up to a position."""
+    """Return a heartbeat that confirms reads up to a round."""
     return MsgHeartbeat(member, 1, 1, 5, position.to_bytes(8, "little"))
 
 
@@ -377,7 +377,7 @@ def test_a_spare_member_hears_a_heartbeat_in_each_interval() -> None:
     assert len(wire.sent) in range(9, 13)
 
 
-def test_of_the_heartbeats_of_one_turn_the_newest_leaves_alone() -> None:
+def test_only_the_newest_heartbeat_of_a_flush_is_sent() -> None:
     wire = Wire()
     outbox = wire.outbox()
     for position in (1, 2, 3):
@@ -397,7 +397,7 @@ def answer(index: int, *, reject: bool = False) -> MsgAppResp:
     return MsgAppResp(1, 2, 1, index, reject)
 
 
-def test_an_answer_that_says_nothing_new_waits_a_moment() -> None:
+def test_a_repeated_response_is_delayed() -> None:
     wire = Wire()
     outbox = wire.outbox()
     outbox.add(answer(5))
@@ -415,7 +415,7 @@ def test_an_answer_that_says_nothing_new_waits_a_moment() -> None:
     assert not outbox.holding
 
 
-def test_news_take_the_place_of_an_answer_that_waits() -> None:
+def test_a_new_response_replaces_a_delayed_one() -> None:
     wire = Wire()
     outbox = wire.outbox()
     for index in (5, 5, 6):
@@ -437,7 +437,7 @@ def test_rejections_are_never_held() -> None:
     assert wire.sent == answers
 
 
-def test_an_answer_that_could_not_be_sent_is_news_once_more() -> None:
+def test_a_dropped_response_is_resent_without_delay() -> None:
     wire = Wire()
     outbox = wire.outbox()
     wire.open = False
@@ -450,7 +450,7 @@ def test_an_answer_that_could_not_be_sent_is_news_once_more() -> None:
     assert wire.sent == [answer(5)]
 
 
-def test_an_answer_to_news_of_a_commit_waits_longer_than_one_to_a_probe() -> None:
+def test_a_response_to_a_commit_update_waits_longer_than_one_to_a_probe() -> None:
     wire = Wire()
     outbox = wire.outbox()
     outbox.add(answer(5))

@@ -1,4 +1,4 @@
-"""Whom a leader asks first."""
+"""Which followers a leader prefers for its quorum, and which are spare."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_of_two_or_four_as_many_are_asked_as_a_majority_needs() -> None:
     assert spare(quorum_of(1, 2, 3, 4), 2, 3, 4) == [4]
 
 
-def test_who_was_needed_is_asked_first() -> None:
+def test_a_spare_member_that_was_needed_becomes_preferred() -> None:
     quorum = quorum_of(1, 2, 3)
     assert spare(quorum, 2, 3) == [3]
 
@@ -44,7 +44,7 @@ def test_who_was_needed_is_asked_first() -> None:
     assert spare(quorum, 2, 3) == [2]
 
 
-def test_while_two_configurations_are_joined_nobody_is_spare() -> None:
+def test_no_member_is_spare_in_a_joint_configuration() -> None:
     assert spare(quorum_of(1, 2, 3, outgoing=(1, 2, 4)), 2, 3, 4) == []
 
 

@@ -1,4 +1,4 @@
-"""What waits to be proposed, and how a follower forwards it."""
+"""The queue of pending proposals, and how a follower forwards them."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ MEGABYTE = bytes(1 << 20)
 
 
 class Core:
-    """Takes `room` proposals of any size."""
+    """A fake Raft core that accepts `capacity` proposals of any size."""
 
-    def __init__(self, room: int) -> None:
-        self.room = room
+    def __init__(self, capacity: int) -> None:
+        self.capacity = capacity
         self.taken: list[list[bytes]] = []
 
     def propose(self, datas: list[bytes], /) -> None:
         """See RawNode."""
-        if len(self.taken) == self.room:
+        if len(self.taken) == self.capacity:
             raise ProposalDroppedError
         self.taken.append(datas)
 
@@ -40,7 +40,7 @@ def waiting(*batches: bytes) -> Proposals:
     return proposals
 
 
-def test_what_is_urgent_goes_before_all_that_waits() -> None:
+def test_an_urgent_batch_goes_to_the_front() -> None:
     core = Core(99)
     proposals = waiting(b"a", b"b")
 
@@ -50,7 +50,7 @@ def test_what_is_urgent_goes_before_all_that_waits() -> None:
     assert core.taken == [[b"expiry", b"a", b"b"]]
 
 
-def test_what_came_is_proposed_in_order_and_in_portions() -> None:
+def test_batches_are_proposed_in_order_and_in_portions() -> None:
     core = Core(99)
     batches = [bytes([number]) * (1 << 20) for number in range(30)]
     proposals = waiting(*batches)
@@ -70,7 +70,7 @@ def test_a_batch_longer_than_a_portion_goes_alone() -> None:
     assert core.taken == [[b"first"], [long], [b"last"]]
 
 
-def test_what_can_not_be_proposed_waits_behind_what_could() -> None:
+def test_refused_batches_stay_queued() -> None:
     proposals = waiting(*[MEGABYTE] * 9)
 
     assert proposals.propose(Core(1)) == 0
@@ -80,7 +80,7 @@ def test_what_can_not_be_proposed_waits_behind_what_could() -> None:
     assert sum(map(len, rest.taken)) == 5
 
 
-def test_what_waits_is_dropped_when_there_is_no_room() -> None:
+def test_queued_batches_are_dropped_above_the_size_limit() -> None:
     count = WAITING_BYTES_MAX // len(MEGABYTE) + 1
     proposals = waiting(*[MEGABYTE] * count)
 
