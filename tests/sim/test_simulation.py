@@ -24,8 +24,8 @@ QUICK: Final = {
     "commit_without_quorum": 8,
     "copies_are_not_looked_up": 2,
     "reads_before_the_first_commit": 12,
-    "changes_of_members_are_not_looked_up": 109,
-    "what_was_replaced_is_kept": 3,
+    "changes_of_members_are_not_looked_up": 30,
+    "what_was_replaced_is_kept": 30,
 }
 """Mutants of the default run, with a seed that caught each: it is tried before the others."""
 
