@@ -180,8 +180,9 @@ class JsonGateway:
                     request.body = message
                     self._call(request, target)
 
-            if accept(request, receive):
-                request.on_drain = lambda: request.reply(failure(STOPPED.code, STOPPED.text))
+            # Set first: `accept` may already start the call, which then replaces it.
+            request.on_drain = lambda: request.reply(failure(STOPPED.code, STOPPED.text))
+            accept(request, receive)
             return
         stream = _WebSocketStream(self, request, target)
         if accept(request, stream.receive):

@@ -13,6 +13,8 @@ import pytest
 
 from tests.fuzz import peer_frames
 from tests.fuzz.backup import FOUNDING
+from tests.fuzz.client_port import ClientPort
+from tests.fuzz.websocket import HANDSHAKE
 from tests.support.kv.driver import SqliteDriver
 from trouped.actors.metrics.lease import LeaseCounts
 from trouped.etcdpb import rpc_pb2 as pb
@@ -23,12 +25,13 @@ from trouped.kv.auth.management import AuthOp
 from trouped.kv.auth.state import USER_ROW
 from trouped.kv.auto_compaction import policy
 from trouped.kv.batch import Op, encode_batch
-from trouped.kv.errors import REQUEST_TOO_LARGE, ROLE_NOT_GRANTED
+from trouped.kv.errors import REQUEST_TOO_LARGE, ROLE_NOT_GRANTED, STOPPED
 from trouped.kv.identity import member_id
 from trouped.kv.lease_ops import TTL_MAX, LeaseEvent
 from trouped.kv.machine import Machine
 from trouped.kv.store import REVISION_MAX
 from trouped.kv.v2.request import V2Request, Verb, encode_request
+from trouped.net.http.http2 import Limits
 from trouped.storage.bolt import records
 from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.pages import BoltError
@@ -244,3 +247,18 @@ def test_inquiry_from_a_member_reaches_no_actor() -> None:
         peers._accept(frame, "")
 
         assert peers.take().payloads == []
+
+
+# --- WebSocket ------------------------------------------------------------------------------------
+
+
+def test_a_stream_requested_with_its_handshake_ends_when_the_server_drains() -> None:
+    port = ClientPort(Limits())
+    head = b"\r\n".join([b"GET /v3/election/observe HTTP/1.1", *HANDSHAKE, b"", b""])
+    port.send(head + b"\x81\x82\0\0\0\0{}")
+
+    port.protocol.drain()
+    port.settle()
+
+    assert STOPPED.text.encode() in port.transport.written
+    port.hang_up()  # asserts that every call has ended
