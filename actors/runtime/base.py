@@ -256,7 +256,7 @@ class Actor(pykka.ThreadingActor):
                 "tap-stop": self.observer.taps.stop,
                 "observe": self._observe,
                 "fault": self.faults.order,
-                "stop": lambda _: self._request_stop(),
+                "stop": lambda _: self._ask_stop(),
                 **self.control_verbs(),
             },
         )
@@ -266,7 +266,8 @@ class Actor(pykka.ThreadingActor):
         if self.failure is not None:
             raise self.failure
 
-    def _request_stop(self) -> dict[str, Any]:
+    def _ask_stop(self) -> dict[str, Any]:
+        """Handle the control command `stop`. Subclasses override this to stop gracefully."""
         self.actor_inbox.put(Envelope(pykka.messages._ActorStop()))
         return {}
 
