@@ -18,7 +18,7 @@ from trouped.actors.runtime.loop_actor import LoopActor
 from trouped.actors.shared.gateway_state import GatewayStateWriter
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.auth.authenticator import Authenticator
-from trouped.api.auth.tokens import tokens_of
+from trouped.api.auth.token_factory import tokens_of
 
 
 class Resources:

@@ -95,16 +95,3 @@ def new_letters() -> str:
 def digest(letters: str) -> bytes:
     """Return the digest that is stored in place of a simple token's random part."""
     return sha256(letters.encode()).digest()
-
-
-def tokens_of(text: str, ttl: int) -> Tokens:
-    """Return the token provider that --auth-token selects. Raises ValueError with etcd's text.
-
-    `ttl`, in seconds, applies only to simple tokens.
-    """
-    kind, _, options = text.partition(",")
-    if kind != "jwt":
-        return SimpleTokens(ttl or TTL_SECONDS)
-    from trouped.api.auth.jwt_tokens import JwtTokens
-
-    return JwtTokens(options)

@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from trouped.api.auth.tokens import tokens_of
+from trouped.api.auth.token_factory import tokens_of
 from trouped.net.go_syntax import SECOND, format_duration, quote
 from trouped.net.tls.cipher_suites import openssl_ciphers
 from trouped.net.urls import (

@@ -28,7 +28,8 @@ from trouped.api.auth.jwt_tokens import (
     VERIFY_ONLY,
     JwtTokens,
 )
-from trouped.api.auth.tokens import SimpleTokens, TokenAheadError, digest, new_letters, tokens_of
+from trouped.api.auth.token_factory import tokens_of
+from trouped.api.auth.tokens import SimpleTokens, TokenAheadError, digest, new_letters
 from trouped.kv.auth.state import TOKEN_ROW
 from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 
