@@ -184,7 +184,7 @@ def _http_endpoints(
     def debug() -> ActorPages:
         from trouped.actors.gateway.http.debug_actors import ActorPages
 
-        return ActorPages(actor.context.run_dir, actor.loop, actor.log)
+        return ActorPages(actor.context.run_dir, actor.loop)
 
     return MemberEndpoints(
         resources.readiness.gated(backend.probe),

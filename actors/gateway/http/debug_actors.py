@@ -36,7 +36,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from trouped import __version__
 from trouped.actors.gateway.http import debug_faults
-from trouped.actors.gateway.http.debug_streams import EventStreams, page_failed
+from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.base.redaction import map_strings, redact_urls
 from trouped.net.http.http1 import NOT_FOUND, HttpRoutes, Request, Response
@@ -45,7 +45,6 @@ from trouped.observe.fault_names import milliseconds
 from trouped.observe.member_view import EdgeSample, MemberView, ObserveError, Sample
 from trouped.observe.peers import PeerSample
 from trouped.transport.local.control import ControlTimeoutError
-from trouped.transport.local.log import Logger
 
 ROOT: Final = "/debug/actors"
 PPROF: Final = "/debug/pprof"
@@ -111,13 +110,12 @@ class Rates(Generic[T]):
 class ActorPages:
     """The handlers of a member's debug routes in one gateway."""
 
-    def __init__(self, run_dir: Path, loop: asyncio.AbstractEventLoop, log: Logger) -> None:
+    def __init__(self, run_dir: Path, loop: asyncio.AbstractEventLoop) -> None:
         self._run_dir = run_dir
         self._loop = loop
-        self._log = log
         self._threads: ThreadPoolExecutor | None = None
         self._waiting = 0
-        self._streams = EventStreams(loop, _HEADERS, log)
+        self._streams = EventStreams(loop, _HEADERS)
         self._opened: MemberView | None = None
         self._top: Rates[dict[str, Sample]] = Rates(self._samples)
         self._edges: Rates[list[EdgeSample]] = Rates(lambda: list(self._view().edges()))
@@ -152,7 +150,7 @@ class ActorPages:
             try:
                 return handler(request)
             except Exception as error:  # noqa: BLE001 - as net/http recovers a handler
-                return _failed(page_failed(self._log, request.path, error), 500)
+                return _failed(report_failure(error), 500)
 
         return handle
 
@@ -229,7 +227,7 @@ class ActorPages:
         if self._threads is None:
             self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="debug")
         self._waiting += 1
-        self._threads.submit(self._compute, request.path, work).add_done_callback(
+        self._threads.submit(self._compute, work).add_done_callback(
             lambda done: self._loop.call_soon_threadsafe(self._reply, request, done)
         )
         return None
@@ -245,14 +243,14 @@ class ActorPages:
 
     # --- on the threads ---------------------------------------------------------------------------
 
-    def _compute(self, path: str, work: Callable[[], Any]) -> Response:
+    def _compute(self, work: Callable[[], Any]) -> Response:
         try:
             return _json(work())
         except (ObserveError, ControlTimeoutError) as error:
             return _failed(str(error) or "no answer")
         # it has only read state, so the gateway can go on
         except Exception as error:  # noqa: BLE001
-            return _failed(page_failed(self._log, path, error), 500)
+            return _failed(report_failure(error), 500)
 
     def _samples(self) -> dict[str, Sample]:
         view = self._view()

@@ -18,17 +18,16 @@ import asyncio
 import json
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from trouped.base.redaction import map_strings, redact_bytes, redact_urls
+from trouped.net import containment
 from trouped.net.http.http1 import Request, Response
 from trouped.observe import events, tap
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.control import ControlTimeoutError
-from trouped.transport.local.log import Logger
 
 STREAMS_MAX: Final = 8
 """The most streams per gateway. Each costs a thread and a connection."""
@@ -45,12 +44,13 @@ def told(data: Any, *, event: str = "", number: str = "") -> str:
     return f"{head}data: {json.dumps(shown, separators=(',', ':'))}\n\n"
 
 
-def page_failed(log: Logger, page: str, error: Exception) -> str:
-    """Log a defect of a page, which ends nothing but its answer; return what the asker is told."""
-    text = redact_bytes(f"{type(error).__name__}: {error}")
-    stack = redact_bytes("".join(traceback.format_exception(error)))
-    log.error("a debug page failed", page=page, error=text, stack=stack)
-    return text
+def report_failure(error: Exception) -> str:
+    """Report a debug route's unexpected exception, and return the error text for the client.
+
+    The route has only read state, so the exception is never fatal. Any thread may call this.
+    """
+    containment.report(error)
+    return redact_bytes(f"{type(error).__name__}: {error}")
 
 
 class EventStreams:
@@ -60,12 +60,10 @@ class EventStreams:
         self,
         loop: asyncio.AbstractEventLoop,
         headers: tuple[tuple[str, str], ...],
-        log: Logger,
     ) -> None:
         """`headers` are sent in addition to the content type."""
         self._loop = loop
         self._headers = headers
-        self._log = log
         self._open: set[_Stream] = set()
 
     def __len__(self) -> int:
@@ -91,11 +89,11 @@ class EventStreams:
         stream = _Stream(request, self._loop, self._open)
         request.on_close = request.on_drain = stream.end
         request.begin(Response(200, b"retry: 1000\n\n", _TYPE, self._headers))
-        run = partial(self._run, request.path, produce, stream)
+        run = partial(self._run, produce, stream)
         threading.Thread(target=run, name="stream", daemon=True).start()
         return None
 
-    def _run(self, path: str, produce: Callable[[_Stream], None], stream: _Stream) -> None:
+    def _run(self, produce: Callable[[_Stream], None], stream: _Stream) -> None:
         """Run `produce` on the stream's thread, and send any error as a final event."""
         try:
             produce(stream)
@@ -103,7 +101,7 @@ class EventStreams:
             stream.send(told({"error": str(error) or "no answer"}, event="failed"))
         # it has only read state, so the gateway can go on
         except Exception as error:  # noqa: BLE001
-            stream.send(told({"error": page_failed(self._log, path, error)}, event="failed"))
+            stream.send(told({"error": report_failure(error)}, event="failed"))
         stream.finish()
 
 

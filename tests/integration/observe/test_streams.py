@@ -25,6 +25,7 @@ from tests.support.timing import (
 from trouped.actors.gateway.http.debug_actors import ActorPages
 from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, STREAMS_MAX, EventStreams, told
 from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net import containment
 from trouped.net.http.http1 import Http1Connection, HttpRoutes, Response
 from trouped.net.http.http2 import Limits
 from trouped.observe.events import EventReader, event_id
@@ -248,7 +249,7 @@ def test_blocked_reader_is_skipped_and_then_gets_the_missed_count(
         FakeStreamRequest(),
         FakeTappedActor(tmp_path, "applier"),
     )
-    streams = EventStreams(loop, (), LogFile(tmp_path))
+    streams = EventStreams(loop, ())
     streams.tap(request, Paper(tmp_path).view(), "applier")  # type: ignore[arg-type]
     run_until(loop, lambda: len(request.data()) > 1)
 
@@ -269,11 +270,23 @@ def test_blocked_reader_is_skipped_and_then_gets_the_missed_count(
     loop.close()
 
 
-def test_a_stream_that_fails_is_logged_and_ends(tmp_path: Path) -> None:
+@pytest.fixture
+def contained(tmp_path: Path) -> Iterator[tuple[LogFile, list[int]]]:
+    """Install a containment, and yield its log and one list item per counted exception."""
+    log, counted = LogFile(tmp_path), list[int]()
+    containment.install(containment.Containment(log.error, lambda: counted.append(1)))
+    yield log, counted
+    containment.install(None)
+
+
+def test_a_stream_that_fails_is_logged_and_ends(
+    tmp_path: Path, contained: tuple[LogFile, list[int]]
+) -> None:
     answers = {"tap": lambda _: {"tap": 1}, "tap-read": lambda _: {}, "tap-stop": lambda _: {}}
     ControlServer(tmp_path / "applier.ctl", answers).start()
-    loop, request, log = asyncio.new_event_loop(), FakeStreamRequest(), LogFile(tmp_path)
-    streams = EventStreams(loop, (), log)
+    log, counted = contained
+    loop, request = asyncio.new_event_loop(), FakeStreamRequest()
+    streams = EventStreams(loop, ())
 
     streams.tap(request, Paper(tmp_path).view(), "applier")  # type: ignore[arg-type]
     run_until(loop, lambda: request.ended)
@@ -281,16 +294,20 @@ def test_a_stream_that_fails_is_logged_and_ends(tmp_path: Path) -> None:
     assert "KeyError" in request.data()[-1]["error"]
     assert len(streams) == 0
     (line,) = log.lines()
-    assert line["page"] == request.path
-    assert "KeyError" in line["stack"]
+    assert (line["msg"], counted) == (containment.LOG_MESSAGE, [1])
+    assert "KeyError" in line["error"]
+    assert "debug_streams.py" in line["stack"]
     loop.close()
 
 
-def test_a_page_that_fails_is_logged_and_answered(tmp_path: Path) -> None:
-    fake, log = Paper(tmp_path), LogFile(tmp_path)
+def test_a_page_that_fails_is_logged_and_answered(
+    tmp_path: Path, contained: tuple[LogFile, list[int]]
+) -> None:
+    log, counted = contained
+    fake = Paper(tmp_path)
     ControlServer(tmp_path / "root.ctl", {"events": lambda _: {}}).start()
     loop, routes = asyncio.new_event_loop(), HttpRoutes()
-    ActorPages(fake.run_dir, loop, log).add_to(routes)
+    ActorPages(fake.run_dir, loop).add_to(routes)
     connection = Http1Connection(routes, Limits(), time.monotonic)
 
     connection.receive(b"GET /debug/actors/events.json HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -300,14 +317,15 @@ def test_a_page_that_fails_is_logged_and_answered(tmp_path: Path) -> None:
     assert answer.startswith(b"HTTP/1.1 500 ")
     assert b"KeyError" in answer
     (line,) = log.lines()
-    assert line["page"] == "/debug/actors/events.json"
-    assert "KeyError" in line["stack"]
+    assert (line["msg"], counted) == (containment.LOG_MESSAGE, [1])
+    assert "KeyError" in line["error"]
+    assert "debug_actors.py" in line["stack"]
     loop.close()
 
 
 def test_head_request_for_a_stream_is_answered_at_once(tmp_path: Path) -> None:
     loop = asyncio.new_event_loop()
-    streams = EventStreams(loop, (), LogFile(tmp_path))
+    streams = EventStreams(loop, ())
 
     answer = streams.events(FakeStreamRequest("HEAD"), Paper(tmp_path).view())  # type: ignore[arg-type]
 
