@@ -10,6 +10,7 @@ import pytest
 from tests.support.actors.applier import SESSION, Bench, opening, put
 from tests.support.storage.snapshot_bench import TERM, Database, announced, made
 from trouped.actors.applier import actor as applier_module
+from trouped.actors.applier import speculation
 from trouped.actors.messages import Applied, AppliedTo, Apply, InstallSnapshot, Prune, Pruned
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.slots import Slot, cell_of
@@ -24,7 +25,7 @@ FILES = OsFiles()
 
 @pytest.fixture
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
-    monkeypatch.setattr(applier_module, "WATCH_NS", 0)
+    monkeypatch.setattr(speculation, "POLL_NS", 0)
     bench = Bench(tmp_path)
     bench.apply(opening(), put(1, b"k", b"old"))
     bench.sent.clear()
@@ -157,10 +158,10 @@ def test_a_full_disk_releases_the_ballast_and_still_installs(
         set_current(directory, name)
 
     monkeypatch.setattr(applier_module, "set_current", full_at_first)
-    before = bench.actor._ballast.present
+    before = bench.actor._disk.ballast.present
     bench.actor.install_snapshot(install)
 
-    assert (before, bench.actor._ballast.present) == (True, False)
+    assert (before, bench.actor._disk.ballast.present) == (True, False)
     assert bench.actor.have("raft-node") == 61
 
 
