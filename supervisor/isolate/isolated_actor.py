@@ -27,8 +27,9 @@ from trouped.actors.shared.slots import Slot, cell_of
 from trouped.observe.fault_client import DISK, inject
 from trouped.observe.member_view import SHM_FILE, MemberView, exit_words
 from trouped.storage.fs.files import FAULT_VARIABLE
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.faults.injection import DISK_FILE, RootFaults
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.logs.tracebacks import take_trace

@@ -9,9 +9,10 @@ from pathlib import Path
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, mark
 from trouped.net.go_syntax import SECOND, format_duration
 from trouped.supervisor.config.command_line import Settings
-from trouped.supervisor.config.config import Config, configured
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, StartError
 from trouped.supervisor.config.extras import check_extras
+from trouped.supervisor.config.load import configured
 from trouped.supervisor.config.resolver import retrying_resolver
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.logs.sink import LogSink, fatal

@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from trouped.supervisor.config.config import parse
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 
 ROOT = Path(__file__).parents[3]

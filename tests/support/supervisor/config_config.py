@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from trouped.supervisor.config.config import parse
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
 
 
 def refusal(*argv: str, **environ: str) -> ConfigError:

@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from trouped.supervisor.bootstrap.existing_cluster import identify
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.url_compare import difference
 from trouped.transport.peers.frame import pack_version
 from trouped.transport.peers.membership.announce import MemberAnnouncement

@@ -12,8 +12,9 @@ from trouped.actors.peering.joining import is_invited, read_invitation
 from trouped.kv.identity import member_id
 from trouped.supervisor.bootstrap import join as bootstrap_module
 from trouped.supervisor.bootstrap.join import bootstrap
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
 from trouped.transport.peers.membership.announce import JoinInfo, MemberAnnouncement
 from trouped.transport.peers.membership.query import Heard, Outcome
 from trouped.transport.peers.peer import PeerMember

@@ -13,9 +13,10 @@ import pytest
 import trouped.supervisor
 from tests.support.supervisor.config_config import refusal
 from trouped.base.actor_config import ActorConfig
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.flags import FLAGS, IGNORED, SECTIONS, SETTINGS, WITHOUT_EFFECT, Kind
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.startup.member import actor_config
 
@@ -54,7 +55,7 @@ def test_every_flag_is_used_or_listed_as_without_effect() -> None:
     root = Path(trouped.supervisor.__file__).parents[1]
     readers = {
         root / "supervisor" / "config" / f"{name}.py"
-        for name in ("config", "flags", "derive", "validation")
+        for name in ("config", "load", "flags", "derive", "validation")
     }
     sources = "".join(
         path.read_text()

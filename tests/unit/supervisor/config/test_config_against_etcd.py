@@ -12,8 +12,8 @@ import pytest
 
 from tests.support.supervisor.config_settings_as_etcd import cases
 from trouped.kv.version import VERSION
-from trouped.supervisor.config.config import parse
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.startup.member import summary
 

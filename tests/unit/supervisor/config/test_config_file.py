@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.flags import SETTINGS, Kind
+from trouped.supervisor.config.load import parse
 
 WHOLE = """
 name: m1

@@ -15,11 +15,12 @@ from typing import Any, Final
 import pytest
 
 from tests.support.supervisor.config_settings_as_etcd import DATA, cases
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.file_keys import FILE
 from trouped.supervisor.config.flags import FLAGS, Kind
 from trouped.supervisor.config.go_json import Struct
+from trouped.supervisor.config.load import parse
 
 NOT_SETTINGS: Final = {"config_file", "explicit", "warnings", "notes"}
 NOT_IN_THE_ANSWERS: Final = {
@@ -47,7 +48,7 @@ KINDS: Final = {
 
 @pytest.fixture(autouse=True)
 def _skip_derived_settings(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trouped.supervisor.config.config.complete", lambda config: config)
+    monkeypatch.setattr("trouped.supervisor.config.load.complete", lambda config: config)
 
 
 def plain(config: Config) -> dict[str, Any]:

@@ -12,8 +12,9 @@ import pytest
 from tests.support.certificate_chains import chains
 from tests.support.certificates import Authority
 from tests.support.supervisor.client_tls import Sink
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.client_tls import with_certificates
 from trouped.supervisor.startup.member import own_certificate

@@ -17,8 +17,9 @@ import pytest
 from trouped.observe.run_directory import RunDirectoryError, bases, check_private, clean, is_living
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
     check_wal_not_left_behind,
@@ -259,7 +260,7 @@ def test_run_directory_of_a_killed_member_is_cleaned_up(
     tmp_path: Path, base: Path, start: Start
 ) -> None:
     script = (
-        "import os, sys; from trouped.supervisor.config.config import parse\n"
+        "import os, sys; from trouped.supervisor.config.load import parse\n"
         "from trouped.supervisor.startup.data_directory import lock_data_dir\n"
         "from trouped.supervisor.startup.run_directory import run_directory\n"
         "config = parse(sys.argv[1:], {}); lock_data_dir(config.data_dir)\n"

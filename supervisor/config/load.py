@@ -1,0 +1,113 @@
+"""Builds a member's Config from the command line, the environment or the configuration file.
+
+`parse` reads the command line and then either the configuration file or the environment. It runs
+every check that etcd runs before opening a file, and fills in the derived settings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from trouped.net.go_syntax import SECOND
+from trouped.supervisor.config.command_line import Settings, read_arguments, read_environment
+from trouped.supervisor.config.config import Config
+from trouped.supervisor.config.config_file import read_config_file
+from trouped.supervisor.config.defaults import DEFAULT_CLUSTER, complete
+from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.feature_gates import resolve_gates
+from trouped.supervisor.config.flags import DEPRECATED, FLAGS, SETTINGS, Kind
+from trouped.supervisor.config.validation import validate
+
+
+def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
+    """Build the configuration from the arguments (without the program name) and the environment.
+
+    Raises ConfigError, HelpRequested or VersionRequested. Prints nothing and changes nothing.
+    """
+    return configured(read_arguments(argv), environ)
+
+
+def configured(settings: Settings, environ: Mapping[str, str]) -> Config:
+    """Build the configuration from parsed arguments and the environment. Raises ConfigError."""
+    path = settings.values["config-file"] or environ.get(FLAGS["config-file"].variable, "")
+    if path:
+        settings = _from_file(str(path))
+    else:
+        read_environment(settings, environ)
+        _prepare_flags(settings)
+    for name in sorted(DEPRECATED.keys() & settings.explicit):
+        settings.warnings.append((DEPRECATED[name], {}))
+    config = _raw_config(settings, str(path))
+    validate(config)
+    return complete(config)
+
+
+def _from_file(path: str) -> Settings:
+    settings = read_config_file(path)
+    values = settings.values
+    discovers = values["discovery-srv"] or values["discovery-endpoints"]
+    if discovers and values["initial-cluster"] == DEFAULT_CLUSTER:
+        values["initial-cluster"] = ""
+    if not values["initial-cluster-state"]:
+        values["initial-cluster-state"] = "new"
+    if not values["self-signed-cert-validity"]:
+        values["self-signed-cert-validity"] = 1
+    if not values["log-outputs"]:
+        values["log-outputs"] = ("default",)
+    settings.notes.append(
+        (
+            "loaded server configuration, other configuration command line flags and "
+            "environment variables will be ignored if provided",
+            {"path": path},
+        )
+    )
+    return settings
+
+
+def _prepare_flags(settings: Settings) -> None:
+    """Clear defaults that conflict with other flags, and raise timeouts to their minimum."""
+    values, explicit = settings.values, settings.explicit
+    if values["discovery-fallback"] == "proxy":
+        raise ConfigError(
+            'v2 proxy is deprecated, and --discovery-fallback can\'t be configured as "proxy"'
+        )
+    if "listen-client-urls" in explicit and "advertise-client-urls" not in explicit:
+        values["advertise-client-urls"] = ()
+    discovery = ("discovery-srv", "discovery-srv-name", "discovery-endpoints")
+    if "initial-cluster" not in explicit and any(values[name] for name in discovery):
+        values["initial-cluster"] = ""
+    for name in ("raft-read-timeout", "raft-write-timeout"):
+        value = values[name]
+        assert isinstance(value, int)
+        if value < 5 * SECOND:
+            values[name] = 5 * SECOND
+            settings.notes.append((f"{name} increased to minimum value: 5s", {}))
+
+
+def _raw_config(settings: Settings, path: str) -> Config:
+    """Return a Config with the values as given and the derived fields still empty."""
+    values: dict[str, Any] = {}
+    for flag in SETTINGS:
+        value = settings.values[flag.name]
+        if flag.kind is Kind.DURATION:
+            assert isinstance(value, int)
+            values[flag.field] = value / SECOND
+        elif flag.kind is Kind.GATES:
+            assert isinstance(value, dict)
+            values[flag.field] = resolve_gates(value)
+        else:
+            values[flag.field] = value
+    values["initial_cluster_text"] = values["initial_cluster"]
+    values["initial_cluster"] = {}
+    return Config(
+        **values,
+        standby_gateways=0,
+        cores=0,
+        auto_compaction_seconds=0.0,
+        auto_compaction_revisions=0,
+        config_file=path,
+        explicit=tuple(sorted(settings.explicit)),
+        warnings=tuple(settings.warnings),
+        notes=tuple(settings.notes),
+    )
