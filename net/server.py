@@ -32,7 +32,8 @@ from typing import Final, Protocol, cast
 from trouped.net.containment import contain
 from trouped.net.grpc.connection import GrpcConnection, Identify, Intercept, Method, is_grpc
 from trouped.net.http.header_sanitizer import SanitizerState
-from trouped.net.http.http1 import Http1Connection, HttpRoutes
+from trouped.net.http.http1 import Http1Connection
+from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.http2 import NEVER, PREFACE, Http2Connection, Limits, RequestReceived
 
 __all__ = ["ClientProtocol", "ClientServer"]

@@ -26,7 +26,8 @@ from typing import Final, Self
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.observe.member_view import MemberView, ObserveError, can_run
-from trouped.observe.run_directory import RunDirectoryError, find_run_directory
+from trouped.transport.local.run_directory import RunDirectoryError
+from trouped.transport.local.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.faults import Faults
 from trouped.supervisor.isolate.running import Running

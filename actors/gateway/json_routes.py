@@ -9,7 +9,11 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from trouped.net.grpc.connection import Identify, Intercept, Method
-from trouped.net.http.http1 import NO_SNIFFING, HttpRoutes, Request, Response, redirect
+from trouped.net.http.messages import NO_SNIFFING
+from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.messages import Request
+from trouped.net.http.messages import Response
+from trouped.net.http.routes import redirect
 
 if TYPE_CHECKING:
     from trouped.api.json.gateway import JsonGateway

@@ -24,7 +24,7 @@ from trouped.api.auth.authenticator import Authenticator
 from trouped.net import containment
 from trouped.net.grpc.connection import Kind, Limits, Method
 from trouped.net.grpc.interceptors import Interceptor
-from trouped.net.http.http1 import HttpRoutes
+from trouped.net.http.routes import HttpRoutes
 from trouped.net.server import ClientProtocol, ClientServer
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger

@@ -77,10 +77,10 @@ from trouped.transport.local.log import Logger
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
 from trouped.transport.peers.tcp.connection import Place
-from trouped.transport.peers.zeromq.connection import Timing
+from trouped.transport.peers.timing import Timing
 
 if TYPE_CHECKING:
-    from trouped.transport.peers.zeromq.tls_tunnel import Security
+    from trouped.transport.peers.security import Security
 
 ADMISSION_SECONDS: Final = 0.02
 """How often a starting member checks whether its peers have admitted it."""

@@ -16,7 +16,8 @@ from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.raft.conf_change import ConfChange, ConfChangeType, as_v2, decode, encode
 from trouped.raft.state import ConfState, Entry, EntryType, HardState
 from trouped.storage.db.database import exists
-from trouped.storage.fs.files import default_files, scaled
+from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.files import scaled
 from trouped.storage.read.reader import Reader
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 

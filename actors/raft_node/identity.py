@@ -6,7 +6,8 @@ from pathlib import Path
 
 import msgpack
 
-from trouped.storage.fs.files import default_files, scaled
+from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.files import scaled
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 
 

@@ -28,11 +28,12 @@ from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.reject_log import GUEST_REFUSED, remote_of
 from trouped.transport.peers.tcp.connection import Inbound, Outbound, Place
 from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
-from trouped.transport.peers.zeromq.connection import Poll, Timing
+from trouped.transport.peers.zeromq.connection import Poll
+from trouped.transport.peers.timing import Timing
 from trouped.transport.shm.table import Cell, SharedTable
 
 if TYPE_CHECKING:
-    from trouped.transport.peers.zeromq.tls_tunnel import Security
+    from trouped.transport.peers.security import Security
 
 LANES: Final = (Lane.CONTROL, Lane.APPEND)
 PAUSE_SECONDS_MIN: Final = 0.1

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.actors.shared.raft_state import RaftStateWriter
-from trouped.storage.fs.files import default_files
+from trouped.storage.fs.factory import default_files
 from trouped.transport.local.log import Logger
 
 BALLAST_BYTES: Final = 64 << 20

@@ -50,7 +50,8 @@ from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.actors.snapshotter.sender import SnapshotSender
 from trouped.raft.messages import MsgSnap
 from trouped.storage.db.database import DiskFullError, exists
-from trouped.storage.fs.files import default_files, scaled
+from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.files import scaled
 from trouped.storage.maintenance.checkpoint import Checkpointer
 from trouped.storage.maintenance.snapshot import sort_leftovers
 from trouped.storage.maintenance.snapshot_purge import purge

@@ -28,7 +28,7 @@ from trouped.net.containment import fail_request
 from trouped.net.grpc.call import Call, Method
 from trouped.net.grpc.connection import Identify, Intercept, unknown_method
 from trouped.net.grpc.frames import parse_timeout
-from trouped.net.http.http1 import Request
+from trouped.net.http.messages import Request
 
 PATHS: Final = {
     "kv/range": "KV/Range",

@@ -14,7 +14,7 @@ from urllib.parse import unquote_to_bytes
 from trouped.base.records import frozen
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.net.go_syntax import parse_bool, quote
-from trouped.net.http.http1 import Request
+from trouped.net.http.messages import Request
 
 FORM: Final = "application/x-www-form-urlencoded"
 UINT64_MAX: Final = (1 << 64) - 1

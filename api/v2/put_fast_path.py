@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from trouped.api.v2.form import FORM
 from trouped.kv.errors import Status
-from trouped.net.http.http1 import Http1Connection, Request
+from trouped.net.http.http1 import Http1Connection
+from trouped.net.http.messages import Request
 
 if TYPE_CHECKING:
     from trouped.api.v2.keys import KeysService

@@ -35,7 +35,7 @@ from trouped.transport.local.log import Logger
 from trouped.transport.peers.membership.announce import JoinInfo
 from trouped.transport.peers.membership.query import Outcome, Patience, ask
 from trouped.transport.peers.peer import PeerMember
-from trouped.transport.peers.zeromq.connection import Timing
+from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.curve import Keys
 from trouped.transport.peers.zeromq.listener import PeerSettings
 

@@ -18,7 +18,8 @@ from tests.fuzz.harness import other_files_hidden
 from trouped.kv.auto_compaction import policy
 from trouped.kv.identity import member_id
 from trouped.supervisor.config import defaults, host_limits
-from trouped.supervisor.config.config import Config, parse
+from trouped.supervisor.config.config import Config
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.file_keys import FLAGS_BY_KEY
 from trouped.supervisor.config.flags import FLAGS, Flag, Kind

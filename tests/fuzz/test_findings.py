@@ -39,7 +39,7 @@ from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import restore
 from trouped.storage.bolt.writer import write
 from trouped.storage.db import v2_tree
-from trouped.supervisor.config.config import parse
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.transport.peers import frame as wire

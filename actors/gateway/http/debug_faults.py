@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped.actors.runtime.faults import REFUSED
-from trouped.net.http.http1 import Request
+from trouped.net.http.messages import Request
 from trouped.observe import fault_client
 from trouped.observe.member_view import MemberView, ObserveError
 

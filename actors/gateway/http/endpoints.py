@@ -22,7 +22,10 @@ from trouped.api.v3.maintenance import alarm_name
 from trouped.base.records import replaced
 from trouped.kv.errors import Status
 from trouped.kv.version import VERSION
-from trouped.net.http.http1 import NO_SNIFFING, HttpRoutes, Request, Response
+from trouped.net.http.messages import NO_SNIFFING
+from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.messages import Request
+from trouped.net.http.messages import Response
 from trouped.storage.read.reader import Reader
 
 if TYPE_CHECKING:

@@ -19,7 +19,12 @@ from trouped.api.backend import Backend
 from trouped.api.v2.keys import KeysService
 from trouped.api.v2.members import MembersService, failure
 from trouped.api.v2.put_fast_path import PlainPuts
-from trouped.net.http.http1 import NO_SNIFFING, NOT_FOUND, HttpRoutes, Request, Response, clean_path
+from trouped.net.http.messages import NO_SNIFFING
+from trouped.net.http.messages import NOT_FOUND
+from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.messages import Request
+from trouped.net.http.messages import Response
+from trouped.net.http.routes import clean_path
 from trouped.storage.read.reader import Reader
 
 VERBS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE")

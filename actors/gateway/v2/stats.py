@@ -20,7 +20,7 @@ from trouped.api.v2.members import failure
 from trouped.kv.v2.node import Action
 from trouped.kv.v2.tree import COUNTED
 from trouped.net.go_syntax import format_duration
-from trouped.net.http.http1 import Response
+from trouped.net.http.messages import Response
 from trouped.storage.read.reader import Reader
 from trouped.transport.shm.table import Cell, Edge, SharedTable
 

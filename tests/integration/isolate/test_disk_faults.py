@@ -24,7 +24,9 @@ from trouped.pytest_trouped.member import Member
 from trouped.storage.db.database import DiskFullError, open_or_create, open_writer
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.faults import FaultyFiles
-from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE, default_files
+from trouped.storage.fs.files import ACTOR_VARIABLE
+from trouped.storage.fs.files import FAULT_VARIABLE
+from trouped.storage.fs.factory import default_files
 from trouped.storage.maintenance.failed_sync import MARKER
 from trouped.supervisor.faults.injection import SYNCING, RootFaults
 

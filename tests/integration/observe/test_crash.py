@@ -19,7 +19,10 @@ from tests.support.supervisor.toys import ToyMember, eventually
 from trouped.cli.troupectl import run
 from trouped.observe import crash
 from trouped.observe.member_view import MemberView, ObserveError
-from trouped.supervisor.logs.crash_report import REPORTS_MAX, CrashReporter, Ended, in_words
+from trouped.supervisor.logs.crash_record import REPORTS_MAX
+from trouped.supervisor.logs.crash_report import CrashReporter
+from trouped.supervisor.logs.crash_record import Ended
+from trouped.supervisor.logs.crash_record import in_words
 from trouped.supervisor.logs.tracebacks import TraceFile, redacted, take_trace, trace_path
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.strategy import Escalate, Restart

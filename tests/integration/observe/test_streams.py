@@ -26,7 +26,9 @@ from trouped.actors.gateway.http.debug_actors import ActorPages
 from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, STREAMS_MAX, EventStreams, told
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net import containment
-from trouped.net.http.http1 import Http1Connection, HttpRoutes, Response
+from trouped.net.http.http1 import Http1Connection
+from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.messages import Response
 from trouped.net.http.http2 import Limits
 from trouped.observe.events import EventReader, event_id
 from trouped.pytest_trouped.client import Client

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.supervisor.toys import ROOT_OF_SOURCES, eventually
 from trouped.cli.health import health
-from trouped.observe.run_directory import find_run_directory
+from trouped.transport.local.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal

@@ -10,7 +10,8 @@ from trouped.api.json.gateway import JsonGateway
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import Status
 from trouped.net.grpc.connection import Call, Limits, Method
-from trouped.net.http.http1 import Http1Connection, HttpRoutes
+from trouped.net.http.http1 import Http1Connection
+from trouped.net.http.routes import HttpRoutes
 
 RANGE, WATCH = b"/etcdserverpb.KV/Range", b"/etcdserverpb.Watch/Watch"
 

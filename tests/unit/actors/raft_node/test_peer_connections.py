@@ -19,8 +19,10 @@ from trouped.actors.shared.layout import PEER_SLOTS
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.poll_loop import PollLoop
-from trouped.transport.peers.tcp.connection import GREETING, Place, hand_over
-from trouped.transport.peers.zeromq.connection import Timing
+from trouped.transport.peers.frame import GREETING
+from trouped.transport.peers.tcp.connection import Place
+from trouped.transport.peers.tcp.connection import hand_over
+from trouped.transport.peers.timing import Timing
 
 CLUSTER = 0xC1
 PATIENCE_SECONDS = 10.0

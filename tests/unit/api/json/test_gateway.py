@@ -22,7 +22,8 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import LEASE_NOT_FOUND, NO_LEADER, Code
 from trouped.net.grpc.call import PREFIX
 from trouped.net.grpc.connection import Limits
-from trouped.net.http.http1 import Http1Connection, HttpRoutes
+from trouped.net.http.http1 import Http1Connection
+from trouped.net.http.routes import HttpRoutes
 
 
 def split(answer: bytes) -> tuple[int, Any]:

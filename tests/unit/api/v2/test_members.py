@@ -10,7 +10,8 @@ import pytest
 from tests.support.api.backend import Backend
 from trouped.api.v2.members import MembersService
 from trouped.kv.cluster import Member
-from trouped.net.http.http1 import Request, Response
+from trouped.net.http.messages import Request
+from trouped.net.http.messages import Response
 
 
 class Get(Request):

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from trouped.net.http.header_cache import HEADS_MAX, HeaderCache
-from trouped.net.http.http1 import Http1Connection, HttpRoutes, Request
+from trouped.net.http.http1 import Http1Connection
+from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.messages import Request
 from trouped.net.http.http2 import Limits
 
 HOST = b"Host: x:1\r\n"

@@ -7,7 +7,9 @@ from ngh2 import ErrorCode
 
 from tests.support.api.wire import ECHO, Answer, Wire
 from trouped.net.grpc.connection import Limits
-from trouped.net.http.http1 import HttpRoutes, Request, Response
+from trouped.net.http.routes import HttpRoutes
+from trouped.net.http.messages import Request
+from trouped.net.http.messages import Response
 
 
 class Site(Wire):

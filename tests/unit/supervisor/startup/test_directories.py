@@ -14,7 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from trouped.observe.run_directory import RunDirectoryError, bases, check_private, clean, is_living
+from trouped.transport.local.run_directory import RunDirectoryError
+from trouped.transport.local.run_directory import bases
+from trouped.transport.local.run_directory import check_private
+from trouped.transport.local.run_directory import clean
+from trouped.transport.local.run_directory import is_living
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 from trouped.supervisor.config.config import Config

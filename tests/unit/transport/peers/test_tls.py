@@ -20,7 +20,7 @@ from tests.support.stopwatch import Stopwatch
 from tests.support.transport.peers_tls import flags_of
 from tests.support.transport.peers_world import Proxy, World
 from trouped.actors.peering.tls import PeerTls
-from trouped.supervisor.config.config import parse
+from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.lanes import Lane

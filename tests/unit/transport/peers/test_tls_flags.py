@@ -16,7 +16,7 @@ from tests.support.transport.peers_tls import flags_of
 from trouped.actors.peering.tls import PeerTls
 from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
 from trouped.supervisor.bootstrap.srv_records import SrvRecord
-from trouped.supervisor.config.config import parse
+from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 
 pytestmark = pytest.mark.thorough

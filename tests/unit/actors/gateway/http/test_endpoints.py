@@ -21,7 +21,7 @@ from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import AlarmType
 from trouped.kv.errors import TIMEOUT
 from trouped.kv.version import VERSION
-from trouped.net.http.http1 import Response
+from trouped.net.http.messages import Response
 
 PAGES = ("/version", "/health", "/metrics", "/livez", "/readyz", "/livez/serializable_read")
 TEXT = "text/plain; charset=utf-8"

@@ -17,7 +17,7 @@ from tests.support.certificates import Authority
 from tests.support.descriptors import few_descriptors
 from tests.support.transport.peers_tls import flags_of
 from trouped.actors.peering.tls import PeerTls
-from trouped.supervisor.config.config import parse
+from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.reject_log import PEER_REFUSED
