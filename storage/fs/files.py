@@ -217,10 +217,3 @@ def scaled(size: int) -> int:
     hours and gigabytes.
     """
     return max(1, size // int(os.environ.get(SCALE_VARIABLE) or 1))
-
-
-def default_files() -> Files:
-    """Forward to `factory.default_files`, for callers that still import it from here."""
-    from trouped.storage.fs import factory
-
-    return factory.default_files()
