@@ -33,8 +33,8 @@ from trouped.net.containment import contain
 from trouped.net.grpc.connection import GrpcConnection, Identify, Intercept, Method, is_grpc
 from trouped.net.http.header_sanitizer import SanitizerState
 from trouped.net.http.http1 import Http1Connection
-from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.http2 import NEVER, PREFACE, Http2Connection, Limits, RequestReceived
+from trouped.net.http.routes import HttpRoutes
 
 __all__ = ["ClientProtocol", "ClientServer"]
 

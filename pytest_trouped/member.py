@@ -26,11 +26,10 @@ from typing import Final, Self
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
 from trouped.observe.member_view import MemberView, ObserveError, can_run
-from trouped.transport.local.run_directory import RunDirectoryError
-from trouped.transport.local.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.faults import Faults
 from trouped.supervisor.isolate.running import Running
+from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory
 
 READY_SECONDS: Final = 180.0
 ENDED_SECONDS: Final = 30.0  # generous, for busy machines

@@ -39,10 +39,10 @@ from trouped.actors.messages import (
     Vacuum,
 )
 from trouped.actors.metrics.apply import ApplyTimes
+from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.shared.applier_state import ApplierStateWriter
-from trouped.actors.shared.layout import ApplierMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.cluster import decode_member_change
 from trouped.kv.machine import Machine

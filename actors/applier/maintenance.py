@@ -22,10 +22,10 @@ from trouped.actors.messages import (
     Vacuumed,
     Vacuuming,
 )
+from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierStateWriter
-from trouped.actors.shared.layout import ApplierMetric
 from trouped.actors.shared.sqlite_wal_reset import BYTES_LEFT_MAX, LOG_BYTES_MAX, LogRestarts
 from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation

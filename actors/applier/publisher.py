@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from trouped.actors.applier.transaction import OpenTransaction
 from trouped.actors.messages import Applied, AppliedTo, LeaseFacts
+from trouped.actors.metrics.layout import ApplierMetric, Histogram
 from trouped.actors.metrics.lease import LeaseCounts
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.actors.shared.layout import ApplierMetric, Histogram
 from trouped.kv.lease_ops import LeaseFact
 from trouped.kv.machine import Machine
 from trouped.raft.size import payload_size

@@ -32,11 +32,11 @@ from trouped.actors.messages import (
     Vacuuming,
 )
 from trouped.actors.metrics.histograms import compaction_pause, compaction_total
+from trouped.actors.metrics.layout import CompactorMetric
 from trouped.actors.runtime.base import NANOSECONDS, Actor, handles, run
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.defragmentation import Defragmentation
 from trouped.actors.shared.gateway_state import gateway_states
-from trouped.actors.shared.layout import CompactorMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import AlarmRequest, AlarmType, CompactionRequest
 from trouped.kv.auto_compaction import AutoCompaction, policy

@@ -25,7 +25,6 @@ from math import inf
 from typing import Any, Final
 
 from trouped.actors.gateway.resources import Resources
-from trouped.actors.gateway.session import OPENING_SECONDS
 from trouped.actors.gateway.timers import Timers
 from trouped.actors.gateway.wiring import Components, open_database, wire
 from trouped.actors.messages import (
@@ -34,17 +33,15 @@ from trouped.actors.messages import (
     LeaseTold,
     ReadStates,
 )
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.base import handles, run
 from trouped.actors.runtime.loop_actor import LoopActor
-from trouped.actors.shared.layout import GatewayMetric
 from trouped.actors.wire import WATCHED_REQUESTS_MAX
 from trouped.kv.errors import STOPPED
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import Handler
 from trouped.transport.local.streams import Welcome
 from trouped.transport.shm.table import Cell
-
-__all__ = ["OPENING_SECONDS", "Gateway", "main"]
 
 TICK_SECONDS: Final = 0.1
 START_SECONDS: Final = 0.010

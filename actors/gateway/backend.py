@@ -27,7 +27,7 @@ from trouped.actors.messages import (
     ReadIndex,
 )
 from trouped.actors.metrics.histograms import hash_times
-from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.lease_clocks import read_expiries
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Changed, Found, Serve

@@ -9,11 +9,8 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from trouped.net.grpc.connection import Identify, Intercept, Method
-from trouped.net.http.messages import NO_SNIFFING
-from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
-from trouped.net.http.routes import redirect
+from trouped.net.http.messages import NO_SNIFFING, Request, Response
+from trouped.net.http.routes import HttpRoutes, redirect
 
 if TYPE_CHECKING:
     from trouped.api.json.gateway import JsonGateway

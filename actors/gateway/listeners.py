@@ -18,8 +18,8 @@ from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.gateway.json_routes import JsonRoutes
 from trouped.actors.gateway.request_errors import is_fatal
 from trouped.actors.metrics.client_versions import ClientRequests
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.gateway_state import GatewayStateWriter
-from trouped.actors.shared.layout import GatewayMetric
 from trouped.api.auth.authenticator import Authenticator
 from trouped.net import containment
 from trouped.net.grpc.connection import Kind, Limits, Method

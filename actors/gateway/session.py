@@ -19,7 +19,7 @@ from trouped.actors.gateway.resources import Resources
 from trouped.actors.messages import (
     Applied,
 )
-from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.process_state import ProcessState
 
 OPENING_SECONDS: Final = 0.2

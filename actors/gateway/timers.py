@@ -10,8 +10,8 @@ from typing import Final
 
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.wiring import Components
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.boottime import boottime_ns
-from trouped.actors.shared.layout import GatewayMetric
 
 SIZES_SECONDS: Final = 1.0
 """The interval between measurements of the database size."""

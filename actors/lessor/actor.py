@@ -38,10 +38,10 @@ from trouped.actors.messages import (
     PeerReceived,
     Propose,
 )
+from trouped.actors.metrics.layout import LessorMetric
 from trouped.actors.runtime.base import NANOSECONDS, Actor, handles, run
 from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import LessorMetric
 from trouped.actors.shared.lease_clocks import ClockFile
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportState

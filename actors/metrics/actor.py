@@ -17,8 +17,8 @@ from prometheus_client.core import (
     Metric,
 )
 
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.runtime.instrumentation import MESSAGE_NAMES
-from trouped.actors.shared.layout import GatewayMetric
 from trouped.observe.member_view import cpu_seconds, doing_seconds, is_stopped, undelivered
 from trouped.transport.shm.latency import Durations, Latency, busy_ns, read
 from trouped.transport.shm.table import Cell, Edge, SharedTable

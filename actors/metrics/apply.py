@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import doubling, timings
-from trouped.actors.shared.layout import ApplierMetric, Timings
+from trouped.actors.metrics.layout import ApplierMetric, Timings
 from trouped.kv.batch import Op
 from trouped.transport.shm.table import SharedTable
 

@@ -32,15 +32,7 @@ from trouped.actors.metrics.histograms import (
     hash_times,
     histogram,
 )
-from trouped.actors.metrics.lease import lease_families
-from trouped.actors.metrics.peer import peer_families
-from trouped.actors.metrics.placeholders import placeholder_text
-from trouped.actors.metrics.process import process_families
-from trouped.actors.metrics.request import request_families
-from trouped.actors.metrics.snapshot import snapshot_families
-from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.compactor_state import CompactorState
-from trouped.actors.shared.layout import (
+from trouped.actors.metrics.layout import (
     BUCKET_SECONDS,
     ApplierMetric,
     CompactorMetric,
@@ -49,6 +41,14 @@ from trouped.actors.shared.layout import (
     RaftMetric,
     SnapshotterMetric,
 )
+from trouped.actors.metrics.lease import lease_families
+from trouped.actors.metrics.peer import peer_families
+from trouped.actors.metrics.placeholders import placeholder_text
+from trouped.actors.metrics.process import process_families
+from trouped.actors.metrics.request import request_families
+from trouped.actors.metrics.snapshot import snapshot_families
+from trouped.actors.shared.applier_state import ApplierState
+from trouped.actors.shared.compactor_state import CompactorState
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot

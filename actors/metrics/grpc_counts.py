@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.net.grpc.connection import Method
 from trouped.transport.shm.table import Cell, SharedTable
 

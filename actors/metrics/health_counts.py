@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.transport.shm.table import Cell, SharedTable
 
 LIVEZ: Final = ("serializable_read",)

@@ -7,8 +7,7 @@ from itertools import accumulate
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from trouped.actors.metrics.text_format import number
-from trouped.actors.shared.layout import (
+from trouped.actors.metrics.layout import (
     PEER_SLOTS,
     CompactorMetric,
     GatewayMetric,
@@ -16,6 +15,7 @@ from trouped.actors.shared.layout import (
     Timings,
     TransportMetric,
 )
+from trouped.actors.metrics.text_format import number
 from trouped.transport.shm.table import SharedTable
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import format_bound
-from trouped.actors.shared.layout import ApplierMetric, LessorMetric
+from trouped.actors.metrics.layout import ApplierMetric, LessorMetric
 from trouped.kv.lease_ops import LeaseEvent, LeaseFact
 from trouped.transport.shm.table import Cell, SharedTable
 

@@ -8,7 +8,7 @@ from typing import Final
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from trouped.actors.metrics.histograms import round_trips, timings
-from trouped.actors.shared.layout import PEER_SLOTS, PeerMetric, TransportMetric
+from trouped.actors.metrics.layout import PEER_SLOTS, PeerMetric, TransportMetric
 from trouped.transport.shm.table import Cell, SharedTable
 
 _BY_PEER: Final = (

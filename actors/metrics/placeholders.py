@@ -13,8 +13,8 @@ from prometheus_client.core import (
 )
 
 from trouped.actors.metrics.histograms import doubling, format_bound
+from trouped.actors.metrics.layout import BUCKET_SECONDS
 from trouped.actors.metrics.text_format import text
-from trouped.actors.shared.layout import BUCKET_SECONDS
 
 _BBOLT: Final = "SQLite has no equivalent of this bbolt step"
 _RECORD: Final = "trouped stores snapshot metadata in the Raft log"

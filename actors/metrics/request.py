@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import doubling, timings
-from trouped.actors.shared.layout import BUCKET_SECONDS, SLOT_WORDS, GatewayMetric, Timings
+from trouped.actors.metrics.layout import BUCKET_SECONDS, SLOT_WORDS, GatewayMetric, Timings
 from trouped.base.records import frozen
 from trouped.kv.errors import Code
 from trouped.kv.operations import Operation

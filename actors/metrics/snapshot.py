@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from trouped.actors.metrics.histograms import doubling, histogram, timings
-from trouped.actors.shared.layout import (
+from trouped.actors.metrics.layout import (
     PEER_SLOTS,
     SLOT_WORDS,
     ApplierMetric,

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from trouped.actors.shared.layout import ApplierMetric, GatewayMetric
+from trouped.actors.metrics.layout import ApplierMetric, GatewayMetric
 from trouped.kv.v2.text import ACTIONS
 from trouped.kv.v2.tree import COUNTED
 from trouped.transport.shm.table import Cell, SharedTable

@@ -12,8 +12,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from trouped.storage.fs.failures import LostDataError
 from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.failures import LostDataError
 from trouped.storage.fs.files import write_durably
 from trouped.transport.local.context import ActorContext
 from trouped.transport.peers.membership.announce import JoinInfo

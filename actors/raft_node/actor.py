@@ -40,6 +40,7 @@ from trouped.actors.messages import (
     SnapshotStatus,
     TransferLeader,
 )
+from trouped.actors.metrics.layout import Histogram, RaftMetric
 from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.codec import decode_peer, read_peer
 from trouped.actors.raft_node.applied import AppliedProgress
@@ -64,7 +65,6 @@ from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.cpu_pressure import CpuWait
 from trouped.actors.runtime.disk_reserve import LogSpace
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import Histogram, RaftMetric
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.actors.shared.transport_state import TransportState

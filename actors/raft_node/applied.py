@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 
 from trouped.actors.messages import Durable
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.peering.admission import Admission
 from trouped.actors.raft_node.log import RaftLog
 from trouped.actors.raft_node.peer_sender import PeerSender
@@ -17,7 +18,6 @@ from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.conf_change import decode, removes
 from trouped.raft.raw_node import RawNode

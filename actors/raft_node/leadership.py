@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 
 from trouped.actors.messages import Grant, LeaderIs
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.leader_lease import LeaderLease
 from trouped.actors.raft_node.roles import RoleStatus
 from trouped.actors.runtime.base import Actor
-from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.raw_node import RawNode, Ready
 

@@ -20,11 +20,11 @@ from math import inf
 from typing import Final
 
 from trouped.actors.messages import Durable
+from trouped.actors.metrics.layout import Histogram, RaftMetric
 from trouped.actors.raft_node.recovery import Recovered
 from trouped.actors.raft_node.sync_thread import SyncThread
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.instrumentation import NOTED_NS, SYNC_TAG, Observer
-from trouped.actors.shared.layout import Histogram, RaftMetric
 from trouped.raft.messages import AfterAppend
 from trouped.raft.size import NO_LIMIT
 from trouped.raft.state import ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata

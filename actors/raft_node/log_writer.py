@@ -17,13 +17,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.applied import AppliedProgress
 from trouped.actors.raft_node.log import FAST_SYNC_NS, RaftLog
 from trouped.actors.raft_node.peer_sender import PeerSender
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.raft_node.speculation import Speculation
 from trouped.actors.runtime.base import Actor
-from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.messages import AfterAppend, MsgStorageAppend
 from trouped.raft.raw_node import RawNode

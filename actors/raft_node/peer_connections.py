@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import zmq
 
 from trouped.actors.messages import PeerMessages
-from trouped.actors.shared.layout import PEER_SLOTS, DirectMetric, RaftMetric
+from trouped.actors.metrics.layout import PEER_SLOTS, DirectMetric, RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.base.records import slotted
 from trouped.transport.local.log import Logger
@@ -28,8 +28,8 @@ from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.reject_log import GUEST_REFUSED, remote_of
 from trouped.transport.peers.tcp.connection import Inbound, Outbound, Place
 from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
-from trouped.transport.peers.zeromq.connection import Poll
 from trouped.transport.peers.timing import Timing
+from trouped.transport.peers.zeromq.connection import Poll
 from trouped.transport.shm.table import Cell, SharedTable
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ log_writer.py decides the order of writes, syncs and sends.
 from __future__ import annotations
 
 from trouped.actors.messages import ReadStates
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node.apply_queue import ApplyQueue
 from trouped.actors.raft_node.batching.outbox import Outbox
 from trouped.actors.raft_node.batching.reads import PendingReads
@@ -17,7 +18,6 @@ from trouped.actors.raft_node.log_writer import LogWriter
 from trouped.actors.raft_node.snapshot_sends import SnapshotSends
 from trouped.actors.raft_node.sole_voter import SoleVoter
 from trouped.actors.runtime.base import Actor
-from trouped.actors.shared.layout import RaftMetric
 from trouped.raft.messages import MsgSnap, MsgStorageAppend, MsgStorageApply
 from trouped.raft.raw_node import RawNode
 

@@ -30,11 +30,9 @@ from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
 from trouped.raft.state import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from trouped.raft.storage import MemoryStorage
 from trouped.storage.db.database import exists, snapshot_name
-from trouped.storage.fs.failures import LogMismatchError, once_there_is_space
-from trouped.storage.fs.files import Files
 from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.files import scaled
-from trouped.storage.fs.files import sync_ancestors
+from trouped.storage.fs.failures import LogMismatchError, once_there_is_space
+from trouped.storage.fs.files import Files, scaled, sync_ancestors
 from trouped.storage.read.reader import Reader
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
 from trouped.storage.wal.replay import Replay

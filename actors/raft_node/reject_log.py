@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from trouped.actors.shared.layout import RaftMetric
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.transport.local.log import Logger
 
 LOG_INTERVAL_SECONDS: Final = 1.0

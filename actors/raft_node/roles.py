@@ -16,8 +16,8 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.runtime.boottime import boottime_ns
-from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.raw_node import RawNode
 from trouped.transport.local.log import Logger

@@ -25,8 +25,8 @@ from trouped.actors.runtime.instrumentation import FLUSH_TAG as FLUSH_TAG
 from trouped.actors.runtime.instrumentation import TICK_TAG as TICK_TAG
 from trouped.actors.runtime.tap import described
 from trouped.actors.wire import codec, neighbours
-from trouped.storage.fs.failures import STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.failures import STORAGE_EXIT_CODE, UNUSABLE, is_failed_sync
 from trouped.storage.maintenance.failed_sync import note_failed_sync
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.control import ControlServer, Handler

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from trouped.actors.shared.layout import (
+from trouped.actors.metrics.layout import (
     PEER_SLOTS,
     DirectMetric,
     RaftMetric,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from trouped.actors.shared.layout import PEER_SLOTS
+from trouped.actors.metrics.layout import PEER_SLOTS
 from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
 from trouped.transport.shm.table import Cell
 

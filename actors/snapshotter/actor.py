@@ -28,15 +28,15 @@ from trouped.actors.messages import (
     SnapshotReceived,
     SnapshotStatus,
 )
-from trouped.actors.metrics.snapshot import receives, sends, snapshot_times
-from trouped.actors.peering.codec import decode_peer
-from trouped.actors.runtime.base import Actor, handles, run
-from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import (
+from trouped.actors.metrics.layout import (
     PEER_SLOTS,
     Histogram,
     SnapshotterMetric,
 )
+from trouped.actors.metrics.snapshot import receives, sends, snapshot_times
+from trouped.actors.peering.codec import decode_peer
+from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.snapshotter.peer_messages import (
     Chunk,

@@ -32,18 +32,18 @@ from trouped.actors.messages import (
     PeersChanged,
 )
 from trouped.actors.metrics.histograms import round_trips
-from trouped.actors.peering.joining import is_invited, read_invitation
-from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
-from trouped.actors.runtime.base import Actor, handles, run
-from trouped.actors.runtime.faults import DELAY_SECONDS_MAX, BadFaultError, number_of, seconds_of
-from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import (
+from trouped.actors.metrics.layout import (
     PEER_NAME_SLOTS,
     PEER_SLOTS,
     DirectMetric,
     PeerMetric,
     TransportMetric,
 )
+from trouped.actors.peering.joining import is_invited, read_invitation
+from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
+from trouped.actors.runtime.base import Actor, handles, run
+from trouped.actors.runtime.faults import DELAY_SECONDS_MAX, BadFaultError, number_of, seconds_of
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.peer_status import DirectStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import PeerStatus, TransportStateWriter

@@ -17,8 +17,7 @@ from trouped.etcdpb.pool import parse_trusted
 from trouped.kv.errors import STOPPED, Code
 from trouped.net.containment import INTERNAL_ERROR, contain, guarded
 from trouped.net.grpc.call import PREFIX, Call, Method, Payload
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import Request, Response
 
 HTTP_STATUSES: Final = {
     Code.OK: 200,

@@ -24,10 +24,8 @@ from wsproto.events import BytesMessage, CloseConnection, Ping, TextMessage
 from wsproto.frame_protocol import CloseReason
 from wsproto.utilities import generate_accept_token
 
-from trouped.net.http.messages import NO_SNIFFING
 from trouped.net.http.http1 import Http1Connection
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import NO_SNIFFING, Request, Response
 
 VERSION: Final = "13"
 KEY_BYTES: Final = 16

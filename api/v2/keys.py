@@ -35,9 +35,8 @@ from trouped.kv.v2.rows import FIRST_INDEX
 from trouped.kv.v2.text import brief_line, event_line
 from trouped.kv.v2.tree import why_missing
 from trouped.net.containment import guarded
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
 from trouped.net.http.http1 import form_of
+from trouped.net.http.messages import Request, Response
 
 SHORT_PIECES: Final = 300
 SHORT_CHARACTERS: Final = 1 << 20

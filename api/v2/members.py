@@ -14,9 +14,7 @@ from trouped.kv.cluster import Kind, Member
 from trouped.kv.errors import MEMBER_NOT_FOUND, PEER_URL_EXIST, Status
 from trouped.kv.v2.text import quoted
 from trouped.net.containment import guarded
-from trouped.net.http.messages import NO_SNIFFING
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.urls import URLS_MAX, parse_urls
 
 JSON: Final = "application/json"

@@ -27,8 +27,6 @@ import httptools
 
 from trouped.net.http.http2 import NEVER, Limits
 from trouped.net.http.messages import (
-    NO_SNIFFING,
-    NOT_FOUND,
     REASONS,
     Headers,
     Request,
@@ -37,27 +35,9 @@ from trouped.net.http.messages import (
     refusal,
 )
 from trouped.net.http.routes import (
-    ANY_HOST,
     CORS_ANY_ORIGIN,
     HttpRoutes,
-    clean_path,
-    method_not_allowed,
-    redirect,
 )
-
-__all__ = [
-    "ANY_HOST",
-    "NOT_FOUND",
-    "NO_SNIFFING",
-    "Http1Connection",
-    "HttpRoutes",
-    "Request",
-    "Response",
-    "clean_path",
-    "form_of",
-    "method_not_allowed",
-    "redirect",
-]
 
 PENDING_MAX: Final = 16
 _LENGTH_DIGITS_MAX: Final = 19

@@ -19,9 +19,8 @@ from trouped.etcdpb.rpc_pb2 import RangeRequest
 from trouped.kv.errors import PERMISSION_DENIED
 from trouped.net.grpc.client import ClientCall, GrpcClientConnection
 from trouped.net.grpc.failover_client import Upstream
+from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
 from trouped.proxy.grpc.watch_upstream import coalesced_watchers
 from trouped.proxy.grpc.watches import Watches
 

@@ -29,8 +29,8 @@ from trouped.actors.json_form import (
     from_json,
     to_json,
 )
+from trouped.actors.metrics import layout
 from trouped.actors.runtime.stub_actors import Heard, sender_of
-from trouped.actors.shared import layout
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.actors.shared.raft_state import RaftState

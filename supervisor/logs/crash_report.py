@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Final
 
 from trouped.supervisor.logs.crash_record import REPORTS_MAX, Ended
-from trouped.supervisor.logs.crash_record import in_words as in_words
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.transport.shm.table import SharedTable
 

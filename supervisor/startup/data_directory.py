@@ -17,8 +17,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from trouped.storage.fs.files import OsFiles
 from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.files import OsFiles
 from trouped.storage.maintenance.failed_sync import write_again
 from trouped.storage.wal.log import Wal
 from trouped.supervisor.config.errors import StartError

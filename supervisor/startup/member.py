@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from trouped import __version__
-from trouped.actors.shared.layout import (
+from trouped.actors.metrics.layout import (
     PEER_NAME_SLOTS,
     PEER_SLOTS,
     DirectMetric,

@@ -24,9 +24,8 @@ from trouped.actors.gateway.json_routes import VERBS, JsonRoutes
 from trouped.api.json.gateway import PATHS, _Target
 from trouped.kv.errors import KEY_NOT_FOUND
 from trouped.net.grpc.connection import Call, Limits, Method
+from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
 from trouped.net.server import ClientProtocol, ClientServer
 
 TARGETS: Final = {path: _Target.of(name) for path, name in PATHS.items()}

@@ -19,11 +19,11 @@ from trouped.kv.auto_compaction import policy
 from trouped.kv.identity import member_id
 from trouped.supervisor.config import defaults, host_limits
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested
 from trouped.supervisor.config.file_keys import FLAGS_BY_KEY
 from trouped.supervisor.config.flags import FLAGS, Flag, Kind
 from trouped.supervisor.config.hints import advice
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 
 NUMBERS: Final = ("1", "0", "100", "5000", "-1", "0x1f", "1_0", str(2**63 - 1), str(2**64 - 1))

@@ -39,8 +39,8 @@ from trouped.storage.bolt.reader import BoltFile
 from trouped.storage.bolt.restore import restore
 from trouped.storage.bolt.writer import write
 from trouped.storage.db import v2_tree
-from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.transport.peers import frame as wire
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings

@@ -18,8 +18,7 @@ from trouped.actors.gateway.v2.routes import V2Routes
 from trouped.api.v2.form import FORM
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.v2.request import V2Request, Verb, encode_request
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import Request, Response
 
 METHODS: Final = ("PUT", "PUT", "PUT", "GET", "POST", "DELETE", "HEAD", "PATCH")
 NAMES: Final = (

@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final, Self
 
 import zmq
 
+from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.reject_log import RefusalLog
 from trouped.transport.peers.tcp.connection import TAKEN, Inbound, Outbound, Place
 from trouped.transport.peers.tcp.dialer import Dialled
-from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.timing import Timing
 
 if TYPE_CHECKING:

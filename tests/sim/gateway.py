@@ -13,9 +13,9 @@ import msgpack
 from tests.sim.database import SimReader, View
 from tests.sim.model import Delete, Put, Range, Txn
 from tests.sim.translate import range_request, to_message
-from trouped.actors.gateway.session import OPENING_SECONDS
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.reads import Reads
+from trouped.actors.gateway.session import OPENING_SECONDS
 from trouped.actors.messages import Applied, LeaderIs, Propose, ReadIndex, ReadStates
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState

@@ -33,10 +33,7 @@ from trouped.kv.errors import (
     EtcdError,
     Status,
 )
-from trouped.net.http.messages import NO_SNIFFING
-from trouped.net.http.messages import NOT_FOUND
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.storage.read.reader import Reader
 
 PAGE_PATH: Final = "/debug/actors"

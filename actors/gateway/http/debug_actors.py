@@ -39,10 +39,8 @@ from trouped.actors.gateway.http import debug_faults
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.base.redaction import map_strings, redact_urls
-from trouped.net.http.messages import NOT_FOUND
+from trouped.net.http.messages import NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
 from trouped.observe import crash, edges, explain, peek, peers, recorder, state, tap, top, tree
 from trouped.observe.fault_names import milliseconds
 from trouped.observe.member_view import EdgeSample, MemberView, ObserveError, Sample

@@ -24,8 +24,7 @@ from typing import Any, Final
 
 from trouped.base.redaction import map_strings, redact_bytes, redact_urls
 from trouped.net import containment
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import Request, Response
 from trouped.observe import events, tap
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.transport.local.control import ControlTimeoutError

@@ -15,17 +15,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from trouped.actors.gateway.http.debug_access import DebugAccess
 from trouped.actors.metrics.health_counts import LIVEZ, READYZ, CheckCounts
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.metrics.memory import ActorMemory
-from trouped.actors.shared.layout import GatewayMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v3.maintenance import alarm_name
 from trouped.base.records import replaced
 from trouped.kv.errors import Status
 from trouped.kv.version import VERSION
-from trouped.net.http.messages import NO_SNIFFING
+from trouped.net.http.messages import NO_SNIFFING, Request, Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
 from trouped.storage.read.reader import Reader
 
 if TYPE_CHECKING:

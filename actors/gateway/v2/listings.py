@@ -18,8 +18,7 @@ from trouped.api.v2.keys import JSON
 from trouped.kv.errors import REQUEST_TOO_MANY_REQUESTS, RESPONSE_TOO_LARGE, Status
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.net.containment import contain
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import Request, Response
 from trouped.storage.read.reader import Reader
 from trouped.storage.read.v2_scan import TreeScan, Write
 

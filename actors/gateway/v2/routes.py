@@ -12,19 +12,15 @@ from trouped.actors.gateway.kv.scans import slice_scheduler
 from trouped.actors.gateway.v2.listings import V2Listings
 from trouped.actors.gateway.v2.stats import V2Stats
 from trouped.actors.gateway.v2.watches import V2Watches
-from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.sqlite_wal_reset import ListingGate
 from trouped.api.backend import Backend
 from trouped.api.v2.keys import KeysService
 from trouped.api.v2.members import MembersService, failure
 from trouped.api.v2.put_fast_path import PlainPuts
-from trouped.net.http.messages import NO_SNIFFING
-from trouped.net.http.messages import NOT_FOUND
-from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
-from trouped.net.http.routes import clean_path
+from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
+from trouped.net.http.routes import HttpRoutes, clean_path
 from trouped.storage.read.reader import Reader
 
 VERBS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE")

@@ -14,7 +14,7 @@ from math import inf, sqrt
 from typing import Any, Final
 
 from trouped.actors.metrics.histograms import round_trips
-from trouped.actors.shared.layout import PEER_SLOTS, GatewayMetric, PeerMetric, TransportMetric
+from trouped.actors.metrics.layout import PEER_SLOTS, GatewayMetric, PeerMetric, TransportMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.v2.members import failure
 from trouped.kv.v2.node import Action

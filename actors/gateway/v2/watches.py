@@ -20,8 +20,7 @@ from trouped.api.v2.keys import JSON
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.rows import EVENTS_KEPT, EVENTS_TOLD, REFRESH, REMOVED_DIRECTORY
 from trouped.kv.v2.text import event_line
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import Request, Response
 from trouped.storage.read.reader import Reader
 
 READ_EVENTS: Final = 500

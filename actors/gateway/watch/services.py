@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from trouped.actors.gateway.resources import Resources
 from trouped.actors.gateway.watch.hub import WatchHub
-from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.api.backend import Backend
 from trouped.api.v3.election import ElectionService
 from trouped.api.v3.lock import LockService

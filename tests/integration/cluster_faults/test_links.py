@@ -22,10 +22,10 @@ from tests.support.retry import detect_starvation, retry_if_starved
 from tests.support.timing import timing_checks
 from trouped.observe.fault_client import inject
 from trouped.observe.member_view import MemberView, ObserveError
-from trouped.transport.local.run_directory import find_run_directory
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.pytest_trouped.member import MemberError
 from trouped.transport.local.control import ControlClient
+from trouped.transport.local.run_directory import find_run_directory
 
 pytestmark = pytest.mark.e2e
 

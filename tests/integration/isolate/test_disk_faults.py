@@ -22,11 +22,10 @@ from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.storage.db.database import DiskFullError, open_or_create, open_writer
+from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.faults import FaultyFiles
-from trouped.storage.fs.files import ACTOR_VARIABLE
-from trouped.storage.fs.files import FAULT_VARIABLE
-from trouped.storage.fs.factory import default_files
+from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE
 from trouped.storage.maintenance.failed_sync import MARKER
 from trouped.supervisor.faults.injection import SYNCING, RootFaults
 

@@ -14,15 +14,13 @@ from typing import Any
 
 import pytest
 
-from tests.support.observe.desk import Paper
+from tests.support.observe.fake_member import Paper
 from tests.support.supervisor.toys import ToyMember, eventually
 from trouped.cli.troupectl import run
 from trouped.observe import crash
 from trouped.observe.member_view import MemberView, ObserveError
-from trouped.supervisor.logs.crash_record import REPORTS_MAX
+from trouped.supervisor.logs.crash_record import REPORTS_MAX, Ended, in_words
 from trouped.supervisor.logs.crash_report import CrashReporter
-from trouped.supervisor.logs.crash_record import Ended
-from trouped.supervisor.logs.crash_record import in_words
 from trouped.supervisor.logs.tracebacks import TraceFile, redacted, take_trace, trace_path
 from trouped.supervisor.spec import ChildSpec
 from trouped.supervisor.strategy import Escalate, Restart

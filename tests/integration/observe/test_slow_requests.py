@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.observe.desk import Paper
 from tests.support.observe.explain import RecordWriter, put
+from tests.support.observe.fake_member import Paper
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.messages import Applied, Propose

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.observe.desk import LogFile, Paper
+from tests.support.observe.fake_member import LogFile, Paper
 from tests.support.retry import detect_starvation, retry_if_starved, run_with_retries
 from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
@@ -27,9 +27,9 @@ from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, STREAMS_MAX
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net import containment
 from trouped.net.http.http1 import Http1Connection
-from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Response
 from trouped.net.http.http2 import Limits
+from trouped.net.http.messages import Response
+from trouped.net.http.routes import HttpRoutes
 from trouped.observe.events import EventReader, event_id
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member

@@ -20,8 +20,8 @@ from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
 from trouped.supervisor.config import extras
-from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 
 EXPORT = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"

@@ -23,8 +23,8 @@ from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
 from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
 from trouped.supervisor.bootstrap.srv_records import LookupFailedError, SrvRecord
 from trouped.supervisor.config.config import Config
-from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.errors import ConfigError
+from trouped.supervisor.config.load import parse
 
 Found = Callable[..., Member]
 

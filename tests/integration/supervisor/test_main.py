@@ -18,11 +18,11 @@ import pytest
 
 from tests.support.supervisor.toys import ROOT_OF_SOURCES, eventually
 from trouped.cli.health import health
-from trouped.transport.local.run_directory import find_run_directory
 from trouped.pytest_trouped.client import Client
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 from trouped.supervisor.startup.data_directory import lock_data_dir
+from trouped.transport.local.run_directory import find_run_directory
 
 pytestmark = pytest.mark.e2e
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_shm
+from tests.support.actors.shm import context, make_shm
 from trouped.actors.lessor import actor as lessor_module
 from trouped.actors.lessor.actor import LessorActor
 from trouped.actors.messages import (

@@ -7,7 +7,7 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from tests.support.actors.boards import context, make_shm
+from tests.support.actors.shm import context, make_shm
 from trouped.actors.messages import (
     Apply,
     CommittedTo,

@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 from tests.support.api.wire import Service
 from trouped.net.grpc.connection import Limits
-from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.messages import Response
+from trouped.net.http.routes import HttpRoutes
 from trouped.net.server import ClientProtocol, ClientServer
 
 PATIENCE = 10.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from tests.support.observe.desk import Paper
+from tests.support.observe.fake_member import Paper
 from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates
 from trouped.actors.wire import WIRE
 from trouped.observe.explain import explain

@@ -24,7 +24,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from trouped.actors.shared.layout import ApplierMetric
+from trouped.actors.metrics.layout import ApplierMetric
 from trouped.observe.member_view import MemberView
 from trouped.observe.peek import ask_actor
 from trouped.observe.tap import POLL_SECONDS, TapReader

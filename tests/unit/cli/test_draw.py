@@ -18,7 +18,7 @@ from rich.console import Console, RenderableType
 from rich.text import Text
 
 from tests.support import datadriven
-from tests.support.control import samples
+from tests.support.observe import samples
 from trouped import cli
 from trouped.cli.render import crash, edges, explain, peek, recorder, state, top, tree
 from trouped.cli.render.console import PIPE_WIDTH, show

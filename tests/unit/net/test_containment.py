@@ -16,9 +16,8 @@ from trouped.net import containment
 from trouped.net.containment import INTERNAL_ERROR, LOG_INTERVAL_SECONDS, Containment, guarded
 from trouped.net.grpc.connection import Limits, Method
 from trouped.net.http.http1 import Http1Connection
+from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
 
 BROKEN = b"/test.Echo/Broken"
 

@@ -17,9 +17,9 @@ from ngh2 import ErrorCode
 from tests.support.api.http2 import last_goaway
 from tests.support.api.wire import ECHO, LATER, LIST, STREAM, Service, http2_frame
 from trouped.net.grpc.connection import Call, Limits, Method
-from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Response
 from trouped.net.http.http2 import PREFACE
+from trouped.net.http.messages import Response
+from trouped.net.http.routes import HttpRoutes
 from trouped.net.server import ClientServer
 
 T = TypeVar("T")

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.observe.desk import Paper
 from tests.support.observe.explain import FLUSH, MS, TAGS, RecordWriter, put
+from tests.support.observe.fake_member import Paper
 from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates
 from trouped.actors.runtime.instrumentation import SYNC_TAG
 from trouped.kv.operations import Operation

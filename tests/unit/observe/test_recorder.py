@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.observe.desk import Paper, Player, introduce
+from tests.support.observe.fake_member import Paper, Player, introduce
 from trouped.actors.messages import CommittedTo, Propose
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, NOTED_NS, TICK_TAG
 from trouped.observe.recorder import recorder

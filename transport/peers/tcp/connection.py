@@ -28,7 +28,6 @@ from pathlib import Path
 from typing import Final
 
 from trouped.base.records import frozen
-from trouped.transport.peers.frame import GREETING as GREETING
 from trouped.transport.peers.frame import (
     HEADER,
     PROTOCOL_VERSION,

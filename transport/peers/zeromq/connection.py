@@ -27,10 +27,9 @@ import zmq
 from trouped.base.records import frozen
 from trouped.transport.peers.address import Resolver, endpoint, is_secure, split_urls
 from trouped.transport.peers.frame import encode_frame
-from trouped.transport.peers.lanes import CHANNELS as CHANNELS
 from trouped.transport.peers.lanes import Channel
 from trouped.transport.peers.outbox import Outbox
-from trouped.transport.peers.timing import Timing as Timing
+from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.curve import Keys
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from pathlib import Path
 from trouped.base.records import frozen
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.reject_log import RefusalLog
-from trouped.transport.peers.security import Security as Security
+from trouped.transport.peers.security import Security
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback
 from trouped.transport.peers.zeromq.tunnel_inbound import InboundTunnel

@@ -23,10 +23,10 @@ from trouped.actors.messages import (
     Vacuumed,
     Vacuuming,
 )
+from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.shared import sqlite_wal_reset
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayState
-from trouped.actors.shared.layout import ApplierMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
 from trouped.etcdpb.rpc_pb2 import (

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_shm
+from tests.support.actors.shm import context, make_shm
 from trouped.actors.compactor.actor import Compactor
 from trouped.actors.messages import CompactionScheduled, Grant, Prune, Pruned
 from trouped.actors.metrics.histograms import compaction_pause, compaction_total
+from trouped.actors.metrics.layout import CompactorMetric
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.gateway_state import GatewayStateWriter
-from trouped.actors.shared.layout import CompactorMetric
 from trouped.etcdpb.rpc_pb2 import CompactionRequest
 from trouped.kv.batch import decode_batch
 from trouped.transport.local.mailbox import Tick

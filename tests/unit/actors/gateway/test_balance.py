@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.gateway.balance import (
     HEARTBEAT_TIMEOUT_SECONDS,
     SLACK_CONNECTIONS,

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_shm, set_peer
+from tests.support.actors.shm import make_shm, set_peer
 from trouped.actors.gateway.timeouts import Timeouts
-from trouped.actors.shared.layout import PeerMetric
+from trouped.actors.metrics.layout import PeerMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of

@@ -20,8 +20,8 @@ from trouped.actors.messages import (
     PeerMessages,
     PeerReceived,
 )
+from trouped.actors.metrics.layout import LessorMetric
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import LessorMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest
 from trouped.kv.batch import Op

@@ -9,9 +9,9 @@ from prometheus_client.core import Metric
 
 from tests.support.actors.applier import Bench
 from trouped.actors.messages import LeaseFacts
+from trouped.actors.metrics.layout import LessorMetric
 from trouped.actors.metrics.lease import lease_families
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import LessorMetric
 from trouped.etcdpb.rpc_pb2 import LeaseGrantRequest, LeaseRevokeRequest, PutRequest
 from trouped.kv.batch import Op, encode_batch
 from trouped.kv.lease_ops import LeaseEvent

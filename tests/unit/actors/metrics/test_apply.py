@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.apply import ApplyTimes, apply_family
 from trouped.kv.batch import Op
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.support.actors.boards import make_shm, set_peer
 from tests.support.actors.pages_exposition import ABSENT
+from tests.support.actors.shm import make_shm, set_peer
 from tests.support.member.scrapes import families, recorded
 from trouped.actors.metrics.apply import ApplyTimes
 from trouped.actors.metrics.client_versions import PAIRS_MAX as PAIRS
@@ -24,10 +24,7 @@ from trouped.actors.metrics.histograms import (
     hash_times,
     round_trips,
 )
-from trouped.actors.metrics.request import gateway_timings
-from trouped.actors.metrics.snapshot import receives, sends
-from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import (
+from trouped.actors.metrics.layout import (
     CompactorMetric,
     GatewayMetric,
     Histogram,
@@ -35,6 +32,9 @@ from trouped.actors.shared.layout import (
     RaftMetric,
     TransportMetric,
 )
+from trouped.actors.metrics.request import gateway_timings
+from trouped.actors.metrics.snapshot import receives, sends
+from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of

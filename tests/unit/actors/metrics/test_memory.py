@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.metrics import memory
 from trouped.actors.metrics.memory import ActorMemory
 from trouped.transport.shm.table import Cell, SharedTable

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.metrics.process import closest_to_limit, descriptors, process_families
 from trouped.transport.shm.table import Cell, SharedTable
 

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
+from trouped.actors.metrics.layout import Timings
 from trouped.actors.metrics.request import (
     Answered,
     RequestTimes,
@@ -14,7 +15,6 @@ from trouped.actors.metrics.request import (
     request_families,
     spread,
 )
-from trouped.actors.shared.layout import Timings
 from trouped.kv.errors import Code
 from trouped.kv.operations import Operation
 from trouped.net.grpc.connection import Method

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_shm
+from tests.support.actors.shm import context, make_shm
 from trouped.actors.messages import AppliedTo, Durable, Propose
+from trouped.actors.metrics.layout import Histogram, RaftMetric
 from trouped.actors.raft_node.actor import RaftNode
 from trouped.actors.raft_node.log import MEMORY_BYTES_MAX, TAIL_BYTES
 from trouped.actors.raft_node.recovery import NEW
-from trouped.actors.shared.layout import Histogram, RaftMetric
 from trouped.kv.batch import encode_batch
 from trouped.storage.fs.files import OsFiles
 from trouped.transport.local.mailbox import Flush

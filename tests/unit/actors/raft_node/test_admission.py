@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.actors.boards import make_shm
 from tests.support.actors.raft_node_cluster import Bench, Node
+from tests.support.actors.shm import make_shm
 from trouped.actors.peering.admission import Admission
 from trouped.actors.peering.joining import invite, is_invited
 from trouped.actors.shared.raft_state import RaftState

@@ -21,8 +21,8 @@ from trouped.actors.messages import (
     TakeBack,
     TransferLeader,
 )
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.peering.codec import decode_peer
-from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.transport_state import TransportStateWriter
 from trouped.raft.messages import MsgApp

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_shm, set_peer
+from tests.support.actors.shm import context, make_shm, set_peer
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.admin.member_changes import order_of
+from trouped.actors.metrics.layout import PeerMetric
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
-from trouped.actors.shared.layout import PeerMetric
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode

@@ -13,12 +13,12 @@ from typing import Any, cast
 import pytest
 
 from tests.sim.process import SimTable
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
+from trouped.actors.metrics.layout import RaftMetric
 from trouped.actors.raft_node import roles as raft_roles
 from trouped.actors.raft_node.elections import LOST_LEADER_SECONDS, Elections
 from trouped.actors.raft_node.leader_lease import LeaderLease, boottime_ns
 from trouped.actors.raft_node.roles import RoleStatus
-from trouped.actors.shared.layout import RaftMetric
 from trouped.actors.shared.peer_status import PeerStatus
 from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.raft.config import Config

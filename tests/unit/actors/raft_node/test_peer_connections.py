@@ -12,16 +12,15 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.messages import PeerMessages
+from trouped.actors.metrics.layout import PEER_SLOTS
 from trouped.actors.raft_node.peer_connections import PeerConnections
-from trouped.actors.shared.layout import PEER_SLOTS
 from trouped.transport.local.log import Logger
+from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.poll_loop import PollLoop
-from trouped.transport.peers.frame import GREETING
-from trouped.transport.peers.tcp.connection import Place
-from trouped.transport.peers.tcp.connection import hand_over
+from trouped.transport.peers.tcp.connection import Place, hand_over
 from trouped.transport.peers.timing import Timing
 
 CLUSTER = 0xC1

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from tests.support.api.backend import Caller
 from trouped.actors.gateway.admin.defrag_calls import FAILED, REASONS, Defragments
 from trouped.actors.messages import Vacuum, Vacuuming

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.shared.member_status import STALL_NS, SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.transport.shm.table import Cell

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_shm, set_peer
-from trouped.actors.shared.layout import DirectMetric, PeerMetric, RaftMetric
+from tests.support.actors.shm import make_shm, set_peer
+from trouped.actors.metrics.layout import DirectMetric, PeerMetric, RaftMetric
 from trouped.actors.shared.peer_status import DirectStatus, PeerStatus
 from trouped.transport.shm.table import Cell, SharedTable
 

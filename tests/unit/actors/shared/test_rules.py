@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.messages import Vacuuming
-from trouped.actors.shared import layout
+from trouped.actors.metrics import layout
 from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.compactor_state import CompactorState, CompactorStateWriter
 from trouped.actors.shared.gateway_state import GatewayState
@@ -48,7 +48,7 @@ OWNERS = {
 }
 """The code that runs in each owner's process, by the prefix of its state and counter classes."""
 DISPLAY = (
-    "actors/shared/layout.py",
+    "actors/metrics/layout.py",
     "actors/metrics/",
     "actors/gateway/http/",
     "actors/gateway/v2/stats.py",

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import context, make_shm
+from tests.support.actors.shm import context, make_shm
 from tests.support.actors.snapshotter_pair import FOLLOWER, LEADER, snap_request
 from tests.support.storage.snapshot_bench import TERM, Database
 from trouped.actors.messages import (
@@ -23,9 +23,9 @@ from trouped.actors.messages import (
     SnapshotReceived,
     SnapshotStatus,
 )
+from trouped.actors.metrics.layout import SnapshotterMetric
 from trouped.actors.peering.codec import decode_peer, encode_peer
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import SnapshotterMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.snapshotter import actor as snapshotter_module
 from trouped.actors.snapshotter.actor import COPY_BYTES, LOG_BYTES_MAX, Snapshotter

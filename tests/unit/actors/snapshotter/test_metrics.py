@@ -5,9 +5,9 @@ from __future__ import annotations
 from math import inf
 from pathlib import Path
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
+from trouped.actors.metrics.layout import ApplierMetric, SnapshotterMetric
 from trouped.actors.metrics.snapshot import snapshot_families, snapshot_times
-from trouped.actors.shared.layout import ApplierMetric, SnapshotterMetric
 from trouped.transport.shm.table import Cell
 
 

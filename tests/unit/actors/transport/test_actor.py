@@ -12,13 +12,13 @@ from typing import Any, Final
 
 import pytest
 
-from tests.support.actors.boards import context, make_shm
+from tests.support.actors.shm import context, make_shm
 from tests.support.storage.database_driver import Filled, filled
 from tests.support.transport.peers_world import free_ports, url
 from trouped.actors.messages import PeerLinks, PeerMessages, PeerReceived, PeersChanged
 from trouped.actors.metrics.histograms import round_trips
+from trouped.actors.metrics.layout import PeerMetric, TransportMetric
 from trouped.actors.peering.joining import invite
-from trouped.actors.shared.layout import PeerMetric, TransportMetric
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.shared.transport_state import TransportState

@@ -10,8 +10,7 @@ import pytest
 from tests.support.api.backend import Backend
 from trouped.api.v2.members import MembersService
 from trouped.kv.cluster import Member
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
+from trouped.net.http.messages import Request, Response
 
 
 class Get(Request):

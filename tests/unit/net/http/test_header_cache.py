@@ -6,9 +6,9 @@ import pytest
 
 from trouped.net.http.header_cache import HEADS_MAX, HeaderCache
 from trouped.net.http.http1 import Http1Connection
-from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
 from trouped.net.http.http2 import Limits
+from trouped.net.http.messages import Request
+from trouped.net.http.routes import HttpRoutes
 
 HOST = b"Host: x:1\r\n"
 FORM = HOST + b"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"

@@ -7,10 +7,8 @@ import pytest
 from tests.support.api.wire import Clock
 from trouped.net.grpc.connection import Limits
 from trouped.net.http.http1 import Http1Connection
-from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
-from trouped.net.http.routes import method_not_allowed
+from trouped.net.http.messages import Request, Response
+from trouped.net.http.routes import HttpRoutes, method_not_allowed
 
 
 class Site:

@@ -7,9 +7,8 @@ from ngh2 import ErrorCode
 
 from tests.support.api.wire import ECHO, Answer, Wire
 from trouped.net.grpc.connection import Limits
+from trouped.net.http.messages import Request, Response
 from trouped.net.http.routes import HttpRoutes
-from trouped.net.http.messages import Request
-from trouped.net.http.messages import Response
 
 
 class Site(Wire):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import trouped.supervisor
-from tests.support.supervisor.config_config import refusal
+from tests.support.supervisor.refusals import refusal
 from trouped.base.actor_config import ActorConfig
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError, HelpRequested, VersionRequested

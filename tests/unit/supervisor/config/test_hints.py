@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.support.supervisor.config_config import refusal
+from tests.support.supervisor.refusals import refusal
 from trouped.supervisor.config import hints as module
 from trouped.supervisor.config.flags import FLAGS
 from trouped.supervisor.config.hints import about_flag, advice

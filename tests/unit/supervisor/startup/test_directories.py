@@ -14,11 +14,6 @@ from pathlib import Path
 
 import pytest
 
-from trouped.transport.local.run_directory import RunDirectoryError
-from trouped.transport.local.run_directory import bases
-from trouped.transport.local.run_directory import check_private
-from trouped.transport.local.run_directory import clean
-from trouped.transport.local.run_directory import is_living
 from trouped.storage.fs.files import OsFiles
 from trouped.storage.wal.log import Wal
 from trouped.supervisor.config.config import Config
@@ -39,6 +34,13 @@ from trouped.supervisor.startup.run_directory import (
     run_directory,
 )
 from trouped.transport.local.address import PATH_BYTES_MAX
+from trouped.transport.local.run_directory import (
+    RunDirectoryError,
+    bases,
+    check_private,
+    clean,
+    is_living,
+)
 
 Start = Callable[..., Path]
 

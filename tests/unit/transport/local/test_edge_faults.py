@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.observe.desk import Paper, Player, introduce
+from tests.support.observe.fake_member import Paper, Player, introduce
 from trouped.actors.messages import CommittedTo
 from trouped.actors.wire import WIRE
 from trouped.transport.local.edge_faults import EdgeFaults, Rule, Verb

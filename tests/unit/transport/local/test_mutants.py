@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import trouped.kv.machine
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from tests.support.kv.driver import MemoryDriver
 from trouped.actors.messages import Apply
 from trouped.actors.wire import codec

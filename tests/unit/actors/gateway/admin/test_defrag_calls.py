@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.gateway.admin.defrag_calls import DefragHealth
 from trouped.actors.shared.compactor_state import CompactorState
 from trouped.transport.local.log import Logger

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_shm, set_peer
+from tests.support.actors.shm import make_shm, set_peer
 from tests.support.api.backend import Caller
 from trouped.actors.gateway.admin.member_changes import READY_SECONDS, MemberChanges
 from trouped.actors.messages import ProposeChange
+from trouped.actors.metrics.layout import PeerMetric
 from trouped.actors.shared.applier_state import ApplierState
-from trouped.actors.shared.layout import PeerMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.cluster import (

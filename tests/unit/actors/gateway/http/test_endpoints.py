@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.gateway.http.endpoints import MemberEndpoints
 from trouped.actors.metrics.collector import MemberCollector
 from trouped.actors.metrics.health_counts import CheckCounts
-from trouped.actors.shared.layout import GatewayMetric
+from trouped.actors.metrics.layout import GatewayMetric
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.actors.shared.raft_state import RaftState
 from trouped.etcdpb.rpc_pb2 import AlarmType

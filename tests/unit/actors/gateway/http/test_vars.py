@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.observe.desk import Paper
+from tests.support.observe.fake_member import Paper
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.observe.member_view import ObserveError
 from trouped.transport.local.control import ControlServer

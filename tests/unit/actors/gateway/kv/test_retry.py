@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_shm
 from tests.support.actors.gateway_proposals import SESSION, Asker, Wire
+from tests.support.actors.shm import make_shm
 from tests.support.storage.database_driver import filled
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.retry import BUSY_SECONDS, applier_is_busy, retry_late

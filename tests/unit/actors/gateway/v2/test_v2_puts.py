@@ -13,10 +13,9 @@ from trouped.kv.errors import TIMEOUT
 from trouped.kv.v2.errors import V2Code, V2Error
 from trouped.kv.v2.node import Action, Event, Node, encode_event
 from trouped.kv.v2.request import V2Request, decode_request, encode_result
-from trouped.net.http.routes import ANY_HOST
 from trouped.net.http.http1 import Http1Connection
-from trouped.net.http.routes import HttpRoutes
 from trouped.net.http.http2 import Limits
+from trouped.net.http.routes import ANY_HOST, HttpRoutes
 
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 NODE = Node(b"/a", is_dir=False, value=b"1", created=7, modified=7)

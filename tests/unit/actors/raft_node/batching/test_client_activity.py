@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.actors.boards import make_shm
+from tests.support.actors.shm import make_shm
 from trouped.actors.raft_node.batching.client_activity import (
     ASK_SECONDS,
     PRESENT_SECONDS,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from trouped.actors.shared.layout import PEER_SLOTS, PeerMetric, TransportMetric
+from trouped.actors.metrics.layout import PEER_SLOTS, PeerMetric, TransportMetric
 from trouped.actors.shared.transport_state import PEER_ROWS, PeerStatus
 from trouped.base.actor_config import ActorConfig
 from trouped.transport.local.context import ActorContext
