@@ -163,7 +163,7 @@ class Backend(Protocol):
 
         The request does not go through the Raft log. `answer` must have:
         - `closed`, true once the response is no longer wanted;
-        - `told(token, seconds)`, called with the TTL, or with -1 if the lease does not exist;
+        - `responded(token, seconds)`, called with the TTL, or with -1 if the lease does not exist;
         - `refused(token, status)`, called on failure;
         - `settle()`, called after each batch of responses.
         """
@@ -209,7 +209,7 @@ class MemberStatus(Protocol):
         """The store's revision. It is only a hint: a read view has the exact value."""
 
     @property
-    def asks_for_users(self) -> bool:
+    def auth_enabled(self) -> bool:
         """Whether authentication is enabled. This can be newer than the Authenticator's cache."""
 
     @property

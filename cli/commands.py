@@ -101,7 +101,7 @@ def _edges(view: MemberView, arguments: argparse.Namespace) -> int:
 def _events(view: MemberView, arguments: argparse.Namespace) -> int:
     if arguments.follow:
         return _follow_events(view, arguments)
-    answer = tree.ask_root(view, "events")
+    answer = tree.ask_supervisor(view, "events")
     if answer is None:
         print("troupectl: the supervisor is not responding", file=sys.stderr)
         return 1

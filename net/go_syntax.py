@@ -117,7 +117,7 @@ def _fraction(digits: str, unit: int) -> int:
     return int(value * (unit / scale))
 
 
-def duration_complaint(text: str) -> str:
+def duration_error(text: str) -> str:
     """Return Go's time.ParseDuration error message for a text that `parse_duration` rejects."""
     shown = quote(text)
     rest = text[1:] if text[:1] in ("+", "-") else text

@@ -65,7 +65,7 @@ class Connection(Protocol):
         """How many calls or requests are open."""
 
     @property
-    def owes(self) -> bool:
+    def has_responses_in_flight(self) -> bool:
         """Whether a call or request is open that a graceful shutdown should wait for."""
 
     @property
@@ -391,7 +391,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
             self.transport.abort()
 
     @property
-    def owes(self) -> bool:
+    def has_responses_in_flight(self) -> bool:
         """Whether a response is in flight: still being produced, or not yet delivered."""
         transport, connection = self.transport, self.connection
         if transport is None or connection is None:
@@ -399,7 +399,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         if self._has_answer_in_transit():
             return True
         if connection.busy and not connection.closed and not transport.is_closing():
-            return connection.owes
+            return connection.has_responses_in_flight
         return transport.get_write_buffer_size() > 0
 
     def abort(self) -> None:
@@ -633,9 +633,9 @@ class ClientServer:
     # Shutdown.
 
     @property
-    def owes(self) -> bool:
+    def has_responses_in_flight(self) -> bool:
         """Whether any client is waiting for an in-flight response."""
-        return any(protocol.owes for protocol in self._protocols)
+        return any(protocol.has_responses_in_flight for protocol in self._protocols)
 
     async def shutdown(self, grace: float, answers: float = 0.0) -> None:
         """Stop accepting, give open calls up to `grace` seconds to end, and close all connections.
@@ -657,7 +657,7 @@ class ClientServer:
                 for task in list(self._accepting):
                     task.cancel()
                 for protocol in list(self._protocols):
-                    if passed >= answers or not protocol.owes:
+                    if passed >= answers or not protocol.has_responses_in_flight:
                         protocol.abort()
             await asyncio.sleep(WAIT_STEP)
         if self._timer is not None:

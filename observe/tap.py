@@ -109,7 +109,7 @@ def _request(client: ControlClient, cmd: str, **arguments: Any) -> dict[str, Any
 def _check(view: MemberView, types: Sequence[str], peers: Sequence[str]) -> None:
     """Raise ObserveError for an unknown type or actor, since such a filter would match nothing."""
     for kind, asked, known in (
-        ("type of messages", types, view.type_names()),
+        ("message type", types, view.type_names()),
         ("actor", peers, view.shm.names),
     ):
         for name in asked:

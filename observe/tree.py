@@ -15,7 +15,7 @@ from trouped.transport.shm.table import Cell, State
 TIMEOUT_SECONDS = 1.0
 
 
-def ask_root(view: MemberView, cmd: str) -> dict[str, Any] | None:
+def ask_supervisor(view: MemberView, cmd: str) -> dict[str, Any] | None:
     """Send a command to the supervisor; return None if it does not respond in TIMEOUT_SECONDS."""
     client = ControlClient(view.run_dir / "root.ctl")
     try:
@@ -28,7 +28,7 @@ def ask_root(view: MemberView, cmd: str) -> dict[str, Any] | None:
 
 def tree(view: MemberView) -> dict[str, Any]:
     """Return the supervision tree as data."""
-    response = ask_root(view, "tree")
+    response = ask_supervisor(view, "tree")
     reported = {child["name"]: child for child in response["children"]} if response else {}
     specs = {spec["name"]: spec for spec in view.info["children"]}
     children = []

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from trouped.net.go_syntax import (
-    duration_complaint,
+    duration_error,
     format_duration,
     parse_bool,
     parse_duration,
@@ -43,7 +43,7 @@ class Option(NamedTuple):
             try:
                 return parse_duration(text)
             except ValueError:
-                raise ValueError(duration_complaint(text)) from None
+                raise ValueError(duration_error(text)) from None
         if self.kind == "strings":
             found = tuple(next(csv.reader([text]), ())) if text else ()
             return found if before is None else (*before, *found)

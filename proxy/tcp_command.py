@@ -22,7 +22,7 @@ from trouped.supervisor.bootstrap.srv_records import SrvRecord
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.spawn.child import raise_descriptor_limit
 from trouped.supervisor.startup.listen import bind_urls
-from trouped.supervisor.startup.sd_notify import READY, tell
+from trouped.supervisor.startup.sd_notify import READY, notify_init_daemon
 
 OPTIONS: Final = (
     Option("listen-addr", "string", "127.0.0.1:23790", "listen address"),
@@ -70,7 +70,7 @@ def start(values: dict[str, Any]) -> int:
     log = partial(sink.log, caller="gateway")
     proxy = TcpProxy(records, (retry if retry > 0 else RETRY_WITHOUT_DELAY) / SECOND, log)
     if notified := os.environ.get("NOTIFY_SOCKET"):
-        tell(notified, READY, sink)
+        notify_init_daemon(notified, READY, sink)
     addresses = [remote.address for remote in proxy.remotes]
     sink.log("info", "ready to proxy client requests", endpoints=addresses, caller="gateway")
     uvloop.run(_serve(proxy, listener, log))

@@ -33,8 +33,8 @@ from trouped.actors.peering.admission import REMOVED_EXIT_CODE
 from trouped.actors.shared.gateway_state import GatewayState
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
-from trouped.supervisor.faults.injection import RootFaults
-from trouped.supervisor.logs.crash_record import Ended, in_words
+from trouped.supervisor.faults.injection import SupervisorFaults
+from trouped.supervisor.logs.crash_record import ExitRecord, describe_decision
 from trouped.supervisor.logs.crash_report import CrashReporter
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.logs.tracebacks import TRACE_SIGNAL
@@ -147,7 +147,7 @@ class RootActor(pykka.ThreadingActor):
         modules = sorted({spec.module for spec in specs})
         if len(environment.config.initial_cluster) > 1:
             modules.append(DIRECT_LINKS)
-        self._faults = RootFaults(
+        self._faults = SupervisorFaults(
             environment.run_dir, self._pid_of, enabled=environment.config.enable_faults
         )
         self._zygote_client = ZygoteClient(
@@ -363,8 +363,8 @@ class RootActor(pykka.ThreadingActor):
 
     def _exit_record(
         self, child: Child, pid: int, decision: Restart | Escalate, now: float
-    ) -> Ended:
-        return Ended(
+    ) -> ExitRecord:
+        return ExitRecord(
             spec=child.spec,
             incarnation=child.incarnation,
             pid=pid,
@@ -374,10 +374,10 @@ class RootActor(pykka.ThreadingActor):
             stuck_seconds=child.stuck_seconds,
         )
 
-    def _report(self, ended: Ended, shm: SharedTable) -> None:
+    def _report(self, ended: ExitRecord, shm: SharedTable) -> None:
         """Start writing the crash report. Called after the restart, so as not to delay it."""
         report = self._crashes.report(ended, shm)
-        self._events[-1] |= {"decision": in_words(ended.decision), "report": report}
+        self._events[-1] |= {"decision": describe_decision(ended.decision), "report": report}
 
     def _escalate(self, history: History, decision: Escalate, now: float, reason: str) -> None:
         """Log why the supervisor gives up on a child, and stop the member."""

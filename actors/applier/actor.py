@@ -53,12 +53,12 @@ from trouped.storage.db.database import (
     generation,
     open_installed,
     open_or_create,
-    place,
+    parse_file_name,
     set_current,
     snapshot_name,
 )
 from trouped.storage.db.store import SqliteStore
-from trouped.storage.fs.failures import DISK_ERRORS, once_there_is_space
+from trouped.storage.fs.failures import DISK_ERRORS, retry_while_disk_full
 from trouped.transport.local.context import ActorContext
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
@@ -94,7 +94,9 @@ class Applier(Actor):
         self._directory = self.context.data_dir / "member" / "db"
         self._disk = DiskSpace(self, self._shared, self.context.data_dir / "member")
         self._store = SqliteStore(
-            once_there_is_space(partial(open_or_create, self._directory), self._disk.free_or_sleep)
+            retry_while_disk_full(
+                partial(open_or_create, self._directory), self._disk.free_or_sleep
+            )
         )
         self._publish_generation()
         self.metric(ApplierMetric.INSTALLING, 0)
@@ -389,7 +391,7 @@ class Applier(Actor):
             set_current(self._directory, snapshot_name(term, index))
             return SqliteStore(connection)
 
-        return once_there_is_space(switch, self._disk.free_or_sleep)
+        return retry_while_disk_full(switch, self._disk.free_or_sleep)
 
     def _load_machine(self) -> None:
         """Build the state machine on top of the store that has just been opened."""
@@ -404,7 +406,7 @@ class Applier(Actor):
 
     def _publish_generation(self) -> None:
         """Publish which database file is current, so that readers switch to it."""
-        _, index = place(generation(self._directory))
+        _, index = parse_file_name(generation(self._directory))
         self._shared.generation = index
 
 

@@ -78,7 +78,7 @@ class DiskSpace:
         A member that restarts on a full disk needs that space to serve reads.
         """
         if not self.ballast.present:
-            store.keep_room(self.ballast.room_bytes)
+            store.preallocate_wal(self.ballast.wal_reserve_bytes)
 
     def _log_full(self, freed: int, error: Exception) -> None:
         self._actor.log.error("no space left for the database", freed_bytes=freed, error=str(error))

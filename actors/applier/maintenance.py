@@ -26,7 +26,7 @@ from trouped.actors.metrics.layout import ApplierMetric
 from trouped.actors.runtime import failpoints
 from trouped.actors.runtime.base import Actor
 from trouped.actors.shared.applier_state import ApplierStateWriter
-from trouped.actors.shared.sqlite_wal_reset import BYTES_LEFT_MAX, LOG_BYTES_MAX, LogRestarts
+from trouped.actors.shared.sqlite_wal_reset import BYTES_LEFT_MAX, LOG_BYTES_MAX, WalReset
 from trouped.kv.machine import Machine
 from trouped.kv.operations import Operation
 from trouped.storage.db.store import SqliteStore
@@ -57,7 +57,7 @@ class Maintenance:
         """Whether a compactor has connected and has not been sent the pruning state yet."""
         self._checkpointed_bytes = 0  # of the SQLite WAL, as of the last checkpoint
         self._next_report = 0.0
-        self._wal_reset = LogRestarts(shared, self._request_checkpoint)
+        self._wal_reset = WalReset(shared, self._request_checkpoint)
 
     def attach(self, store: SqliteStore, machine: Machine) -> None:
         """Work on this database from now on. Called at startup and after a snapshot install."""
@@ -136,12 +136,12 @@ class Maintenance:
     def _truncate_file(self) -> Vacuuming:
         """Truncate the file to the database's size, once a checkpoint has left little to copy."""
         store = self._store
-        if not store.is_short():
+        if not store.is_file_shrunk():
             size, copied = store.wal_bytes(), self._checkpointed_bytes
             left = size - copied if size >= copied else size
             if left <= BYTES_LEFT_MAX:
                 store.restart_wal()
-        if store.is_short():
+        if store.is_file_shrunk():
             return Vacuuming.DONE
         self._request_checkpoint()
         return Vacuuming.WAITS

@@ -194,7 +194,7 @@ class Compactor(Actor):
             else:
                 self._slice_sent_at = time.monotonic()
                 self._in_flight = self.send("applier", Prune(self._rows_per_slice, compact))
-        self._defragmentation.look(message.now, prunes=self._pruning and self._pruning_progresses)
+        self._defragmentation.poll(message.now, prunes=self._pruning and self._pruning_progresses)
         if self._policy is not None and message.now >= self._policy.next_poll:
             self._poll_policy(self._policy, message.now)
         if self._corruption is not None:

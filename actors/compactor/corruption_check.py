@@ -18,7 +18,7 @@ from typing import Final
 from trouped.actors.compactor.hash_comparison import Verdict, judge_compacted, judge_newest
 from trouped.actors.compactor.hash_exchange import HashResponder, Round
 from trouped.actors.compactor.hash_messages import (
-    HashWordError,
+    HashMessageError,
     Outcome,
     PeerHashRequest,
     PeerHashResponse,
@@ -82,7 +82,7 @@ class CorruptionChecks:
         for sender, payload in zip(senders, payloads, strict=True):
             try:
                 received = decode(payload)
-            except HashWordError as error:
+            except HashMessageError as error:
                 self._log.warning(
                     "ignored a malformed hash message from a peer",
                     peer=f"{sender:x}",
@@ -92,7 +92,7 @@ class CorruptionChecks:
             if isinstance(received, PeerHashRequest):
                 self._responder.handle(sender, received)
             elif self._round is not None:
-                self._round.hear(sender, received, now)
+                self._round.receive(sender, received, now)
 
     def poll(self, now: float, *, leads: bool) -> float:
         """Advance hashing and the current check; return the time at which to be called again."""
@@ -159,11 +159,11 @@ class CorruptionChecks:
     def _hash(self, revision: int) -> Generator[None, None, PeerHashResponse]:
         job = self._hasher.start(self._new_request(revision, 0))
         try:
-            while job.told is None:
+            while job.response is None:
                 yield
-            return job.told
+            return job.response
         finally:
-            job.end(Outcome.AWAY)
+            job.end(Outcome.UNAVAILABLE)
 
     def _query_peers(
         self, peers: list[int], own: PeerHashResponse
@@ -171,7 +171,7 @@ class CorruptionChecks:
         request = self._new_request(own.hash_revision, own.applied_index)
         now = time.monotonic()
         self._round = hash_round = Round(peers, request, self._send, self._timeout_seconds, now)
-        while not hash_round.look(time.monotonic()):
+        while not hash_round.poll(time.monotonic()):
             yield
         return hash_round.answers
 

@@ -39,30 +39,30 @@ class Round:
         self._resend_at = 0.0
 
     @property
-    def waits_for(self) -> list[int]:
+    def outstanding(self) -> list[int]:
         """The peers whose response is still outstanding."""
         return list(self._last_heard)
 
-    def hear(self, sender: int, response: PeerHashResponse, now: float) -> None:
+    def receive(self, sender: int, response: PeerHashResponse, now: float) -> None:
         """Record a peer's response. A response to an earlier request is ignored."""
         if sender not in self._last_heard or response.number != self._request.number:
             return
-        if response.outcome == Outcome.WORKS:
+        if response.outcome == Outcome.IN_PROGRESS:
             self._last_heard[sender] = now
         else:
             self.answers[sender] = response
             del self._last_heard[sender]
 
-    def pass_over(self, peer: int) -> None:
+    def skip(self, peer: int) -> None:
         """Stop waiting for a peer."""
         if self._last_heard.pop(peer, None) is not None:
             self.answers[peer] = None
 
-    def look(self, now: float) -> bool:
+    def poll(self, now: float) -> bool:
         """Skip silent peers and resend the request if due. Return True once the round is over."""
         for peer, heard in list(self._last_heard.items()):
             if now >= heard + self._timeout_seconds:
-                self.pass_over(peer)
+                self.skip(peer)
         if now >= self._resend_at:
             self._resend_at = now + RESEND_SECONDS
             for peer in self._last_heard:
@@ -83,18 +83,18 @@ class HashResponder:
         """Start hashing for a new request. For a repeated one, send the result or "in progress"."""
         job = self._jobs.get(sender)
         if job is not None and job.request.number == request.number:
-            response = job.told or PeerHashResponse(request.number, Outcome.WORKS)
+            response = job.response or PeerHashResponse(request.number, Outcome.IN_PROGRESS)
             self._send(sender, response.encode())
             return
         if job is not None:
-            job.end(Outcome.AWAY)
+            job.end(Outcome.UNAVAILABLE)
         self._jobs[sender] = self._hasher.start(request)
         self._working.add(sender)
 
     def send_finished(self) -> None:
         """Send the responses for the hashes that have finished."""
         for sender in list(self._working):
-            response = self._jobs[sender].told
+            response = self._jobs[sender].response
             if response is not None:
                 self._working.discard(sender)
                 self._send(sender, response.encode())

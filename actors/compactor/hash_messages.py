@@ -22,13 +22,13 @@ class Outcome(IntEnum):
     """The status of a hash response. Values are sent to peers, so only append new ones."""
 
     HASHED = 0
-    WORKS = 1  # still being computed; repeat the request
+    IN_PROGRESS = 1  # still being computed; repeat the request
     COMPACTED = 2
     FUTURE = 3
-    AWAY = 4  # the member is not serving yet
+    UNAVAILABLE = 4  # the member is not serving yet
 
 
-class HashWordError(ValueError):
+class HashMessageError(ValueError):
     """A payload is not a valid hash request or response."""
 
 
@@ -74,15 +74,15 @@ class PeerHashResponse:
 
 
 def decode(payload: bytes) -> PeerHashRequest | PeerHashResponse:
-    """Parse a peer payload into a request or a response. Raises HashWordError."""
+    """Parse a peer payload into a request or a response. Raises HashMessageError."""
     try:
         kind, *columns = msgpack.unpackb(payload)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise HashWordError(f"malformed hash message: {error}") from error
+        raise HashMessageError(f"malformed hash message: {error}") from error
     if not all(type(value) is int and -_LIMIT <= value < _LIMIT for value in columns[:7]):
-        raise HashWordError("a field of the hash message is not a 64-bit integer")
+        raise HashMessageError("a field of the hash message is not a 64-bit integer")
     if kind == _REQUEST and len(columns) >= 3:
         return PeerHashRequest(*columns[:3])
     if kind == _RESPONSE and len(columns) >= 7:
         return PeerHashResponse(*columns[:7])
-    raise HashWordError(f"kind {kind!r} is unknown or incomplete")
+    raise HashMessageError(f"kind {kind!r} is unknown or incomplete")

@@ -32,7 +32,7 @@ class Job:
         """`cache` holds the hashes at recent compacted revisions. The job may add to it."""
         self.request = request
         self._cache = cache
-        self.told: PeerHashResponse | None = None
+        self.response: PeerHashResponse | None = None
         self._scan: HistoryHash | None = None
         self._began = time.monotonic()
 
@@ -54,12 +54,12 @@ class Job:
                     return False
         except EtcdError as error:
             if error.status is COMPACTED and wanted.revision in self._cache:
-                self.told = replaced(self._cache[wanted.revision], number=wanted.number)
+                self.response = replaced(self._cache[wanted.revision], number=wanted.number)
             self.end(Outcome.COMPACTED if error.status is COMPACTED else Outcome.FUTURE)
         return True
 
     def _finish(self, scan: HistoryHash) -> None:
-        response = self.told = PeerHashResponse(
+        response = self.response = PeerHashResponse(
             self.request.number,
             Outcome.HASHED,
             scan.hash,
@@ -77,8 +77,8 @@ class Job:
         """Stop hashing, and respond with `outcome` unless there is already a response."""
         if self._scan is not None:
             self._scan.close()
-        if self.told is None:
-            self.told = PeerHashResponse(self.request.number, outcome)
+        if self.response is None:
+            self.response = PeerHashResponse(self.request.number, outcome)
 
 
 class Hasher:
@@ -102,7 +102,7 @@ class Hasher:
 
     def work(self) -> bool:
         """Work briefly on the first queued job. Return False if there are no jobs."""
-        while self._jobs and self._jobs[0].told is not None:
+        while self._jobs and self._jobs[0].response is not None:
             self._jobs.popleft()
         if not self._jobs:
             self.close()
@@ -110,7 +110,7 @@ class Hasher:
         if self._reader is None and exists(self._directory):
             self._reader = Reader(self._directory)
         if self._reader is None:
-            self._jobs[0].end(Outcome.AWAY)
+            self._jobs[0].end(Outcome.UNAVAILABLE)
             return True
         self._reader.reopen()
         if not self._jobs[0].work(self._reader):
@@ -120,7 +120,7 @@ class Hasher:
     def close(self) -> None:
         """Cancel all jobs and close the database."""
         while self._jobs:
-            self._jobs.popleft().end(Outcome.AWAY)
+            self._jobs.popleft().end(Outcome.UNAVAILABLE)
         if self._reader is not None:
             self._reader.close()
             self._reader = None

@@ -117,7 +117,7 @@ class Gateway(LoopActor):
         pause = TICK_SECONDS if is_open else self._start_pause(now)
         return min(pause, max(START_SECONDS, (self.links.next_hello() or inf) - now))
 
-    def end_turn(self) -> float:
+    def flush_iteration(self) -> float:
         """Send the requests that this iteration has queued, and write the responses."""
         serving = self._serving
         if serving is None:
@@ -125,7 +125,7 @@ class Gateway(LoopActor):
         backend, cpu = serving.backend, self._resources.cpu
         reads, proposals = backend.reads, backend.proposals
         now = time.monotonic()
-        cpu.look(now)
+        cpu.poll(now)
         spacing = cpu.spacing
         self._reopen_if_replaced(serving)
         backend.header.term = self._status.term
@@ -139,9 +139,9 @@ class Gateway(LoopActor):
         backend.lease_calls.flush(now)
         serving.watches.hub.read_now()
         self._listeners.flush()
-        if reads.is_lone:
+        if reads.can_speculate:
             os.sched_yield()  # to the raft node, in case it is waiting for this CPU
-            reads.look_ahead()
+            reads.speculate()
         return pause
 
     def _reopen_if_replaced(self, serving: Components) -> None:
@@ -172,7 +172,7 @@ class Gateway(LoopActor):
         if message.revision > hub.revision:
             hub.notice()
         if serving.subscription.v2 is not None:
-            serving.subscription.v2.look()
+            serving.subscription.v2.poll()
         backend.reads.wake()
         if len(backend.proposals) <= WATCHED_REQUESTS_MAX:
             self._listeners.flush()  # under light load, do not wait for the end of the iteration

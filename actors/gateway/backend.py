@@ -32,7 +32,7 @@ from trouped.actors.shared.lease_clocks import read_expiries
 from trouped.actors.shared.member_status import SharedMemberStatus
 from trouped.api.backend import Changed, Found, Serve
 from trouped.api.header import HeaderWriter
-from trouped.api.v3.kv import ROOMLESS_BYTES, refused
+from trouped.api.v3.kv import SMALL_RESPONSE_BYTES, refused
 from trouped.etcdpb.rpc_pb2 import RangeRequest, TxnRequest
 from trouped.kv.auth.permissions import check_range, check_txn
 from trouped.kv.batch import Caller, Op
@@ -54,7 +54,7 @@ from trouped.transport.peers.frame import MembershipStatus
 UNAPPLIED_MAX: Final = 5000
 """New writes are refused while more committed entries than this are waiting to be applied."""
 UNREAD_BYTES_MAX: Final = 256 << 20
-"""A client with more unread bytes than this loses write responses larger than ROOMLESS_BYTES."""
+"""Past this many unread bytes, a client loses write responses above SMALL_RESPONSE_BYTES."""
 NEEDS_CALLER: Final = frozenset(
     (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.AUTH)
 )
@@ -96,7 +96,7 @@ class GatewayBackend:
             timeout,
             timeouts.of_read,
             incarnation=actor.context.incarnation,
-            on_view=self.guard.look,
+            on_view=self.guard.refresh,
         )
         self.scans = Scans(reader, self.header, slice_scheduler(self, reader))
         self.quota = SpaceQuota(
@@ -153,7 +153,7 @@ class GatewayBackend:
 
     def check_log_stall(self) -> None:
         """Record whether the Raft log has stalled, which `read` takes into account."""
-        self._log_stalled = self._status.log_stands(time.monotonic_ns())
+        self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
 
     def finish_physical_compactions(self) -> None:
         """Answer the `when_pruned` calls whose revision has been pruned."""
@@ -355,7 +355,7 @@ class GatewayBackend:
         try:
             if not isinstance(answer, Call):
                 answer.answered(revision, body)
-            elif len(body) > ROOMLESS_BYTES and answer.unread_bytes > UNREAD_BYTES_MAX:
+            elif len(body) > SMALL_RESPONSE_BYTES and answer.unread_bytes > UNREAD_BYTES_MAX:
                 answer.finish(Code.RESOURCE_EXHAUSTED, UNREAD)
             else:
                 answer.reply(self.header(revision) + body)

@@ -34,7 +34,7 @@ def tls_protocols(
             log.info(msg)
 
     certificates = Certificates(TlsSettings.of(config), log_reload)
-    certificates.look()  # load now, so that the first client does not wait
+    certificates.reload_if_changed()  # load now, so that the first client does not wait
     handshakes = Handshakes(certificates, loop.call_soon)
     refusals = Refusals(log)
     for server in servers:

@@ -156,7 +156,7 @@ class Listeners:
     async def shutdown(self, answer_seconds: float) -> None:
         """Stop accepting, let in-flight requests finish, and give streams a short grace period."""
         servers = (self._clients, *self._http_servers.values())
-        if any(server.owes for server in servers):
+        if any(server.has_responses_in_flight for server in servers):
             until = time.monotonic() + answer_seconds
             self._shared.answers_until = int(until * 1e9)
         await asyncio.gather(*(each.shutdown(DRAIN_SECONDS, answer_seconds) for each in servers))

@@ -55,19 +55,19 @@ class Timers:
             session.try_open(now)
         startup.health.changed()
         startup.update_cluster_version(now)
-        proposals.tell_mark(now)
+        proposals.propose_mark_if_idle(now)
 
     def _tick_requests(self, now: float) -> None:
         actor, defragments = self._resources.actor, self._resources.defragments
         backend, startup = self._components.backend, self._components.startup
         reads = backend.reads
         failed_before = reads.failed
-        actor.count(GatewayMetric.SLOW_READ_INDEXES, reads.late(now))
+        actor.count(GatewayMetric.SLOW_READ_INDEXES, reads.check_overdue(now))
         actor.count(GatewayMetric.READ_INDEXES_FAILED, reads.failed - failed_before)
         backend.lease_calls.retry_overdue(now)
         backend.finish_physical_compactions()
         if len(defragments):
-            defragments.look()
+            defragments.poll()
         if startup.defrag_health is not None:
             startup.defrag_health.poll()
         actor.metric(GatewayMetric.PENDING, len(backend.proposals))
@@ -77,13 +77,13 @@ class Timers:
         resources = self._resources
         resources.listeners.tick(now, leaderless=resources.timeouts.is_leaderless(now))
         self._components.call_counts.publish()
-        resources.slow_requests.look(now)
+        resources.slow_requests.poll(now)
 
     def _tick_watches(self, now: float) -> None:
         self._components.watches.tick(now)
         subscription = self._components.subscription
         if subscription.v2 is not None:
-            subscription.v2.look()
+            subscription.v2.poll()
             self._resources.actor.metric(GatewayMetric.V2_WATCHERS, len(subscription.v2))
         subscription.tick()
 

@@ -26,7 +26,7 @@ from trouped.actors.metrics.memory import ActorMemory
 from trouped.actors.metrics.request import EXTENSIVE, RequestTimes
 from trouped.actors.runtime.boottime import boottime_ns
 from trouped.actors.shared.sqlite_wal_reset import long_reads_rest
-from trouped.api.auth.admin_only import guard_methods
+from trouped.api.auth.admin_only import restrict_admin_methods
 from trouped.api.auth.tokens import SimpleTokens
 from trouped.api.v3.auth import AuthService
 from trouped.api.v3.cluster import ClusterService
@@ -43,7 +43,7 @@ from trouped.storage.read.key_count import KeyCount
 from trouped.storage.read.reader import Reader
 
 if TYPE_CHECKING:
-    from trouped.actors.gateway.http.debug_actors import ActorPages
+    from trouped.actors.gateway.http.debug_actors import DebugRoutes
     from trouped.actors.metrics.collector import MemberCollector
 
 
@@ -140,7 +140,7 @@ def _grpc_router(
     router = kv.methods() | ClusterService(backend).methods() | health.methods()
     router |= MaintenanceService(backend).methods() | AuthService(backend, passwords).methods()
     router |= watches.methods() | LeaseService(backend, min_ttl=min_ttl).methods()
-    guard_methods(backend, router)
+    restrict_admin_methods(backend, router)
     for path, operation in OPERATIONS.items():
         router[path].operation = int(operation)
     return router
@@ -165,7 +165,7 @@ def _http_endpoints(
     actor, backend = resources.actor, components.backend
     config = actor.context.config
     keys = KeyCount(resources.directory)
-    memory = ActorMemory(actor.shm, actor.loop, keys.look)
+    memory = ActorMemory(actor.shm, actor.loop, keys.refresh)
 
     @cache
     def collector() -> MemberCollector:
@@ -181,10 +181,10 @@ def _http_endpoints(
             extensive=config.metrics == EXTENSIVE,
         )
 
-    def debug() -> ActorPages:
-        from trouped.actors.gateway.http.debug_actors import ActorPages
+    def debug() -> DebugRoutes:
+        from trouped.actors.gateway.http.debug_actors import DebugRoutes
 
-        return ActorPages(actor.context.run_dir, actor.loop)
+        return DebugRoutes(actor.context.run_dir, actor.loop)
 
     return MemberEndpoints(
         resources.readiness.gated(backend.probe),

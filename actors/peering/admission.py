@@ -65,7 +65,7 @@ class Admission:
         """Schedule the exit, because the database shows that this member has been removed."""
         self._leave_at = now + LEAVE_SECONDS
 
-    def look(self, now: float) -> None:
+    def check_removed(self, now: float) -> None:
         """Raise MemberRemovedError if the member has been removed and should exit now."""
         if self._status() == MembershipStatus.REMOVED or (self._leave_at and now >= self._leave_at):
             raise MemberRemovedError

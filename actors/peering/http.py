@@ -14,13 +14,13 @@ from trouped.transport.peers.peer import PeerMember
 _NOT_FOUND: Final = b"404 page not found\n"
 
 
-class PeerPages:
+class PeerHttpEndpoints:
     """Serves cached responses for the peer port. One thread updates them; any thread may read."""
 
     def __init__(self) -> None:
         self._responses: dict[str, tuple[bytes, str]] = {}
 
-    def tell(self, cluster_id: int, cluster_version: str, members: Iterable[PeerMember]) -> None:
+    def update(self, cluster_id: int, cluster_version: str, members: Iterable[PeerMember]) -> None:
         """Rebuild the responses. `cluster_version` is "" until the cluster has decided on one."""
         listed = [_member_json(member) for member in sorted(members, key=lambda one: one.id)]
         versions = {

@@ -21,17 +21,17 @@ from trouped.transport.peers.membership.announce import JoinInfo
 FILE: Final = "invitation"
 
 
-def is_invited(data_dir: Path) -> bool:
+def has_join_info(data_dir: Path) -> bool:
     """Return whether the data directory belongs to a member that joins or has joined a cluster."""
     return (data_dir / "member" / FILE).exists()
 
 
-def invite(data_dir: Path, join_info: JoinInfo) -> None:
+def write_join_info(data_dir: Path, join_info: JoinInfo) -> None:
     """Write the join information durably, replacing any earlier record."""
     write_durably(data_dir / "member" / FILE, join_info.encode(), default_files())
 
 
-def read_invitation(data_dir: Path) -> JoinInfo:
+def read_join_info(data_dir: Path) -> JoinInfo:
     """Read the join information. Raises LostDataError if the file is missing."""
     try:
         return JoinInfo.decode((data_dir / "member" / FILE).read_bytes())
@@ -39,7 +39,7 @@ def read_invitation(data_dir: Path) -> JoinInfo:
         raise LostDataError("the Raft log is missing and the member's id is unknown") from None
 
 
-def forget_invitation(data_dir: Path) -> None:
+def delete_join_info(data_dir: Path) -> None:
     """Delete the join information of an abandoned join, before bootstrapping a new cluster."""
     (data_dir / "member" / FILE).unlink(missing_ok=True)
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from trouped.actors.peering.address_check import AddressCheck
-from trouped.actors.peering.http import PeerPages
+from trouped.actors.peering.http import PeerHttpEndpoints
 from trouped.actors.peering.plaintext_fallback import is_marked, may_fall_back
 from trouped.base.actor_config import ActorConfig
 from trouped.net.go_syntax import quote
@@ -111,7 +111,7 @@ class PeerTls:
     """
 
     def __init__(self, config: ActorConfig, log: Logger) -> None:
-        self.pages = PeerPages()
+        self.pages = PeerHttpEndpoints()
         self._log = log
         self._last_logged = ""
         self._common_names = () if config.peer_auto_tls else config.peer_cert_allowed_cn

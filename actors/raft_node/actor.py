@@ -76,7 +76,7 @@ from trouped.transport.local.context import ActorContext
 from trouped.transport.local.log import Logger
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
-from trouped.transport.peers.tcp.connection import Place
+from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.timing import Timing
 
 if TYPE_CHECKING:
@@ -312,7 +312,7 @@ class RaftNode(Actor):
                 cache(partial(_security, self.context.config, self.log)),
             )
         columns = (message.members, message.hosts, message.addresses, message.ports)
-        addresses = map(Place, *columns, message.are_secure)
+        addresses = map(PeerAddress, *columns, message.are_secure)
         self._sender.connections.set_addresses(addresses, time.monotonic())
 
     def may_be_direct(self) -> bool:
@@ -378,7 +378,7 @@ class RaftNode(Actor):
         )
 
     def _tick_raft(self, now: float) -> None:
-        self._admission.look(now)
+        self._admission.check_removed(now)
         self._node.tick()
         self._elections.raft_ticked(self._transport.active_peers)
         self._leadership.tick(now)

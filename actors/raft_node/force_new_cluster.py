@@ -26,10 +26,10 @@ class NotAMemberError(Exception):
     """The member's own data shows that it was removed from its cluster, or has not joined yet."""
 
     def __init__(self, member_id: int) -> None:
-        super().__init__(f"member {member_id:x} is not in the cluster that its data tells of")
+        super().__init__(f"member {member_id:x} is not in the cluster that its data describes")
 
 
-def go_on_alone(log: Path, database: Path) -> list[int]:
+def force_new_cluster(log: Path, database: Path) -> list[int]:
     """Remove all other members from the cluster, and return their ids.
 
     No other process may have the Raft log open. Raises NotAMemberError, or any error from opening

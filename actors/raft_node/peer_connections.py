@@ -25,8 +25,8 @@ from trouped.actors.shared.raft_state import RaftStateWriter
 from trouped.base.records import slotted
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.reject_log import GUEST_REFUSED, remote_of
-from trouped.transport.peers.tcp.connection import Inbound, Outbound, Place
+from trouped.transport.peers.reject_log import INBOUND_REJECTED, remote_of
+from trouped.transport.peers.tcp.connection import Inbound, Outbound, PeerAddress
 from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.connection import Poll
@@ -105,7 +105,7 @@ class PeerConnections:
         self._first = shm.block("raft-node") + Cell.METRICS + RaftMetric.DIRECT
         self._shared = RaftStateWriter(shm)
         self._slots: dict[int, int] = {}
-        self._addresses: tuple[Place, ...] = ()
+        self._addresses: tuple[PeerAddress, ...] = ()
         self._lanes: dict[int, list[_LaneState]] = {}
         self._inbound: list[Inbound] = []
         self._handshakes = Handshakes(identity, run_dir, timing, security)
@@ -183,10 +183,10 @@ class PeerConnections:
         """Handle an outbound socket that is writable again, or that the peer has closed."""
         was_full = outbound.is_full
         try:
-            if outbound.is_over():
+            if outbound.is_closed():
                 raise ConnectionResetError
             if was_full:
-                self._count(member, *outbound.go_on(time.monotonic()))
+                self._count(member, *outbound.resume(time.monotonic()))
         except OSError:
             self._lose(member, outbound)
             return
@@ -215,7 +215,7 @@ class PeerConnections:
 
     # ---- dialling ----
 
-    def set_addresses(self, addresses: Iterable[Place], now: float) -> None:
+    def set_addresses(self, addresses: Iterable[PeerAddress], now: float) -> None:
         """Set the peer addresses, and dial those that have no connection."""
         self._addresses = tuple(addresses)
         self.tick(now)
@@ -238,25 +238,25 @@ class PeerConnections:
                     state.pause = PAUSE_SECONDS_MIN
                 if state.outbound.is_full:
                     self._count(member, 0, state.outbound.expire(now))
-        for place in self._addresses:
-            if self._owner.knows(place.member):
-                states = self._lanes.setdefault(place.member, [_LaneState() for _ in LANES])
+        for peer_address in self._addresses:
+            if self._owner.knows(peer_address.member):
+                states = self._lanes.setdefault(peer_address.member, [_LaneState() for _ in LANES])
                 for lane, state in zip(LANES, states, strict=True):
                     if state.outbound is None and not state.is_dialling and now >= state.next_try:
                         state.is_dialling = True
-                        self._handshakes.dial(place, lane)
+                        self._handshakes.dial(peer_address, lane)
 
     def _handshakes_finished(self) -> None:
-        for made in self._handshakes.made():
-            if isinstance(made, Dialled):
-                self._use_dialled(made)
+        for completed in self._handshakes.completed():
+            if isinstance(completed, Dialled):
+                self._use_dialled(completed)
             else:
-                self._admit(made)
+                self._admit(completed)
 
-    def _use_dialled(self, made: Dialled) -> None:
+    def _use_dialled(self, completed: Dialled) -> None:
         """Start using a dialled connection, or back off if dialling failed."""
-        member, now = made.place.member, time.monotonic()
-        state, outbound = self._lanes[member][made.lane], made.outbound
+        member, now = completed.peer_address.member, time.monotonic()
+        state, outbound = self._lanes[member][completed.lane], completed.outbound
         state.is_dialling = False
         if outbound is None:
             state.next_try = now + state.pause
@@ -273,7 +273,7 @@ class PeerConnections:
 
     def _accept_handed_over(self) -> None:
         """Accept the inbound connections that the transport has handed over."""
-        for inbound in self._handshakes.handed(takes=self._owner.may_be_direct()):
+        for inbound in self._handshakes.take_inbound(takes=self._owner.may_be_direct()):
             self._admit(inbound)
 
     def _admit(self, inbound: Inbound) -> None:
@@ -308,7 +308,9 @@ class PeerConnections:
                     self._forget(of_sender[0])
         if not is_open:
             if inbound.is_malformed:
-                self._handshakes.refusals.note(GUEST_REFUSED, MALFORMED, *remote_of(inbound.socket))
+                self._handshakes.refusals.note(
+                    INBOUND_REJECTED, MALFORMED, *remote_of(inbound.socket)
+                )
             self._forget(inbound)
         if payloads:
             self._owner.received(sender, inbound.lane, payloads, size)

@@ -20,7 +20,7 @@ from typing import Final
 import msgpack
 
 from trouped.actors.peering.admission import MemberRemovedError
-from trouped.actors.peering.joining import forget_invitation, log_directory, read_invitation
+from trouped.actors.peering.joining import delete_join_info, log_directory, read_join_info
 from trouped.base.actor_config import ActorConfig
 from trouped.base.records import slotted
 from trouped.kv.cluster import Member, MemberChange, encode_member_change
@@ -31,7 +31,7 @@ from trouped.raft.state import ConfState, Entry, HardState, Snapshot, SnapshotMe
 from trouped.raft.storage import MemoryStorage
 from trouped.storage.db.database import exists, snapshot_name
 from trouped.storage.fs.factory import default_files
-from trouped.storage.fs.failures import LogMismatchError, once_there_is_space
+from trouped.storage.fs.failures import LogMismatchError, retry_while_disk_full
 from trouped.storage.fs.files import Files, scaled, sync_ancestors
 from trouped.storage.read.reader import Reader
 from trouped.storage.wal.log import SEGMENT_BYTES, Wal
@@ -82,10 +82,10 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
 
     size = scaled(SEGMENT_BYTES)
     opening = partial(Wal.open, directory, files, segment_bytes=size, resume_at=resume_at)
-    wal, replay = once_there_is_space(opening, wait)
+    wal, replay = retry_while_disk_full(opening, wait)
     member_id, cluster_id = msgpack.unpackb(replay.metadata)
     reading = partial(_applied, database, member_id)
-    applied_index, conf_state = once_there_is_space(reading, wait)
+    applied_index, conf_state = retry_while_disk_full(reading, wait)
     storage = _storage_of(replay)
     if storage.first_index() > applied_index + 1:
         _check_snapshot(database, replay, storage.first_index(), applied_index)
@@ -139,10 +139,10 @@ def _check_snapshot(database: Path, replay: Replay, first_index: int, applied_in
 def _create_first_log(context: ActorContext, directory: Path, files: Files) -> None:
     """Create the Raft log of a member that is joining or bootstrapping a cluster."""
     if context.config.initial_cluster_state == "existing":
-        join_info = read_invitation(context.data_dir)
+        join_info = read_join_info(context.data_dir)
         _create(directory, (join_info.member_id, join_info.cluster_id), [], files)
     else:
-        forget_invitation(context.data_dir)
+        delete_join_info(context.data_dir)
         _bootstrap(directory, context.config, files)
 
 

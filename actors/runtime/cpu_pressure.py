@@ -32,7 +32,7 @@ class CpuWait:
         """The batching delay that this CPU pressure justifies: 0 to SPACING_MAX seconds."""
         return min(SPACING_MAX, max(0.0, self.share - BUSY_SHARE) * SPACING_PER_SHARE)
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Update `share`, at most once per interval. `now` is CLOCK_MONOTONIC."""
         elapsed = now - self._polled_at
         if elapsed < POLL_SECONDS:

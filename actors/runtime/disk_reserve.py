@@ -42,7 +42,7 @@ class Ballast:
         return self._present
 
     @property
-    def room_bytes(self) -> int:
+    def wal_reserve_bytes(self) -> int:
         """The bytes to preallocate at the end of the SQLite WAL while there is no ballast."""
         return min(WAL_RESERVE_BYTES_MAX, self._size(os.statvfs(self._path.parent)) // 4)
 

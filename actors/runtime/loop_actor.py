@@ -1,7 +1,7 @@
 """The base class of actors that run an asyncio event loop (uvloop) instead of pykka's loop.
 
 The mailbox socket is one more reader in that loop. All input of one event-loop iteration is handled
-before `end_turn` is called, so the iteration's output is sent as one batch.
+before `flush_iteration` is called, so the iteration's output is sent as one batch.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class LoopActor(Actor):
         """Run the timers that are due; return the seconds until the next call."""
         raise NotImplementedError
 
-    def end_turn(self) -> float:
+    def flush_iteration(self) -> float:
         """Send what this event-loop iteration has produced.
 
         Returns the seconds after which it must be called again, or 0.0 to wait for further input.
@@ -47,13 +47,13 @@ class LoopActor(Actor):
         raise NotImplementedError
 
     def schedule_flush(self) -> None:
-        """Schedule one call of `end_turn`, after the callbacks of this event-loop iteration."""
+        """Schedule one call of `flush_iteration`, after this iteration's other callbacks."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self.loop.call_soon(self._flush_turn)
 
     def later(self, seconds: float, callback: Any) -> None:
-        """Call `callback` after a delay, and then schedule `end_turn`."""
+        """Call `callback` after a delay, and then schedule `flush_iteration`."""
 
         def due() -> None:
             callback()
@@ -97,7 +97,7 @@ class LoopActor(Actor):
                         links.handled(accepted[0])
                         links.taken = accepted
                         self.on_receive(accepted[1])
-                    more = links.owed()
+                    more = links.has_pending()
             except zmq.Again:
                 self._flush_turn()
                 return
@@ -116,7 +116,7 @@ class LoopActor(Actor):
     def _flush_turn(self) -> None:
         self._flush_scheduled = False
         began = time.monotonic_ns()
-        pause = self.end_turn()
+        pause = self.flush_iteration()
         if pause and not self._flush_timer_set:
             self._flush_timer_set = True
             self.later(max(TIMER_SECONDS, pause), self._clear_flush_timer)

@@ -64,7 +64,7 @@ class Defragmentation:
         """Whether a run is in progress."""
         return self._running
 
-    def look(self, now: float, *, prunes: bool) -> None:
+    def poll(self, now: float, *, prunes: bool) -> None:
         """Start a requested run, and send the next step unless history is being pruned."""
         if not self._running and self._is_requested():
             self._begin(now)

@@ -90,7 +90,7 @@ class SharedMemberStatus:
         return self.applier.revision
 
     @property
-    def asks_for_users(self) -> bool:
+    def auth_enabled(self) -> bool:
         """Whether authentication is enabled, as of the last applied entry."""
         return bool(self.applier.auth & 1)
 
@@ -123,7 +123,7 @@ class SharedMemberStatus:
         """
         return 0 < self.raft.sole_voter <= self._verified_index
 
-    def log_stands(self, now_ns: int) -> bool:
+    def is_log_stalled(self, now_ns: int) -> bool:
         """Return whether the disk has stalled the Raft log so long that puts will likely time out.
 
         That is the case if the raft node is stuck in one message, or its sync thread in one sync.

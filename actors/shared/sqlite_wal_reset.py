@@ -35,7 +35,7 @@ HOLD_EVERY_SECONDS: Final = 60.0
 """Something else, such as a backup, may prevent the reset: listings wait only part of the time."""
 
 
-class LogRestarts:
+class WalReset:
     """The applier's side of a WAL reset: it decides when to try one and when to pause readers."""
 
     def __init__(self, shared: ApplierStateWriter, ask_for_checkpoint: Callable[[], None]) -> None:

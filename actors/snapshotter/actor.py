@@ -298,7 +298,7 @@ class Snapshotter(Actor):
         sender.counts, receiver.counts = type(sent)(), type(received)()
         if receiver.problem and now >= self._next_problem:
             self._next_problem = now + PROBLEM_SECONDS
-            self.log.warning("rejected from a peer's snapshotter", error=receiver.problem)
+            self.log.warning("rejected a snapshot message from a peer", error=receiver.problem)
             receiver.problem = ""
 
     def _purge(self) -> None:

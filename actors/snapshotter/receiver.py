@@ -35,7 +35,7 @@ from trouped.actors.snapshotter.peer_messages import (
 from trouped.base.records import slotted
 from trouped.raft.messages import MsgSnap
 from trouped.raft.state import Snapshot, SnapshotMetadata
-from trouped.storage.db.database import place
+from trouped.storage.db.database import parse_file_name
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.gradual_removal import unlink_gradually
 from trouped.storage.maintenance.snapshot import (
@@ -44,7 +44,7 @@ from trouped.storage.maintenance.snapshot import (
     Announced,
     SnapshotError,
     publish,
-    read_facts,
+    read_metadata,
     verify,
 )
 from trouped.storage.maintenance.snapshot_purge import waiting
@@ -189,7 +189,7 @@ class SnapshotReceiver:
             len(names := waiting(self._directory, self._applied_index(), self._files))
             >= WAITING_MAX
         ):
-            self._redeliver(max(names, key=lambda name: place(name)[1]), message)
+            self._redeliver(max(names, key=lambda name: parse_file_name(name)[1]), message)
             self._emit(sender, Done(offer.id, False, "other snapshots wait to be installed"))
         else:
             if current is not None:
@@ -215,9 +215,9 @@ class SnapshotReceiver:
         and lost the first notification. This is safe because the file holds only committed state,
         whichever leader sent it.
         """
-        term, index = place(name)
+        term, index = parse_file_name(name)
         try:
-            found = read_facts(self._directory / name)
+            found = read_metadata(self._directory / name)
         except UNREADABLE as error:
             self.problem = f"{name}: {error}"
             return

@@ -39,7 +39,7 @@ from trouped.actors.metrics.layout import (
     PeerMetric,
     TransportMetric,
 )
-from trouped.actors.peering.joining import is_invited, read_invitation
+from trouped.actors.peering.joining import has_join_info, read_join_info
 from trouped.actors.peering.plaintext_fallback import NO_FALLBACK, TLS_ONLY, is_marked, mark
 from trouped.actors.runtime.base import Actor, handles, run
 from trouped.actors.runtime.faults import DELAY_SECONDS_MAX, BadFaultError, number_of, seconds_of
@@ -57,7 +57,7 @@ from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.peers.frame import Reason, pack_version
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings, Received
-from trouped.transport.peers.tcp.connection import Place
+from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.curve import Keys
 from trouped.transport.shm.table import slots_of
@@ -113,7 +113,7 @@ class Transport(Actor):
         self._raft = RaftState(self.shm)
         self._applier = ApplierState(self.shm)
         self._next_members = 0.0
-        self._direct_addresses: list[Place] = []
+        self._direct_addresses: list[PeerAddress] = []
         self._next_warning = time.monotonic() + UNHEALTHY_SECONDS
         self._round_trips = round_trips(self.shm)
         self._direct = DirectStatus(self.shm)
@@ -214,18 +214,18 @@ class Transport(Actor):
     def _send_direct_addresses(self) -> None:
         """Send the raft node the addresses for direct connections, if they have changed."""
         assert self._peers is not None
-        places = self._peers.places()
-        if places == self._direct_addresses or not self.links.is_open("raft-node"):
+        direct_addresses = self._peers.direct_addresses()
+        if direct_addresses == self._direct_addresses or not self.links.is_open("raft-node"):
             return
         columns = (
-            [place.member for place in places],
-            [place.host for place in places],
-            [place.address for place in places],
-            [place.port for place in places],
-            [place.is_secure for place in places],
+            [peer_address.member for peer_address in direct_addresses],
+            [peer_address.host for peer_address in direct_addresses],
+            [peer_address.address for peer_address in direct_addresses],
+            [peer_address.port for peer_address in direct_addresses],
+            [peer_address.is_secure for peer_address in direct_addresses],
         )
         if self.send("raft-node", PeerPlaces(*columns)):
-            self._direct_addresses = places
+            self._direct_addresses = direct_addresses
 
     def _publish_faults(self, now: float) -> None:
         """Publish whether faults are injected. Any thread may call this.
@@ -292,15 +292,17 @@ class Transport(Actor):
                     )
                     for member in view.members()
                 ]
-            if self._peers is None and (members or is_invited(self.context.data_dir)):
+            if self._peers is None and (members or has_join_info(self.context.data_dir)):
                 self._start()
             if self._peers is not None:
-                strangers = self._accepted_unknown_peers(members, past.removed, now)
+                unknown_peers = self._accepted_unknown_peers(members, past.removed, now)
                 self._peers.cluster_version = pack_version(version) if version else 0
-                self._peers.set_members(members, past.removed, index=index, strangers=strangers)
+                self._peers.set_members(
+                    members, past.removed, index=index, unknown_peers=unknown_peers
+                )
                 self._http_state = self._peers.settings.cluster_id, version or "", members
                 if self._tls is not None:
-                    self._tls.pages.tell(*self._http_state)
+                    self._tls.pages.update(*self._http_state)
                 self._limit_plaintext(release)
                 if index >= self._wanted_index:
                     self._next_members = now + MEMBERS_SECONDS
@@ -316,7 +318,7 @@ class Transport(Actor):
         has lost its data, so it raises LostDataError.
         """
         assert self._peers is not None
-        found = self._peers.strangers({member.id for member in members} | set(removed))
+        found = self._peers.unknown_peers({member.id for member in members} | set(removed))
         if found and self._raft.sole_voter:
             raise LostDataError(
                 "the cluster has members that are unknown here: this data directory is not the one "
@@ -359,8 +361,8 @@ class Transport(Actor):
                 settings = self._with_tls(settings)
             self._peers = Peers(settings, self.actor_inbox, self.log)
             self._peers.heard_directly = self._raft.heard_seconds
-            if is_invited(self.context.data_dir):
-                self._peers.expect(read_invitation(self.context.data_dir).members)
+            if has_join_info(self.context.data_dir):
+                self._peers.expect(read_join_info(self.context.data_dir).members)
 
     def _settings(
         self, member_id: int, cluster_id: int, descriptors: tuple[int, ...]
@@ -381,10 +383,10 @@ class Transport(Actor):
 
     def _http_response(self, head: bytes) -> bytes:
         """Return the response to a plaintext HTTP request on the peer port."""
-        from trouped.actors.peering.http import PeerPages  # imported late: rarely needed
+        from trouped.actors.peering.http import PeerHttpEndpoints  # imported late: rarely needed
 
-        pages = PeerPages()
-        pages.tell(*self._http_state)
+        pages = PeerHttpEndpoints()
+        pages.update(*self._http_state)
         return pages.answer(head)
 
     def _with_tls(self, settings: PeerSettings) -> PeerSettings:

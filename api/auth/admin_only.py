@@ -38,7 +38,7 @@ def as_root(backend: Backend, call: Call, proceed: Callable[[], None]) -> None:
     backend.read(call, serve, serializable=True)
 
 
-def guard_methods(backend: Backend, router: Mapping[bytes, Method]) -> None:
+def restrict_admin_methods(backend: Backend, router: Mapping[bytes, Method]) -> None:
     """Wrap the handler of each method in ADMIN_METHODS with a check for the root role."""
     for path in ADMIN_METHODS:
         method = router[path]

@@ -69,7 +69,7 @@ class Authenticator:
         self._token_bytes = 0
         self._usage_taken_at = 0.0  # when `take_used` was last called
 
-    def look(self, source: Users) -> None:
+    def refresh(self, source: Users) -> None:
         """Load users and roles from a read transaction, unless the cached state is as new."""
         packed = source.auth
         if packed is not None and packed > self.packed:

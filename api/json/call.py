@@ -55,11 +55,11 @@ class _SlicedWriter:
 
     def _write_slice(self) -> None:
         request = self._request
-        request.on_room = None
+        request.on_writable = None
         if request.closed:  # the client has disconnected
             return
         if not request.writable:
-            request.on_room = self._write_slice
+            request.on_writable = self._write_slice
             return
         until = monotonic() + SLICE_SECONDS
         written: list[str] = []
@@ -107,11 +107,11 @@ class JsonCall(Call):
             return False
         if self.request.writable:
             return True
-        self.request.on_room = self._on_writable
+        self.request.on_writable = self._on_writable
         return False
 
     def _on_writable(self) -> None:
-        self.request.on_room = None
+        self.request.on_writable = None
         if not self.closed:
             self.resume()
 
@@ -122,7 +122,7 @@ class JsonCall(Call):
         else:
             self.cut_off(INTERNAL_ERROR)
 
-    def take_room(self, size: int) -> bool:
+    def reserve_capacity(self, size: int) -> bool:
         """Grant buffer space for a response, unless the call is closed.
 
         No reservation is needed: a connection's responses are produced one at a time and are
@@ -153,7 +153,7 @@ class JsonCall(Call):
         self.closed = True
         self.method.handled[code] += 1
         request = self.request
-        request.on_close = request.on_room = request.on_drain = None
+        request.on_close = request.on_writable = request.on_drain = None
         if self.timer is not None:
             self.timer.cancel()
         self._soon(self.forget)  # deferred until the call's handler has been notified
@@ -186,7 +186,7 @@ class StreamCall(JsonCall):
         except Exception as error:  # noqa: BLE001
             # The sender may be iterating over many streams, so notify the handler later.
             contain(error)
-            self._soon(self._tell)
+            self._soon(self._notify_cancelled)
             self.fail(INTERNAL_ERROR)
 
     def send_framed(self, data: bytes, messages: int) -> None:

@@ -159,7 +159,7 @@ class KeysService:
     def handle(self, request: Request, path: bytes) -> None:
         """Serve a request for `path`, immediately or once its result is available."""
         try:
-            if self._status.asks_for_users and not self._unguarded:
+            if self._status.auth_enabled and not self._unguarded:
                 raise V2Error(V2Code.UNAUTHORIZED, NO_USERS)
             parameters = read_parameters(request)
             if request.method in ("GET", "HEAD"):
@@ -178,7 +178,7 @@ class KeysService:
         return (
             status.lowest_release > V2_RELEASE
             and not status.no_space
-            and (self._unguarded or not status.asks_for_users)
+            and (self._unguarded or not status.auth_enabled)
         )
 
     def propose(self, path: bytes, value: bytes, answer: Any) -> None:

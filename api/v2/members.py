@@ -212,7 +212,7 @@ class MembersService:
         return None
 
     def _change(self, request: Request, kind: Kind, member: Member) -> None:
-        if self._backend.status().asks_for_users:
+        if self._backend.status().auth_enabled:
             request.reply(self.failure(401, "Insufficient credentials"))
             return
         waiting: Any = _PendingRequest(self, request, member.id)

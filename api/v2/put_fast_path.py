@@ -53,7 +53,7 @@ class Put(Request):
         self._service.failed(self, status)
 
 
-class PlainPuts:
+class PutFastPath:
     """Recognises simple v2 PUT requests in raw bytes and proposes them without HTTP parsing."""
 
     def __init__(self, service: KeysService, heads: HeaderCache) -> None:

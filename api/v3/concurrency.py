@@ -184,7 +184,7 @@ class _StepAnswer:
         """Ignore the result when it arrives."""
         self.closed = True
 
-    def take_room(self, size: int) -> bool:
+    def reserve_capacity(self, size: int) -> bool:
         """Always grant buffer space: a recipe's reads are not subject to client backpressure."""
         return True
 

@@ -49,7 +49,7 @@ from trouped.net.grpc.connection import Call, Method
 from trouped.net.grpc.frames import MALFORMED_MESSAGE, MALFORMED_REQUEST
 
 M = TypeVar("M", bound=Message)
-ROOMLESS_BYTES: Final = 1024
+SMALL_RESPONSE_BYTES: Final = 1024
 """Responses up to this size ignore backpressure: the client's requests cost it just as much."""
 NO_CUSTOM_SORT = "RangeStream does not support custom sort orders"
 NO_FILTERS = "RangeStream does not support revision filters"
@@ -122,7 +122,7 @@ class KvService:
             if guard.on and (request.range_end or not guard.may_read(call, request.key)):
                 check_range(guard.state, guard.caller(call, view), request)
             body = view.range(request)
-            if len(body) > ROOMLESS_BYTES and not call.take_room(len(body)):
+            if len(body) > SMALL_RESPONSE_BYTES and not call.reserve_capacity(len(body)):
                 # Repeat the read once the client has caught up. It can be serializable, because no
                 # later view is older than this one.
                 self._backend.scan(call, request, serializable=True, stream=False)
@@ -133,7 +133,7 @@ class KvService:
             if guard.on:
                 return None
             body = view.range(request)
-            short = len(body) <= ROOMLESS_BYTES
+            short = len(body) <= SMALL_RESPONSE_BYTES
             return self._backend.header(view.revision) + body if short else None
 
         # Read only single keys speculatively: a range could take longer than the wait it saves.
@@ -190,7 +190,7 @@ class KvService:
             if guard.on:
                 check_txn(guard.state, guard.caller(call, view), request, view.lease_key)
             body = view.txn(request)
-            if len(body) > ROOMLESS_BYTES and not call.take_room(len(body)):
+            if len(body) > SMALL_RESPONSE_BYTES and not call.reserve_capacity(len(body)):
                 self._backend.scan_txn(call, request, serializable=True)
                 return
             call.reply(self._backend.header(view.revision) + body)

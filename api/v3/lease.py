@@ -139,7 +139,7 @@ class LeaseService:
             response = LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
             answer = _TimeToLive(self._backend, call, view.revision, response, keys=request.keys)
             if lease is None:
-                answer.told(None, -1)
+                answer.responded(None, -1)
                 return
             response.grantedTTL = lease.ttl
             self._backend.ask_lessor(REMAINING, request.ID, answer)
@@ -172,7 +172,7 @@ def _defer_if_buffer_full(backend: Backend, call: Call, serve: Callable[[Any, Ca
 
     The repeated read is serializable, because no later view is older than the current one.
     """
-    if call.take_room(0):
+    if call.reserve_capacity(0):
         return False
 
     def again() -> None:
@@ -184,7 +184,7 @@ def _defer_if_buffer_full(backend: Backend, call: Call, serve: Callable[[Any, Ca
 
 
 def _reply(call: Call, answer: bytes) -> None:
-    call.take_room(len(answer))
+    call.reserve_capacity(len(answer))
     call.reply(answer)
 
 
@@ -210,7 +210,7 @@ class _TimeToLive:
     def closed(self) -> bool:
         return self._call.closed
 
-    def told(self, token: Any, seconds: int) -> None:
+    def responded(self, token: Any, seconds: int) -> None:
         """Handle the lessor's response. A lease that is gone by now is reported as unknown."""
         if seconds < 0:
             self._answer_not_found(self._revision)
@@ -305,7 +305,7 @@ class KeepAlives:
         status = backend.status()
         renewal = _Renewal(backend.header(status.revision), lease)
         self._in_flight.append(renewal)
-        if backend.guard.on or status.asks_for_users:
+        if backend.guard.on or status.auth_enabled:
             backend.read(
                 cast(Call, _PermissionCheck(self, renewal)), self._check, serializable=True
             )
@@ -320,7 +320,7 @@ class KeepAlives:
             check_lease(guard.state, guard.caller(self._call, view), lease, view.lease_key)
         self._backend.ask_lessor(RENEW, lease, self, pending.renewal)
 
-    def told(self, token: _Renewal, seconds: int) -> None:
+    def responded(self, token: _Renewal, seconds: int) -> None:
         """Record the lessor's response to a keep-alive. An unknown lease gets TTL 0."""
         token.seconds = max(0, seconds)
 

@@ -139,13 +139,13 @@ class WatchService:
         pause = self._progress_seconds * random.uniform(1.0, 1.1)
         heapq.heappush(self._due, (self._now + pause, self._serial, weakref.ref(stream)))
 
-    def look_at_users(self) -> None:
+    def recheck_permissions(self) -> None:
         """Cancel all watchers whose user no longer has permission to read the watched range."""
         if self.backend.guard.on:
             for stream in list(self.streams):
-                stream.look_at_users()
+                stream.recheck_permissions()
 
-    def turned(self) -> None:
+    def after_read(self) -> None:
         """Answer the pending progress requests of streams whose watchers have caught up."""
         for stream in list(self.waiting):
             stream.answer_progress_request()
@@ -272,7 +272,7 @@ class WatchStream:
         guard.state.check(caller, request.key or b"\0", request.range_end, writes=False)
         self._user = caller[0]
 
-    def look_at_users(self) -> None:
+    def recheck_permissions(self) -> None:
         """Cancel the watchers whose key range the stream's user may no longer read."""
         state = self._service.backend.guard.state
         reason = _reason(PERMISSION_DENIED if self._user else USER_EMPTY)

@@ -17,8 +17,8 @@ from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
     lock_data_dir,
-    mend_database,
-    when_free,
+    repair_after_failed_sync,
+    wait_for_lock,
 )
 from trouped.supervisor.startup.defrag import defragment
 from trouped.transport.local.run_directory import RunDirectoryError
@@ -80,8 +80,8 @@ def _defragment_data_dir(data_dir: Path, timeout: float) -> None:
 
     def check_timeout(seconds: float) -> None:
         if timeout and seconds >= timeout:
-            raise TimeoutError("timeout: a member uses it")
+            raise TimeoutError("timeout: a running member holds the lock")
 
-    when_free(lambda: lock_data_dir(data_dir), check_timeout)
-    mend_database(database)
+    wait_for_lock(lambda: lock_data_dir(data_dir), check_timeout)
+    repair_after_failed_sync(database)
     defragment(database, LogSink(level="info", log_format="console", outputs=("stderr",)))

@@ -23,14 +23,14 @@ from trouped.storage.bolt.hashkv import hash_keys
 from trouped.storage.bolt.load import check
 from trouped.storage.bolt.pages import BoltError
 from trouped.storage.bolt.reader import BoltFile
-from trouped.storage.bolt.restore import Founding, restore
+from trouped.storage.bolt.restore import NewCluster, restore
 from trouped.storage.bolt.status import Status, status_of
 from trouped.storage.db.database import DatabaseError
 from trouped.storage.wal.errors import WalDiskError, WalSpaceError
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.resolver import resolve_host
 from trouped.supervisor.config.url_compare import difference
-from trouped.supervisor.startup.byte_sizes import in_units
+from trouped.supervisor.startup.byte_sizes import format_bytes
 from trouped.supervisor.startup.data_directory import check_path_length
 from trouped.transport.local.log import timestamp
 
@@ -161,7 +161,7 @@ def _log(message: str, fields: Mapping[str, object]) -> None:
     print(timestamp(time.time()), "info", message, json.dumps(fields), sep="\t", file=sys.stderr)
 
 
-def _log_members(founding: Founding) -> None:
+def _log_members(founding: NewCluster) -> None:
     names = founding.ids()
     for member in sorted(names):
         fields = {
@@ -174,7 +174,7 @@ def _log_members(founding: Founding) -> None:
         _log("added member", fields)
 
 
-def _founding(arguments: Arguments) -> Founding:
+def _founding(arguments: Arguments) -> NewCluster:
     """Return the initial membership of the restored cluster. Raises ValueError."""
     flags = arguments.flags
     name = flags["name"]
@@ -188,7 +188,7 @@ def _founding(arguments: Arguments) -> Founding:
             f"--initial-cluster has {format_initial_cluster({name: members[name]})} but missing "
             f"from --initial-advertise-peer-urls={','.join(advertised)} ({differs})"
         )
-    return Founding(name, members, flags["initial-cluster-token"])
+    return NewCluster(name, members, flags["initial-cluster-token"])
 
 
 def _check_directories_unused(data_dir: Path, wal_dir: Path | None) -> None:
@@ -270,7 +270,7 @@ def shown(status: Status, form: str) -> str:
         f"{status.hash:x}",
         str(status.revision),
         str(status.keys),
-        in_units(status.size),
+        format_bytes(status.size),
         status.version,
     ]
     if form == "simple":

@@ -9,7 +9,7 @@ from trouped.kv.v2.node import Node
 
 FIRST_INDEX: Final = 3
 """The index of an unchanged store. etcd's starts here too, and clients treat 0 as no index."""
-EVENTS_TOLD: Final = 1000
+EVENTS_REQUESTABLE: Final = 1000
 """How many of the latest events a client can request, as etcd's documentation promises."""
 EVENTS_KEPT: Final = 4000
 """How many events are retained, so that a briefly delayed gateway can serve open watches."""

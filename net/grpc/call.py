@@ -139,7 +139,7 @@ class CallConnection(Protocol):
     def is_writable(self, call: Call) -> bool:
         """Return whether the call's send queue is below its limit."""
 
-    def take_room(self, call: Call, size: int) -> bool:
+    def reserve_capacity(self, call: Call, size: int) -> bool:
         """Return whether a complete response of `size` bytes may be queued now."""
 
 
@@ -302,13 +302,13 @@ class Call:
             return False
         return self._connection.is_writable(self)
 
-    def take_room(self, size: int) -> bool:
+    def reserve_capacity(self, size: int) -> bool:
         """Return whether a unary response of `size` bytes may be queued now.
 
         If not, `on_drain` is called later. This backpressure bounds the memory held for a client
         that does not read its responses.
         """
-        return not self.closed and self._connection.take_room(self, size)
+        return not self.closed and self._connection.reserve_capacity(self, size)
 
     def finish(self, code: int = 0, text: str = "") -> None:
         """End the call with a gRPC status. Messages sent earlier are still delivered."""
@@ -348,13 +348,13 @@ class Call:
         else:
             self.closed = True
             self.method.handled[code] += 1
-        self._tell()
+        self._notify_cancelled()
 
     def cut_off(self, status: Status) -> None:
         """End the call with an etcd error from outside its handler, and notify the handler."""
         if not self.closed:
             self.fail(status)
-            self._tell()
+            self._notify_cancelled()
 
     def abort(self) -> None:
         """End the call after an unexpected exception, even if its response has started."""
@@ -375,7 +375,7 @@ class Call:
         except Exception as error:  # noqa: BLE001
             fail_request(self, error)
 
-    def _tell(self) -> None:
+    def _notify_cancelled(self) -> None:
         self.cancelled = True
         try:
             if self.handler is not None:
@@ -397,7 +397,7 @@ class Call:
             return
         self.finish(code, text)
         if self.handler is not None:
-            self._tell()
+            self._notify_cancelled()
 
 
 def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> None:

@@ -175,7 +175,7 @@ class GrpcConnection:
         return len(self.calls) + (len(self._http.streams) if self._http is not None else 0)
 
     @property
-    def owes(self) -> bool:
+    def has_responses_in_flight(self) -> bool:
         """Whether a call or HTTP request is open that a graceful shutdown should wait for."""
         if self._http is not None and self._http.streams:
             return True
@@ -473,7 +473,7 @@ class GrpcConnection:
         share = limits.connection_queue_bytes // (2 * max(1, len(self._paced)))
         return max(1, min(limits.stream_queue_bytes, share))
 
-    def take_room(self, call: Call, size: int) -> bool:
+    def reserve_capacity(self, call: Call, size: int) -> bool:
         """Return whether a response of `size` bytes may be queued; if not, call `on_drain` later.
 
         While the client is still reading one large response, others may exceed the connection's

@@ -193,7 +193,7 @@ class Http1Connection:
         return len(self._pending) + (self._current is not None)
 
     @property
-    def owes(self) -> bool:
+    def has_responses_in_flight(self) -> bool:
         """Whether shutdown must wait for a response. Streaming responses end on `on_drain`."""
         return bool(self.busy)
 

@@ -123,7 +123,7 @@ class Request:
 
     A handler may set three callbacks. `on_close()` is called once if the client disconnects before
     the response is complete. `on_drain()` is called when the server shuts down; an endless response
-    should finish then. `on_room()` is called whenever the queued output has been sent.
+    should finish then. `on_writable()` is called whenever the queued output has been sent.
     """
 
     # Class-level defaults, because most requests never change them and __init__ is a hot path.
@@ -137,7 +137,7 @@ class Request:
     cors: tuple[tuple[str, str], ...] = ()  # the CORS headers of its response
     on_close: Callable[[], None] | None = None
     on_drain: Callable[[], None] | None = None
-    on_room: Callable[[], None] | None = None
+    on_writable: Callable[[], None] | None = None
 
     def __init__(
         self,
@@ -180,7 +180,7 @@ class Request:
         return parse_qs(self.query_string, keep_blank_values=True)
 
     @property
-    def takes_gzip(self) -> bool:
+    def accepts_gzip(self) -> bool:
         """Whether the client accepts gzip and does not prefer an uncompressed response."""
         weights = {"gzip": 0.0, "identity": 0.0}
         for coding in self.headers.get("accept-encoding", "").split(","):
@@ -248,8 +248,8 @@ class Request:
 
     def resume(self) -> None:
         """Notify the handler that the queued response data has been sent."""
-        if self.on_room is not None:
-            self._run(self.on_room)
+        if self.on_writable is not None:
+            self._run(self.on_writable)
 
     def _run(self, callback: Callable[[], None]) -> None:
         try:

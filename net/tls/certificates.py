@@ -308,10 +308,10 @@ class Certificates:
     @property
     def context(self) -> ssl.SSLContext | None:
         """The context for the next handshake, or None if the files have never been usable."""
-        self.look()
+        self.reload_if_changed()
         return self._context
 
-    def look(self) -> None:
+    def reload_if_changed(self) -> None:
         """Reload the files if one of them has changed."""
         states = [_state(path) for path in self._paths]
         if states != self._file_states:

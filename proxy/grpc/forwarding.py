@@ -143,7 +143,7 @@ class Forwarded:
                 return
         call = self._call
         if not self._is_stream:
-            call.take_room(len(message))
+            call.reserve_capacity(len(message))
             call.reply(message)
             return
         call.send(message)

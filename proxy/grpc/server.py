@@ -47,7 +47,7 @@ from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.sink import LogSink
 from trouped.supervisor.spawn.child import raise_descriptor_limit
 from trouped.supervisor.startup.listen import bind_urls
-from trouped.supervisor.startup.sd_notify import READY, tell
+from trouped.supervisor.startup.sd_notify import READY, notify_init_daemon
 
 __all__ = ["OPTIONS", "start"]
 
@@ -184,7 +184,7 @@ class GrpcProxy:
         member_tls(values, protocol)
         files = TlsSettings(values["cert"], values["key"], values["cacert"])
         certificates = Certificates(files, self._log_reload, lambda _: member_tls(values, protocol))
-        certificates.look()
+        certificates.reload_if_changed()
         return lambda: certificates.context
 
     def _list_itself(self, call: Call, message: bytes) -> None:
@@ -223,7 +223,7 @@ class GrpcProxy:
             self._log("info", "gRPC proxy listening for metrics", address=metrics)
         self._log("info", "started gRPC proxy", address=address)
         if notified := os.environ.get("NOTIFY_SOCKET"):
-            tell(notified, READY, self._sink)
+            notify_init_daemon(notified, READY, self._sink)
         await loop.create_future()  # run forever
 
     def _limits(self) -> Limits:
@@ -248,7 +248,7 @@ class GrpcProxy:
 
         server.on_rejected = rejected
         certificates = Certificates(settings, self._log_reload)
-        certificates.look()
+        certificates.reload_if_changed()
         return partial(TlsProtocol, Handshakes(certificates, asyncio.get_running_loop().call_soon))
 
 

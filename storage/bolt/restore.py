@@ -32,7 +32,7 @@ FIRST_TERM: Final = 1
 
 
 @frozen
-class Founding:
+class NewCluster:
     """The new cluster: this member's name, all peer URLs by member name, and the cluster token."""
 
     name: str
@@ -45,7 +45,7 @@ class Founding:
 
 
 def restore(
-    file: BoltFile, data_dir: Path, founding: Founding, *, wal_dir: Path | None, bump: int = 0
+    file: BoltFile, data_dir: Path, founding: NewCluster, *, wal_dir: Path | None, bump: int = 0
 ) -> None:
     """Fill an empty or missing data directory from a file that passed `load.check`.
 
@@ -76,7 +76,7 @@ def restore(
 
 
 def _make_database(
-    file: BoltFile, directory: Path, founding: Founding, files: Files, bump: int
+    file: BoltFile, directory: Path, founding: NewCluster, files: Files, bump: int
 ) -> None:
     create(directory, files)
     path = directory / generation(directory)
@@ -103,7 +103,7 @@ def _make_database(
         files.close(descriptor)
 
 
-def _make_raft_log(directory: Path, founding: Founding, files: Files) -> None:
+def _make_raft_log(directory: Path, founding: NewCluster, files: Files) -> None:
     ids = sorted(founding.ids())
     own = member_id(founding.members[founding.name], founding.token)
     wal = Wal.create(directory, msgpack.packb((own, cluster_id(ids))), files)

@@ -88,7 +88,7 @@ def snapshot_name(term: int, index: int) -> str:
     return f"db.{term}-{index}"
 
 
-def place(name: str) -> tuple[int, int]:
+def parse_file_name(name: str) -> tuple[int, int]:
     """Parse (term, index) from a database file's name. Raises DatabaseError."""
     found = _NAME.fullmatch(name)
     if found is None:

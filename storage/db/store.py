@@ -132,7 +132,7 @@ class SqliteStore(SessionTable):
         self._frames = 0
         return True
 
-    def is_short(self) -> bool:
+    def is_file_shrunk(self) -> bool:
         """Return whether the file has shrunk to the database's size. Call between transactions."""
         pages: int = self.execute("PRAGMA page_count").get
         return os.stat(self._path()).st_size <= pages * self.page_bytes
@@ -143,7 +143,7 @@ class SqliteStore(SessionTable):
         path: bytes = self._connection.execute(query).get
         return path
 
-    def keep_room(self, size: int) -> bool:
+    def preallocate_wal(self, size: int) -> bool:
         """Preallocate `size` bytes after the last page of the SQLite WAL; return True on success.
 
         SQLite ignores the zeros, as it ignores stale pages from before a reset. It holds no locks

@@ -75,7 +75,7 @@ def is_disk_full(error: Exception, system_errno: int = 0) -> bool:
     return isinstance(error, DiskFullError | WalSpaceError)
 
 
-def once_there_is_space(do: Callable[[], T], make_space: Callable[[Exception], object]) -> T:
+def retry_while_disk_full(do: Callable[[], T], make_space: Callable[[Exception], object]) -> T:
     """Call `do` and return its result; while the disk is full, call `make_space` and retry."""
     while True:
         try:

@@ -32,7 +32,7 @@ def note_failed_sync(directory: Path, files: Files) -> None:
         files.close(files.create(directory / MARKER))
 
 
-def write_again(directory: Path, files: Files) -> bool:
+def rewrite_sqlite_wal(directory: Path, files: Files) -> bool:
     """Rewrite the SQLite WAL if the marker exists; return whether it did. Raises OSError.
 
     No process may have the database open, because its -wal file is replaced.

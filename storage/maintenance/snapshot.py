@@ -118,7 +118,7 @@ def make(directory: Path, files: Files) -> Generator[None, None, SnapshotFile]:
     _remove(path, files)
     try:
         yield from _copy(directory, path, files)
-        index, term, conf_state = read_facts(path)
+        index, term, conf_state = read_metadata(path)
         checksum, size = yield from checksum_of(path, files)
     except (apsw.Error, OSError, GeneratorExit):
         _remove(path, files)
@@ -160,7 +160,7 @@ def _copy(directory: Path, path: Path, files: Files) -> Generator[None, None, No
         source.close()
 
 
-def read_facts(path: Path) -> tuple[int, int, ConfState]:
+def read_metadata(path: Path) -> tuple[int, int, ConfState]:
     """Return (index, term, Raft configuration) of a snapshot file. Raises DatabaseError."""
     connection = open_snapshot(path)
     try:
@@ -194,7 +194,7 @@ def recheck(path: Path, files: Files) -> Generator[None, None, SnapshotFile | No
     checksum, size = yield from checksum_of(path, files)
     if checksum.hex() != found[3]:
         return None
-    index, term, conf_state = read_facts(path)
+    index, term, conf_state = read_metadata(path)
     return SnapshotFile(path, index, term, conf_state, size, checksum)
 
 
@@ -224,7 +224,7 @@ def verify(
         finally:
             connection.close()
         yield
-        found = read_facts(path)
+        found = read_metadata(path)
     except UNREADABLE as error:
         raise SnapshotError(str(error)) from error
     if answer != "ok":

@@ -15,7 +15,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from trouped.storage.db.database import generation, place
+from trouped.storage.db.database import generation, parse_file_name
 from trouped.storage.fs.files import Files
 from trouped.storage.fs.gradual_removal import unlink_gradually
 
@@ -31,7 +31,7 @@ def waiting(directory: Path, applied_index: int, files: Files) -> list[str]:
     return [
         name
         for name in _databases(directory, files)
-        if name != generation(directory) and place(name)[1] > applied_index
+        if name != generation(directory) and parse_file_name(name)[1] > applied_index
     ]
 
 
@@ -41,7 +41,7 @@ def replaced(directory: Path, applied_index: int, files: Files) -> list[str]:
     return [
         name
         for name in _databases(directory, files)
-        if name != current and place(name)[1] <= applied_index
+        if name != current and parse_file_name(name)[1] <= applied_index
     ]
 
 

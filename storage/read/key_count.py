@@ -40,7 +40,7 @@ class KeyCount:
         self._generation = ""
         self._revision = 0
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Refresh `keys`. It keeps its value if the database cannot be read."""
         with suppress(DatabaseError, apsw.Error, OSError):  # other readers report such errors
             generation, connection = open_current(self._directory)

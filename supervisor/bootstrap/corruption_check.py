@@ -17,7 +17,7 @@ from typing import Final
 from trouped.actors.compactor.hash_comparison import judge_at_start
 from trouped.actors.compactor.hash_exchange import Round
 from trouped.actors.compactor.hash_messages import (
-    HashWordError,
+    HashMessageError,
     Outcome,
     PeerHashRequest,
     PeerHashResponse,
@@ -74,10 +74,10 @@ def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: Log
 def _own_hash(database: Path) -> PeerHashResponse:
     hasher = Hasher(database)
     job = hasher.start(PeerHashRequest(0, 0))
-    while job.told is None:
+    while job.response is None:
         hasher.work()
     hasher.close()
-    return job.told
+    return job.response
 
 
 def _set_members(peers: Peers, database: Path) -> None:
@@ -111,8 +111,8 @@ def _request_hashes(
 
     request = PeerHashRequest(time.time_ns(), own.hash_revision)
     exchange = Round(peers.links, request, send, timeout_seconds, time.monotonic())
-    while not exchange.look(time.monotonic()):
-        loop.turn(POLL_SECONDS)
+    while not exchange.poll(time.monotonic()):
+        loop.run_once(POLL_SECONDS)
         now = time.monotonic()
         peers.tick(now)
         received = peers.take()
@@ -121,11 +121,11 @@ def _request_hashes(
         ):
             if lane == Lane.HASH:
                 _handle_hash_message(exchange, send, sender, payload)
-        for peer in exchange.waits_for:
+        for peer in exchange.outstanding:
             link = peers.links[peer]
             refuses = link.active_since is None and link.failures
             if refuses or (link.version and not link.release):  # a peer without `release` runs 0.1
-                exchange.pass_over(peer)
+                exchange.skip(peer)
     return exchange.answers
 
 
@@ -134,9 +134,9 @@ def _handle_hash_message(
 ) -> None:
     try:
         message = decode(payload)
-    except HashWordError:
+    except HashMessageError:
         return
     if isinstance(message, PeerHashRequest):
-        send(sender, PeerHashResponse(message.number, Outcome.AWAY).encode())
+        send(sender, PeerHashResponse(message.number, Outcome.UNAVAILABLE).encode())
     else:
-        exchange.hear(sender, message, time.monotonic())
+        exchange.receive(sender, message, time.monotonic())

@@ -11,7 +11,7 @@ from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.url_compare import difference
 from trouped.transport.peers.frame import pack_version
-from trouped.transport.peers.membership.query import Heard
+from trouped.transport.peers.membership.query import MemberListReply
 from trouped.transport.peers.peer import PeerMember
 
 NO_PEER_ANSWERED: Final = (
@@ -22,19 +22,19 @@ _OLDEST: Final = pack_version("3.0.0")
 _NEWEST: Final = pack_version(VERSION) | 0xFF
 
 
-def identify(config: Config, heard: Heard, resolve: Callable[[str], str]) -> PeerMember:
+def identify(config: Config, heard: MemberListReply, resolve: Callable[[str], str]) -> PeerMember:
     """Return this member's entry in the cluster's member list.
 
     Raises ConfigError if the flags do not match that list. `resolve` returns the address of a host
     name, or "" if it has none.
     """
-    members = sorted(heard.introduction.members, key=lambda member: member.id)
+    members = sorted(heard.announcement.members, key=lambda member: member.id)
     try:
         own = _match(config, members, resolve)
     except ValueError as error:
         shown = describe(heard.cluster_id, members)
         raise ConfigError.at_start(f"error validating peerURLs {shown}: {error}") from None
-    version = heard.introduction.cluster_version  # 0 until a new cluster has set its version
+    version = heard.announcement.cluster_version  # 0 until a new cluster has set its version
     if version and not _OLDEST <= version <= _NEWEST:
         raise ConfigError.at_start("incompatible with current running cluster")
     if sum(member.is_learner for member in members) > config.max_learners:

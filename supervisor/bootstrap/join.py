@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from trouped.actors.peering.joining import invite
+from trouped.actors.peering.joining import write_join_info
 from trouped.base.records import replaced
 from trouped.kv.identity import member_id
 from trouped.supervisor.bootstrap.existing_cluster import NO_PEER_ANSWERED, identify
@@ -33,7 +33,7 @@ from trouped.supervisor.startup.listen import BoundSocket
 from trouped.supervisor.startup.run_directory import temporary_socket_directory
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.membership.announce import JoinInfo
-from trouped.transport.peers.membership.query import Outcome, Patience, ask
+from trouped.transport.peers.membership.query import Outcome, QueryTimeouts, ask
 from trouped.transport.peers.peer import PeerMember
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.curve import Keys
@@ -61,17 +61,17 @@ def bootstrap(
             _check_initial_member(config, others, listeners, sink)
         return
     dial = 1.0 + config.election_timeout_ms / 1000
-    timeouts = Patience(connection=ANSWER_SECONDS, answer=ANSWER_SECONDS, dial=dial)
+    timeouts = QueryTimeouts(connection=ANSWER_SECONDS, answer=ANSWER_SECONDS, dial=dial)
     outcome = _query_peers(config, others, listeners, sink, timeouts)
-    for url, error in outcome.troubles.items():
+    for url, error in outcome.errors_by_url.items():
         sink.log("warn", "failed to get cluster response", address=url, error=error)
     if outcome.heard is None:
         raise ConfigError.at_start(NO_PEER_ANSWERED)
-    members, cluster_id = outcome.heard.introduction.members, outcome.heard.cluster_id
+    members, cluster_id = outcome.heard.announcement.members, outcome.heard.cluster_id
     own = identify(config, outcome.heard, resolve or retrying_resolver(sink.log))
     if not config.unsafe_rejoin:
         _reject_if_data_lost(own, sink)
-    invite(Path(config.data_dir), JoinInfo(own.id, cluster_id, members))
+    write_join_info(Path(config.data_dir), JoinInfo(own.id, cluster_id, members))
     sink.log(
         "info",
         "joining the cluster",
@@ -87,14 +87,14 @@ def _check_initial_member(
     sink: LogSink,
 ) -> None:
     accept_seconds = ACCEPT_HEARTBEATS * config.heartbeat_interval_ms / 1000
-    timeouts = Patience(
+    timeouts = QueryTimeouts(
         connection=accept_seconds, answer=INITIAL_MEMBER_SECONDS, dial=accept_seconds
     )
     heard = _query_peers(config, others, listeners, sink, timeouts).heard
     if heard is None:
         return
     own = member_id(config.initial_cluster[config.name], config.initial_cluster_token)
-    known = heard.introduction.find(own)
+    known = heard.announcement.find(own)
     _reject_if_data_lost(known, sink)
     if known is None:
         sink.log(
@@ -122,7 +122,7 @@ def _query_peers(
     others: Mapping[str, Sequence[str]],
     listeners: Sequence[BoundSocket],
     sink: LogSink,
-    timeouts: Patience,
+    timeouts: QueryTimeouts,
 ) -> Outcome:
     log = SupervisorLogger(sink)
     with peer_settings(config, listeners, log) as settings:

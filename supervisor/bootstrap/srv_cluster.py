@@ -22,7 +22,7 @@ from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.url_compare import difference
 
 
-def found_in_dns(
+def cluster_from_dns(
     config: Config,
     log: Callable[..., None],
     resolve: Callable[[str], str],

@@ -67,7 +67,7 @@ def read_config_file(path: str) -> Settings:
         text = "treating numbers in the configuration file as strings; etcd requires them in quotes"
         settings.warnings.append((text, {"path": path, "keys": sorted(found.unquoted)}))
     if found.unknown:
-        text = "unknown keys in the configuration file change nothing"
+        text = "ignoring unknown keys in the configuration file"
         settings.warnings.append((text, {"path": path, "keys": sorted(found.unknown)}))
     return settings
 

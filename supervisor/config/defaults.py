@@ -7,7 +7,7 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from trouped.base.records import replaced
-from trouped.net.go_syntax import HOUR, SECOND, duration_complaint, parse_duration
+from trouped.net.go_syntax import HOUR, SECOND, duration_error, parse_duration
 from trouped.net.urls import Url, parse_initial_cluster, parse_url, split_host_port
 from trouped.supervisor.config import host_limits
 from trouped.supervisor.config.errors import ConfigError
@@ -100,7 +100,7 @@ def _retention(mode: str, text: str) -> tuple[float, int]:
             nanoseconds = number = parse_duration(text)
     except ValueError:
         raise ConfigError.at_start(
-            f"error parsing CompactionRetention: {duration_complaint(text)}"
+            f"error parsing CompactionRetention: {duration_error(text)}"
         ) from None
     return (nanoseconds / SECOND, 0) if mode == "periodic" else (0.0, number)
 
@@ -176,7 +176,9 @@ def _warnings(config: Config) -> Entries:
         if value != defaults[name] and name not in GATES_WITH_EFFECT
     ]
     if without:
-        found.append(("these settings change nothing here", {"flags-without-effect": without}))
+        found.append(
+            ("these settings have no effect in trouped", {"flags-without-effect": without})
+        )
     found += _peer_warnings(config)
     return tuple(found)
 

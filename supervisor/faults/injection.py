@@ -31,7 +31,7 @@ SYNCING: Final = ("raft-node", "applier", "snapshotter")
 """The actors that call fsync: for the Raft log, a SQLite WAL reset, and WAL checkpoints."""
 
 
-class RootFaults:
+class SupervisorFaults:
     """Injects faults into one member. `pid_of` returns a child's pid, or 0 if it is not running."""
 
     def __init__(self, run_dir: Path, pid_of: Callable[[str], int], *, enabled: bool) -> None:

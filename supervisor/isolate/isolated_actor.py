@@ -30,7 +30,7 @@ from trouped.storage.fs.files import FAULT_VARIABLE
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.config.load import parse
-from trouped.supervisor.faults.injection import DISK_FILE, RootFaults
+from trouped.supervisor.faults.injection import DISK_FILE, SupervisorFaults
 from trouped.supervisor.isolate.running import Running
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.supervisor.spec import ChildSpec
@@ -102,7 +102,7 @@ class IsolatedActor(Running):
         self._describe(specs)
         self.neighbours = Neighbours(self.run_dir, self.shm, name, have=have, info=info)
         self._log = self.log_path.open("ab")
-        self._faults = RootFaults(self.run_dir, self._pid_of, enabled=True)
+        self._faults = SupervisorFaults(self.run_dir, self._pid_of, enabled=True)
         ControlServer(self.run_dir / "root.ctl", {"fault": self._faults.order}).start()
         self._view = MemberView(self.run_dir)
 

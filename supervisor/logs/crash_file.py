@@ -11,13 +11,13 @@ from typing import Any
 from trouped.observe.crash import SUFFIX, crash_directory, names
 from trouped.observe.member_view import MemberView, ObserveError
 from trouped.observe.recorder import recorder
-from trouped.supervisor.logs.crash_record import REPORTS_MAX, Ended, in_words
+from trouped.supervisor.logs.crash_record import REPORTS_MAX, ExitRecord, describe_decision
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.transport.shm.table import Cell, SharedTable
 
 
 def write(
-    run_dir: Path, data_dir: Path, name: str, ended: Ended, shm: SharedTable, now: float
+    run_dir: Path, data_dir: Path, name: str, ended: ExitRecord, shm: SharedTable, now: float
 ) -> None:
     """Write a crash report on a best-effort basis, and delete old reports beyond the limit."""
     try:
@@ -55,7 +55,7 @@ def surplus(reports: list[str]) -> list[str]:
     return [max(by_actor.values(), key=len).pop(0) for _ in reports[REPORTS_MAX:]]
 
 
-def build_report(view: MemberView, ended: Ended, now: float) -> dict[str, Any]:
+def build_report(view: MemberView, ended: ExitRecord, now: float) -> dict[str, Any]:
     """Build the report of an exited child. `view` must predate the reset of its shared memory."""
     name, shm = ended.spec.name, view.shm
     sample = view.sample(name)
@@ -67,7 +67,7 @@ def build_report(view: MemberView, ended: Ended, now: float) -> dict[str, Any]:
         "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now)),
         "ts": round(now, 3),
         "reason": ended.reason,
-        "decision": in_words(ended.decision),
+        "decision": describe_decision(ended.decision),
         "stuck_seconds": round(ended.stuck_seconds, 3),
         "restarts_used": ended.restarts_used,
         "restarts_allowed": ended.spec.restarts,

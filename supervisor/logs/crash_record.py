@@ -13,7 +13,7 @@ REPORTS_MAX: Final = 20
 
 
 @frozen(kw_only=True)
-class Ended:
+class ExitRecord:
     """The supervisor's record of a child's exit, and its decision about what to do next."""
 
     spec: ChildSpec
@@ -26,7 +26,7 @@ class Ended:
     """How long the child had been stuck when the supervisor killed it; 0 if it was not stuck."""
 
 
-def in_words(decision: Restart | Escalate) -> str:
+def describe_decision(decision: Restart | Escalate) -> str:
     """Describe a restart decision for logs and crash reports."""
     if isinstance(decision, Escalate):
         return f"stop the member with exit code {decision.exit_code}"

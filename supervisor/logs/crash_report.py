@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from trouped.supervisor.logs.crash_record import REPORTS_MAX, Ended
+from trouped.supervisor.logs.crash_record import REPORTS_MAX, ExitRecord
 from trouped.supervisor.logs.tracebacks import take_trace
 from trouped.transport.shm.table import SharedTable
 
@@ -30,7 +30,7 @@ class CrashReporter:
         self._lock = threading.Lock()
         self._pending_limit = threading.Semaphore(REPORTS_MAX)
 
-    def report(self, ended: Ended, shm: SharedTable) -> str:
+    def report(self, ended: ExitRecord, shm: SharedTable) -> str:
         """Start writing a report and return its name.
 
         `shm` is a copy taken when the child exited.
@@ -56,7 +56,7 @@ class CrashReporter:
         if self._writing is not None:
             self._writing.join(WRITE_SECONDS)
 
-    def _write(self, name: str, ended: Ended, shm: SharedTable, now: float) -> None:
+    def _write(self, name: str, ended: ExitRecord, shm: SharedTable, now: float) -> None:
         from trouped.supervisor.logs.crash_file import write
 
         try:

@@ -119,7 +119,7 @@ def run_child(order: Mapping[str, Any], between: int = 0) -> None:
     code = 0
     try:
         if order.get("crash"):
-            raise InjectedFaultError("told to crash at every start")
+            raise InjectedFaultError("injected fault: crash at every start")
         importlib.import_module(context.module).main(context)
     except SystemExit as exit_request:
         code = exit_request.code if isinstance(exit_request.code, int) else CRASH_EXIT_CODE

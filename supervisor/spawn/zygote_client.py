@@ -27,7 +27,7 @@ from trouped.supervisor.spawn.zygote import ORDER_BYTES_MAX
 
 THREAD_POLLS_MAX: Final = 1000
 """The number of polls, 1 ms apart, for exiting threads. A thread still there is not exiting."""
-BROKEN: Final = ["-c", "raise SystemExit('told to crash at every start')"]
+BROKEN: Final = ["-c", "raise SystemExit('injected fault: crash at every start')"]
 
 
 class ZygoteClient:

@@ -8,7 +8,7 @@ from typing import Final
 _UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
-def in_units(size: int) -> str:
+def format_bytes(size: int) -> str:
     """Format a byte count as go-humanize does: powers of 1000, and at least two digits."""
     power = min((len(str(size)) - 1) // 3, len(_UNITS) - 1)
     if not power:

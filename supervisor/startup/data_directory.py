@@ -19,14 +19,14 @@ from typing import Final
 
 from trouped.storage.fs.factory import default_files
 from trouped.storage.fs.files import OsFiles
-from trouped.storage.maintenance.failed_sync import write_again
+from trouped.storage.maintenance.failed_sync import rewrite_sqlite_wal
 from trouped.storage.wal.log import Wal
 from trouped.supervisor.config.errors import StartError
 
 KNOWN = frozenset({"member", "fixtures"})
 """The expected entries of a data directory: the data, and the auto-TLS certificates."""
 
-FOLDER_BYTES_MAX: Final = 4096 - 128
+DIRECTORY_PATH_BYTES_MAX: Final = 4096 - 128
 """Linux's PATH_MAX, minus space for the longest path inside a data directory."""
 
 _LOCK_RETRY_SECONDS: Final = 0.05
@@ -37,7 +37,7 @@ class InUseError(StartError):
     """Another process holds the lock."""
 
 
-def when_free(lock: Callable[[], int], waits: Callable[[float], None]) -> int:
+def wait_for_lock(lock: Callable[[], int], waits: Callable[[float], None]) -> int:
     """Retry `lock()` until no other process holds the lock, and return its result.
 
     `waits` is called after each failed attempt with the seconds elapsed so far.
@@ -54,10 +54,10 @@ def when_free(lock: Callable[[], int], waits: Callable[[float], None]) -> int:
 def check_path_length(directory: Path, what: str) -> None:
     """Raise StartError if a directory's path is too long for the files that will be put in it."""
     length = len(os.fsencode(os.path.realpath(directory)))
-    if length > FOLDER_BYTES_MAX:
+    if length > DIRECTORY_PATH_BYTES_MAX:
         raise StartError(
             f'cannot use {what} "{directory}": file name too long: its path has {length} bytes, '
-            f"at most {FOLDER_BYTES_MAX} leave space for the files in it"
+            f"at most {DIRECTORY_PATH_BYTES_MAX} leave space for the files in it"
         )
 
 
@@ -162,13 +162,13 @@ def is_initialized(wal_dir: str | Path) -> bool:
         raise StartError(f'cannot use wal dir "{wal_dir}": {_reason(error)}') from None
 
 
-def mend_database(database: Path) -> bool:
+def repair_after_failed_sync(database: Path) -> bool:
     """Rewrite the SQLite WAL if a failed fsync may have lost data. Return whether that was needed.
 
     Call this before any actor opens the database. Raises StartError.
     """
     try:
-        return write_again(database, default_files())
+        return rewrite_sqlite_wal(database, default_files())
     except OSError as error:
         text = f'cannot rewrite the SQLite WAL in "{database}" after a failed sync'
         raise StartError(f"{text}: {_reason(error)}") from None

@@ -11,7 +11,7 @@ from trouped.storage.db.database import DatabaseError, exists
 from trouped.storage.maintenance.vacuum import FAILURES, sizes, vacuum_all
 from trouped.supervisor.config.errors import StartError
 from trouped.supervisor.logs.sink import LogSink
-from trouped.supervisor.startup.byte_sizes import in_units
+from trouped.supervisor.startup.byte_sizes import format_bytes
 
 
 def defragment_at_start(database: Path, threshold_megabytes: int, sink: LogSink) -> None:
@@ -25,7 +25,7 @@ def defragment_at_start(database: Path, threshold_megabytes: int, sink: LogSink)
             **_size_fields("current-db-size", size),
             **_size_fields("current-db-size-in-use", in_use),
             "bootstrap-defrag-threshold-bytes": threshold,
-            "bootstrap-defrag-threshold": in_units(threshold),
+            "bootstrap-defrag-threshold": format_bytes(threshold),
         }
         sink.log("info", "Skipping defragmentation", **fields)
         return
@@ -55,4 +55,4 @@ def defragment(database: Path, sink: LogSink) -> None:
 
 
 def _size_fields(name: str, size: int) -> dict[str, Any]:
-    return {f"{name}-bytes": size, name: in_units(size)}
+    return {f"{name}-bytes": size, name: format_bytes(size)}

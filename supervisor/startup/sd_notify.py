@@ -29,16 +29,16 @@ class InitDaemon:
     def poll(self) -> None:
         """Send READY=1 as soon as any gateway is ready."""
         if self._waits_for_ready and any(gateway.ready for gateway in self._gateways):
-            self._waits_for_ready = not tell(self._address, READY, self._sink)
+            self._waits_for_ready = not notify_init_daemon(self._address, READY, self._sink)
 
     def stopping(self) -> None:
         """Send STOPPING=1."""
         self._waits_for_ready = False
         if self._address:
-            tell(self._address, STOPPING, self._sink)
+            notify_init_daemon(self._address, STOPPING, self._sink)
 
 
-def tell(address: str, state: str, sink: LogSink) -> bool:
+def notify_init_daemon(address: str, state: str, sink: LogSink) -> bool:
     """Send a state to the notify socket. Return False if it is full and the caller should retry."""
     path = "\0" + address[1:] if address.startswith("@") else address
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender:

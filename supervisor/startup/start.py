@@ -24,8 +24,8 @@ from trouped.supervisor.startup.data_directory import (
     is_initialized,
     lock_data_dir,
     lock_wal_dir,
-    mend_database,
-    when_free,
+    repair_after_failed_sync,
+    wait_for_lock,
 )
 from trouped.supervisor.startup.listen import BoundSocket, bind_urls
 from trouped.supervisor.startup.member import serve
@@ -94,8 +94,8 @@ def start(config: Config, sink: LogSink) -> int:
         if urls
     }
     lock_fd = _lock(config, sink)
-    if mend_database(config.member_dir / "db"):
-        sink.log("warn", "a sync had failed: the log of the database has been written again")
+    if repair_after_failed_sync(config.member_dir / "db"):
+        sink.log("warn", "a sync had failed: the SQLite WAL has been rewritten")
     # check again: the previous lock holder may have initialized it
     initialized = is_initialized(config.wal_directory)
     config = _with_certificates(config, sink, initialized=initialized)
@@ -119,9 +119,9 @@ def _checked(config: Config, sink: LogSink) -> Config:
     if not is_initialized(config.wal_directory):
         check_wal_not_left_behind(config.wal_directory, config.member_dir / "wal")
         if config.discovery_srv:
-            from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
+            from trouped.supervisor.bootstrap.srv_cluster import cluster_from_dns
 
-            config = found_in_dns(config, sink.log, retrying_resolver(sink.log))
+            config = cluster_from_dns(config, sink.log, retrying_resolver(sink.log))
         check_bootstrap(config, retrying_resolver(sink.log))
     elif config.discovery_endpoints:
         msg = "discovery token is ignored since cluster already initialized; valid logs are found"
@@ -161,10 +161,10 @@ def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
     """Apply --force-new-cluster, defragmentation and the corruption check, if requested."""
     database = config.member_dir / "db"
     if config.force_new_cluster:
-        from trouped.actors.raft_node.force_new_cluster import NotAMemberError, go_on_alone
+        from trouped.actors.raft_node.force_new_cluster import NotAMemberError, force_new_cluster
 
         try:
-            removed = go_on_alone(config.wal_directory, database)
+            removed = force_new_cluster(config.wal_directory, database)
         except NotAMemberError as error:
             raise StartError(f"--force-new-cluster: {error}") from None
         names = [f"{member:x}" for member in removed]
@@ -203,7 +203,7 @@ def _lock(config: Config, sink: LogSink) -> int:
             path = str(config.member_dir / "db")
             sink.log("info", msg, path=path, took=format_duration(round(seconds) * SECOND))
 
-    lock_fd = when_free(lambda: lock_data_dir(config.data_dir), waits)
+    lock_fd = wait_for_lock(lambda: lock_data_dir(config.data_dir), waits)
     if config.wal_dir:
-        when_free(lambda: lock_wal_dir(config.wal_dir), waits)
+        wait_for_lock(lambda: lock_wal_dir(config.wal_dir), waits)
     return lock_fd

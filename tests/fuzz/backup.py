@@ -25,12 +25,12 @@ from trouped.storage.bolt.dump import dump
 from trouped.storage.bolt.hashkv import hash_keys
 from trouped.storage.bolt.load import check
 from trouped.storage.bolt.reader import BoltFile
-from trouped.storage.bolt.restore import Founding, restore
+from trouped.storage.bolt.restore import NewCluster, restore
 from trouped.storage.bolt.status import status_of
 from trouped.storage.bolt.writer import PAGE_BYTES, write
 from trouped.storage.db.leases import load_leases
 
-FOUNDING: Final = Founding("a", {"a": ["http://a:1"]}, "token")
+FOUNDING: Final = NewCluster("a", {"a": ["http://a:1"]}, "token")
 VALUES: Final = (b"", b"1", b"v" * 1500, b"w" * 9000)
 
 

@@ -165,7 +165,7 @@ class ClientPort:
         return Method.server_stream(answer) if target.is_stream else Method.unary(answer)
 
     def _echo(self, request: Request) -> None:
-        assert isinstance(request.takes_gzip, bool)
+        assert isinstance(request.accepts_gzip, bool)
         is_deferred = "later" in request.query
         response = Response(200, request.body)
         if is_deferred:

@@ -24,7 +24,7 @@ from tests.support.storage.snapshot_bench import CONF, TERM, Database
 from trouped.actors.compactor import hash_messages
 from trouped.actors.lessor import peer_messages as lessors
 from trouped.actors.peering import codec
-from trouped.actors.peering.http import PeerPages
+from trouped.actors.peering.http import PeerHttpEndpoints
 from trouped.actors.snapshotter import peer_messages
 from trouped.actors.snapshotter.receiver import SnapshotReceiver
 from trouped.raft.messages import MsgSnap
@@ -124,19 +124,19 @@ def _links(choices: Choices, folder: Path) -> None:
     inert: Any = Inert()
     settings = PeerSettings(OWN, CLUSTER)
     members = [PeerMember(one, "name", tuple(_urls(choices))) for one in (OWN, PEER)]
-    others, patience = {"name": URLS[:1]}, query.Patience(1, 1, 1)
+    others, patience = {"name": URLS[:1]}, query.QueryTimeouts(1, 1, 1)
     with (
         without_network(),
         closing(Peers(settings, inert, inert)) as peers,
         closing(query.MemberQuery(settings, others, (), patience, inert, inert)) as asking,
     ):
         for counter in choices.repeat(8, least=1):
-            strangers = [stranger.member for stranger in peers.strangers({OWN, PEER})]
-            peers.set_members(members, {REMOVED: members[0].urls}, strangers=strangers)
+            unknown_peers = [stranger.member for stranger in peers.unknown_peers({OWN, PEER})]
+            peers.set_members(members, {REMOVED: members[0].urls}, unknown_peers=unknown_peers)
             lane = choices.pick((*wire.CONNECTION_OF_LANE, wire.ASK, wire.INTRODUCE, 9))
             frame = _frame(choices, lane, counter + 1)
             peers._accept(frame, "")
-            asking._hear(frame, "")
+            asking._on_frame(frame, "")
             peers.tick(time.monotonic())
             received = peers.take()
             assert len(received.senders) == len(received.lanes) == len(received.payloads)
@@ -173,14 +173,14 @@ def _payloads(choices: Choices, folder: Path) -> None:
     with suppress(lessors.LeasePeerError):
         fields = [choices.pick((1, 2)), "gateway-0", [1, 2], [3, 4], b"\1\2"]
         assert len(lessors.decode_lease_peer(_packed(choices, fields)).ids) <= 5000
-    with suppress(hash_messages.HashWordError):
+    with suppress(hash_messages.HashMessageError):
         word = hash_messages.decode(_packed(choices, [choices.pick((1, 2)), 1, 0, 3, 4, 5, 6, 7]))
         assert hash_messages.decode(word.encode()) == word
 
 
 def _pages(choices: Choices, folder: Path) -> None:
-    pages = PeerPages()
-    pages.tell(CLUSTER, "3.7.0", [PeerMember(OWN, "name", tuple(_urls(choices)))])
+    pages = PeerHttpEndpoints()
+    pages.update(CLUSTER, "3.7.0", [PeerMember(OWN, "name", tuple(_urls(choices)))])
     request = choices.blob((b"GET /members HTTP/1.1\r\n", b"POST /version?a HTTP/1.0\r\n"), 2)
     head, _, body = pages.answer(request + b"\r\n").partition(b"\r\n\r\n")
     assert head.startswith((b"HTTP/1.1 200 ", b"HTTP/1.1 404 ", b"HTTP/1.1 405 "))

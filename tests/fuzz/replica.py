@@ -46,7 +46,7 @@ class Replica(Backend):
 
     def __init__(self, folder: Path) -> None:
         status = SimpleNamespace(
-            **dict.fromkeys(("is_learner", "no_space", "asks_for_users"), False),
+            **dict.fromkeys(("is_learner", "no_space", "auth_enabled"), False),
             **dict.fromkeys(("term", "committed_index", "revision", "cluster_id"), 1),
             **dict.fromkeys(("db_bytes", "db_in_use_bytes", "quota_bytes"), 1),
             **dict.fromkeys(("leader", "member_id"), MEMBER_ID),
@@ -96,7 +96,7 @@ class Replica(Backend):
             reads, self.reads = self.reads, []
             for call, serve, _ in reads:
                 with self.database.reader.view() as view:
-                    self.guard.look(view)
+                    self.guard.refresh(view)
                     try:
                         serve(view, call)
                     except EtcdError as error:
@@ -169,7 +169,7 @@ class Replica(Backend):
         done()
 
     def ask_lessor(self, kind: int, lease: int, answer: Any, token: Any = None) -> None:
-        answer.told(token, 1)
+        answer.responded(token, 1)
         answer.settle()
 
     def change_members(self, call: Any, kind: Any, member: Any, done: Any) -> None:

@@ -44,7 +44,7 @@ from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.transport.peers import frame as wire
 from trouped.transport.peers.manager import PeerMember, Peers, PeerSettings
-from trouped.transport.peers.membership.announce import Question
+from trouped.transport.peers.membership.announce import MemberListRequest
 
 
 @pytest.fixture
@@ -240,7 +240,7 @@ def test_longest_retention_never_compacts() -> None:
 
 def test_inquiry_from_a_member_reaches_no_actor() -> None:
     inert: Any = peer_frames.Inert()
-    frame = wire.encode_frame(wire.ASK, (7, 2, 1, 5), 1, [Question(()).encode()])
+    frame = wire.encode_frame(wire.ASK, (7, 2, 1, 5), 1, [MemberListRequest(()).encode()])
     with peer_frames.without_network(), closing(Peers(PeerSettings(1, 7), inert, inert)) as peers:
         peers.set_members([PeerMember(1, "a", ()), PeerMember(2, "b", ())])
 

@@ -96,7 +96,7 @@ def _request(choices: Choices) -> RecordedRequest:
 
 
 def v2_router(replica: Any) -> V2Routes:
-    stats: Any = SimpleNamespace(look=lambda: None, answer=lambda page: None)
+    stats: Any = SimpleNamespace(poll=lambda: None, answer=lambda page: None)
     reader, status = replica.database.reader, replica.member_status
     return V2Routes(replica, reader, status, stats, lambda metric: None, unguarded=False)
 
@@ -111,7 +111,7 @@ def run(choices: Choices, folder: Path) -> None:
             for request in batch:
                 router.handle(request)
             replica.settle()
-            router.look()
+            router.poll()
             statuses = [request.response.status for request in batch if request.response]
             assert len(statuses) == len(batch), "a request was not answered"
             if min(statuses) >= 300:

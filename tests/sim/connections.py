@@ -17,7 +17,7 @@ import zmq
 
 from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.reject_log import RefusalLog
-from trouped.transport.peers.tcp.connection import TAKEN, Inbound, Outbound, Place
+from trouped.transport.peers.tcp.connection import TAKEN, Inbound, Outbound, PeerAddress
 from trouped.transport.peers.tcp.dialer import Dialled
 from trouped.transport.peers.timing import Timing
 
@@ -180,18 +180,20 @@ class SimHandshakes:
         self.refusals = _NoRefusals()
         process.member.handshakes = self
 
-    def made(self) -> list[Dialled]:
+    def completed(self) -> list[Dialled]:
         """See Handshakes."""
         return self.descriptor.take()
 
-    def handed(self, *, takes: bool) -> list[Inbound]:
+    def take_inbound(self, *, takes: bool) -> list[Inbound]:
         """See Handshakes."""
         assert takes
         return self.inbox.take()
 
-    def dial(self, place: Place, lane: int) -> None:
+    def dial(self, peer_address: PeerAddress, lane: int) -> None:
         """See Handshakes."""
-        self._world.after(self._process.member.cluster.network.delay(), self._reach, place, lane)
+        self._world.after(
+            self._process.member.cluster.network.delay(), self._reach, peer_address, lane
+        )
 
     def die(self, *, silently: bool) -> None:
         """The process has ended, and its connections with it; others may not hear of that."""
@@ -207,27 +209,27 @@ class SimHandshakes:
         self._ends.append(End(self._process, self._window, patience))
         return self._ends[-1]
 
-    def _reach(self, place: Place, lane: int) -> None:
+    def _reach(self, peer_address: PeerAddress, lane: int) -> None:
         """The other member's transport takes the connection and hands it over."""
         if self._is_dead:
             return
         own = self._process.member
-        member, network = own.cluster.members[place.member], own.cluster.network
+        member, network = own.cluster.members[peer_address.member], own.cluster.network
         there = member.handshakes
         passes = network.passes(own.id, member.id) and network.passes(member.id, own.id)
         if there is None or not passes or not member.processes["transport"].alive:
-            self._world.after(TIMING.silence_seconds, self._tell, Dialled(place, lane, None))
+            self._world.after(TIMING.silence_seconds, self._tell, Dialled(peer_address, lane, None))
             return
-        patience = USER_TIMEOUT_SECONDS * CHANNELS[lane].patience
+        patience = USER_TIMEOUT_SECONDS * CHANNELS[lane].timeout_factor
         near, far = self._end(patience), there._end(patience)
         near.other, far.other = far, near
         there.inbox.append(Inbound(far))
         there._process.poke()
-        route = (*self._identity, place.member, self._world.chance.getrandbits(64))
-        outbound = Outbound(near, lane, route, patience=TIMING.election_seconds)
-        self._begin(Dialled(place, lane, outbound), near)
+        route = (*self._identity, peer_address.member, self._world.chance.getrandbits(64))
+        outbound = Outbound(near, lane, route, max_wait_seconds=TIMING.election_seconds)
+        self._begin(Dialled(peer_address, lane, outbound), near)
 
-    def _begin(self, made: Dialled, near: End) -> None:
+    def _begin(self, completed: Dialled, near: End) -> None:
         """Do what Outbound.begin does, without waiting."""
 
         def answered() -> None:
@@ -237,19 +239,19 @@ class SimHandshakes:
             with suppress(OSError):
                 if near.recv(len(TAKEN)) == TAKEN:
                     self._world.point("connection made")
-                    self._tell(made)
+                    self._tell(completed)
                     return
             near.close()
-            self._tell(Dialled(made.place, made.lane, None))
+            self._tell(Dialled(completed.peer_address, completed.lane, None))
 
         near.on_news = answered
         self._world.after(HANDSHAKE_SECONDS, answered)
         with self._process.running():
-            made.outbound.send(self._process.member.local_now(), [])
+            completed.outbound.send(self._process.member.local_now(), [])
 
-    def _tell(self, made: Dialled) -> None:
+    def _tell(self, completed: Dialled) -> None:
         if not self._is_dead:
-            self.descriptor.append(made)
+            self.descriptor.append(completed)
             self._process.poke()
 
 

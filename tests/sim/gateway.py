@@ -120,9 +120,9 @@ class SimGateway:
             if pause:
                 self._world.point("gateway waits for more")
                 self._world.after(pause, self._process.poke)
-            if self._reads.is_lone:
+            if self._reads.can_speculate:
                 self._world.point("read ahead of its index")
-                self._reads.look_ahead()
+                self._reads.speculate()
         elif isinstance(message, Tick):
             self._tick(now)
         elif isinstance(message, Applied):
@@ -160,7 +160,7 @@ class SimGateway:
 
     def _tick(self, now: float) -> None:
         self._reader.reopen()
-        due = self._proposals.late(now)
+        due = self._proposals.check_overdue(now)
         if due:
             self._world.point("proposal late")
             self._look_up(due)
@@ -168,8 +168,8 @@ class SimGateway:
                 self._proposals.retry(first_id, now)
         if not self._proposals.open:
             self._open_session(now)
-        self._proposals.tell_mark(now)
-        self._reads.late(now)
+        self._proposals.propose_mark_if_idle(now)
+        self._reads.check_overdue(now)
 
     def _open_session(self, now: float) -> None:
         leader = self._member.shm.word("raft-node", RaftState.leader)

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tests.sim.clients import Compacting
-from trouped.actors.gateway.admin.member_changes import order_of
+from trouped.actors.gateway.admin.member_changes import proposal_for
 from trouped.actors.messages import TransferLeader
 from trouped.kv.cluster import Kind, MemberChange, decode_member_change, encode_member_change
 from trouped.kv.cluster import Member as MemberFacts
@@ -345,7 +345,7 @@ class Nemesis:
                     return
                 change = change or replace(asked, after=past.newest)
                 with process.running():
-                    process.actor.propose_change(order_of(change))
+                    process.actor.propose_change(proposal_for(change))
                 process.poke()
 
         first = replace(asked, after=process.member.database.store.committed.state.past.newest)

@@ -439,7 +439,7 @@ class SimCpuWait:
         chance = MACHINE.process.world.chance
         self.spacing = chance.choice((0.0, chance.uniform(0.0, SPACING_MAX)))
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """See CpuWait."""
 
 

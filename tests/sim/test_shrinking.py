@@ -8,7 +8,7 @@ import pytest
 
 from tests.sim.cluster import Cluster
 from tests.sim.process import installed
-from trouped.actors.gateway.admin.member_changes import order_of
+from trouped.actors.gateway.admin.member_changes import proposal_for
 from trouped.kv.cluster import Member as Facts
 from trouped.kv.cluster import MemberChange
 
@@ -48,7 +48,7 @@ def test_the_remaining_member_leads_after_a_power_loss(seed: int) -> None:
             for member in cluster.members.values():
                 process = member.processes["raft-node"]
                 with process.running():
-                    process.actor.propose_change(order_of(MemberChange("remove", Facts(1), 77)))
+                    process.actor.propose_change(proposal_for(MemberChange("remove", Facts(1), 77)))
                 process.poke()
             reached(cluster, is_removed, 0.5)
 

@@ -120,7 +120,7 @@ class Mailbox:
             if not self._flushed:
                 if self._watched:
                     self._poll(0.0)
-                elif self.links.owed():
+                elif self.links.has_pending():
                     self._drain()
                 if self._queue and self._since_flush < BATCH_MAX:
                     return self._take()
@@ -195,7 +195,7 @@ class Mailbox:
                 os.eventfd_read(self._wake)
             else:
                 ready.add(descriptor)
-        if readable or (not self._socket_empty and self.links.owed()):
+        if readable or (not self._socket_empty and self.links.has_pending()):
             self._drain()
         for descriptor in tuple(ready) if ready else ():
             self._call_back(descriptor)
@@ -220,7 +220,7 @@ class Mailbox:
                     queue.append(accepted)
                 else:
                     self._flushed = False  # a stream may have opened; a Flush sends its backlog
-                if not links.owed():
+                if not links.has_pending():
                     return
         except zmq.Again:
             self._socket_empty = True

@@ -307,15 +307,15 @@ class Links:
         else:
             self._shm_slots[self._edges_in[sender] + _HANDLED] += 1
 
-    def owed(self) -> bool:
+    def has_pending(self) -> bool:
         """Return whether shared memory shows a sent message that has not been received yet.
 
         This is only a hint, but it costs a twentieth as much as querying the socket.
         """
-        slots, owed = self._shm_slots, False
+        slots, has_pending = self._shm_slots, False
         for edge, state in self._senders:
-            owed = owed or slots[edge] > state.expected
-        return owed
+            has_pending = has_pending or slots[edge] > state.expected
+        return has_pending
 
     def reopen(self, sender: str) -> None:
         """Request a new stream from a neighbour, starting from what this actor has now."""

@@ -37,7 +37,7 @@ class Lane(IntEnum):
 class Channel:
     """The limits of one of the three connections to a peer.
 
-    `patience` multiplies the connection's liveness timeouts. A liveness check queues
+    `timeout_factor` multiplies the connection's liveness timeouts. A liveness check queues
     behind the data in the same stream, so a connection for bulk data needs more time. Slow checks
     are harmless there: when the control connection closes, the other two are redialled anyway.
     """
@@ -46,7 +46,7 @@ class Channel:
     messages_max: int
     outbox_bytes: int
     frame_bytes: int
-    patience: int
+    timeout_factor: int
 
 
 CHANNELS: Final = (

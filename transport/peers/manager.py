@@ -57,7 +57,7 @@ from trouped.transport.peers.frame import (
 from trouped.transport.peers.lanes import CHANNELS, Lane
 from trouped.transport.peers.membership.announce import (
     MemberAnnouncement,
-    Question,
+    MemberListRequest,
     UnknownPeer,
     UnknownPeers,
 )
@@ -68,7 +68,7 @@ from trouped.transport.peers.plaintext_policy import (
     may_be_first_release,
     reaches_plaintext_peer,
 )
-from trouped.transport.peers.tcp.connection import Place
+from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.zeromq.connection import Connection, Context, Poll
 from trouped.transport.peers.zeromq.listener import LOG_SECONDS, Listener, PeerSettings, open_tunnel
 
@@ -157,13 +157,13 @@ class Peers:
         removed: Mapping[int, tuple[str, ...]] = NO_MEMBERS,
         *,
         index: int = 0,
-        strangers: Iterable[PeerMember] = (),
+        unknown_peers: Iterable[PeerMember] = (),
     ) -> None:
         """Keep a link to each of these members except this one, and close all other links.
 
         A member whose URLs have changed is redialled. `removed` maps the ids of former members to
         their URLs. `index` is the Raft log index at which this membership was read.
-        `strangers` get links too: they are announced, but not yet listed in the database.
+        `unknown_peers` get links too: they are announced, but not yet listed in the database.
         """
         now = time.monotonic()
         wanted = {member.id: member for member in members}
@@ -174,7 +174,7 @@ class Peers:
         if self.settings.member_id in wanted:
             listed = tuple(wanted.values())
             self._announcement = MemberAnnouncement(index, listed, self.cluster_version).encode()
-        wanted |= {member.id: member for member in strangers}
+        wanted |= {member.id: member for member in unknown_peers}
         self._names = [member.name for member in wanted.values() if member.name]
         wanted.pop(self.settings.member_id, None)
         kept: dict[int, Link] = {}
@@ -206,7 +206,7 @@ class Peers:
         """
         return self._list_requested or bool(self._unknown_peers)
 
-    def strangers(self, listed: Container[int]) -> list[UnknownPeer]:
+    def unknown_peers(self, listed: Container[int]) -> list[UnknownPeer]:
         """Return the members that have announced themselves but are not in `listed`."""
 
         def heard(member_id: int) -> float:
@@ -588,7 +588,7 @@ class Peers:
         """Reply to an ASK with an up-to-date member list; return False if the ASK is malformed."""
         payloads = decode_payloads(frame, header.payload_count)
         try:
-            request = Question.decode(payloads[0] if payloads else b"")
+            request = MemberListRequest.decode(payloads[0] if payloads else b"")
         except ValueError:
             return False
         reply_urls = request.reply_urls(self.settings.urls)
@@ -614,11 +614,11 @@ class Peers:
         lost, self.lost = self.lost, []
         return lost
 
-    def places(self) -> list[Place]:
+    def direct_addresses(self) -> list[PeerAddress]:
         """Return the addresses of the active peers that accept direct connections."""
         if self.settings.run_dir is None:
             return []
-        return [link.place for link in self.active() if link.place is not None]
+        return [link.peer_address for link in self.active() if link.peer_address is not None]
 
     # ---- statistics ----
 

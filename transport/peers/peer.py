@@ -11,7 +11,7 @@ from trouped.base.records import frozen
 from trouped.transport.peers.address import Resolver
 from trouped.transport.peers.frame import MembershipStatus, unpack_version
 from trouped.transport.peers.lanes import CHANNELS
-from trouped.transport.peers.tcp.connection import Place
+from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.zeromq.connection import Connection, Target, next_target, targets_of
 from trouped.transport.peers.zeromq.curve import Keys
 
@@ -118,7 +118,7 @@ class Link:
         return sum(connection.sent_bytes for connection in self.connections)
 
     @property
-    def place(self) -> Place | None:
+    def peer_address(self) -> PeerAddress | None:
         """The address for direct connections to the peer's raft node, or None if unavailable."""
         connection = self.connections[0]
         target = connection.target
@@ -127,7 +127,7 @@ class Link:
         if target.is_secure != (connection.protection == "tls"):
             return None  # the link still uses the plaintext fallback
         address = urlsplit(target.endpoint).hostname or ""
-        return Place(self.member.id, target.host, address, target.port, target.is_secure)
+        return PeerAddress(self.member.id, target.host, address, target.port, target.is_secure)
 
     def answer(self, now: float, seconds: float) -> None:
         """Record a ping response with a round-trip time of `seconds`."""

@@ -11,7 +11,7 @@ import zmq
 
 
 class PollLoop:
-    """Implements zeromq.connection.Poll with a ZeroMQ poller. Call `turn` in a loop."""
+    """Implements zeromq.connection.Poll with a ZeroMQ poller. Call `run_once` in a loop."""
 
     def __init__(self) -> None:
         self._poller = zmq.Poller()
@@ -34,7 +34,7 @@ class PollLoop:
         """Make the next poll return by time `when` (CLOCK_MONOTONIC) at the latest."""
         self._wake_at = min(self._wake_at, when)
 
-    def turn(self, seconds: float) -> None:
+    def run_once(self, seconds: float) -> None:
         """Poll once for at most `seconds`, and run the callbacks of the ready sources."""
         left = min(seconds, self._wake_at - time.monotonic())
         self._wake_at = math.inf

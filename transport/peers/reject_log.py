@@ -10,7 +10,7 @@ from typing import Final
 
 from trouped.transport.local.log import Logger
 
-GUEST_REFUSED: Final = "rejected connection on peer endpoint"
+INBOUND_REJECTED: Final = "rejected connection on peer endpoint"
 PEER_REFUSED: Final = "refused to link with a peer"
 SUPPRESS_SECONDS: Final = 60.0
 """How long an identical line about the same host is suppressed."""

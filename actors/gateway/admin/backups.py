@@ -178,7 +178,7 @@ class _Backup:
                 self._end("")
                 return
         now = time.monotonic()
-        self._cpu.look(now)
+        self._cpu.poll(now)
         pause = PAUSE_FACTOR * (now - begun) if self._cpu.spacing else 0
         self._loop.call_later(pause, guarded(self._call, self._send))
 

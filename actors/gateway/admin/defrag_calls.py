@@ -49,7 +49,7 @@ class Defragments:
         self._shared.defrag_awaited = run
         self._waiting.append((run, call))
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Answer the calls whose run has ended, and drop those that have closed."""
         ended, outcome = self._compactor.last_defrag()
         pending = []

@@ -45,7 +45,7 @@ TYPES: Final[dict[Kind, ConfChangeType]] = {
 }
 
 
-def order_of(change: MemberChange) -> ProposeChange:
+def proposal_for(change: MemberChange) -> ProposeChange:
     """Return the message that asks the raft node to propose a membership change."""
     kind = TYPES[change.kind]
     if change.kind == "add" and change.member.is_learner:
@@ -160,7 +160,7 @@ class MemberChanges:
 
     def _ask(self, pending: _Waiting, now: float) -> None:
         if now >= pending.ask_at:
-            self._send(order_of(pending.change))
+            self._send(proposal_for(pending.change))
             pending.ask_at = now + pending.pause
             pending.pause *= 2
 

@@ -149,7 +149,7 @@ class DebugAccess:
 
     def _is_allowed(self, client: _Client) -> bool:
         with self._reader.view() as view:
-            self._guard.look(view)
+            self._guard.refresh(view)
             if self._listener_refusal(client) is not None:
                 return False
             try:

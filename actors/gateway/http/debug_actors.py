@@ -108,7 +108,7 @@ class Rates(Generic[T]):
         return before, current, now - when
 
 
-class ActorPages:
+class DebugRoutes:
     """The handlers of a member's debug routes in one gateway."""
 
     def __init__(self, run_dir: Path, loop: asyncio.AbstractEventLoop) -> None:
@@ -214,10 +214,10 @@ class ActorPages:
             return _json(debug_faults.offered(self._run_dir))
         try:
             debug_faults.check_owner(self._run_dir, request)
-            order = debug_faults.parse_order(request.body)
+            order = debug_faults.parse_fault(request.body)
         except debug_faults.FaultRefusedError as error:
             return _failed(str(error), 403)
-        except debug_faults.FaultOrderError as error:
+        except debug_faults.InvalidFaultError as error:
             return _failed(str(error), 400)
         return self._on_thread(request, lambda: debug_faults.inject(self._view(), order))
 
@@ -272,7 +272,7 @@ class ActorPages:
         return peers.rows(now, before, seconds)
 
     def _events(self) -> list[dict[str, Any]]:
-        answer = tree.ask_root(self._view(), "events")
+        answer = tree.ask_supervisor(self._view(), "events")
         if answer is None:
             raise ObserveError("the supervisor does not answer")
         events: list[dict[str, Any]] = answer["events"]

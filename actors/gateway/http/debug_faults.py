@@ -34,7 +34,7 @@ class FaultRefusedError(Exception):
     """Fault injection is disabled, or this client is not allowed to use it (status 403)."""
 
 
-class FaultOrderError(Exception):
+class InvalidFaultError(Exception):
     """The body is not a valid fault request (status 400)."""
 
 
@@ -49,25 +49,25 @@ def check_owner(run_dir: Path, request: Request) -> None:
         raise FaultRefusedError(NOT_OWNER)
 
 
-def parse_order(body: bytes) -> tuple[str, str, dict[str, Any]]:
-    """Parse a request body into verb, target and arguments. Raises FaultOrderError."""
+def parse_fault(body: bytes) -> tuple[str, str, dict[str, Any]]:
+    """Parse a request body into verb, target and arguments. Raises InvalidFaultError."""
     try:
         fault = json.loads(body)
     except (ValueError, RecursionError):
-        raise FaultOrderError("the body is not valid JSON") from None
+        raise InvalidFaultError("the body is not valid JSON") from None
     if not isinstance(fault, dict) or fault.get("verb") not in fault_client.VERBS:
-        raise FaultOrderError(f"verb must be one of {', '.join(fault_client.VERBS)}")
+        raise InvalidFaultError(f"verb must be one of {', '.join(fault_client.VERBS)}")
     target = fault.get("target", "")
     arguments = {name: fault[name] for name in (*NUMBERS, "type") if name in fault}
     unknown = fault.keys() - {"verb", "target", *NUMBERS, "type"}
     if unknown:
-        raise FaultOrderError(f"unknown: {', '.join(sorted(unknown))}")
+        raise InvalidFaultError(f"unknown: {', '.join(sorted(unknown))}")
     for name, value in arguments.items():
         wanted = str if name == "type" else int | float
         if isinstance(value, bool) or not isinstance(value, wanted):
-            raise FaultOrderError(f"{name} must be a {'string' if name == 'type' else 'number'}")
+            raise InvalidFaultError(f"{name} must be a {'string' if name == 'type' else 'number'}")
     if not isinstance(target, str):
-        raise FaultOrderError("target must be a string")
+        raise InvalidFaultError("target must be a string")
     return fault["verb"], target, arguments
 
 

@@ -37,7 +37,7 @@ WRITABLE_POLL_SECONDS: Final = 0.1
 _TYPE: Final = "text/event-stream"
 
 
-def told(data: Any, *, event: str = "", number: str = "") -> str:
+def format_event(data: Any, *, event: str = "", number: str = "") -> str:
     """Format one server-sent event, with the credentials in URLs redacted."""
     head = (f"id: {number}\n" if number else "") + (f"event: {event}\n" if event else "")
     shown = map_strings(redact_urls, data)
@@ -98,10 +98,10 @@ class EventStreams:
         try:
             produce(stream)
         except (ObserveError, ControlTimeoutError) as error:
-            stream.send(told({"error": str(error) or "no answer"}, event="failed"))
+            stream.send(format_event({"error": str(error) or "no answer"}, event="failed"))
         # it has only read state, so the gateway can go on
         except Exception as error:  # noqa: BLE001
-            stream.send(told({"error": report_failure(error)}, event="failed"))
+            stream.send(format_event({"error": report_failure(error)}, event="failed"))
         stream.finish()
 
 
@@ -181,7 +181,7 @@ class _Heartbeat:
         if not text and now - self._last_sent < ALIVE_SECONDS:
             return ""
         self._last_sent = now
-        return text or told({}, event="alive")
+        return text or format_event({}, event="alive")
 
 
 def _stream_events(stream: _Stream, view: MemberView, after: str) -> None:
@@ -191,7 +191,7 @@ def _stream_events(stream: _Stream, view: MemberView, after: str) -> None:
         while not stream.ended:
             if stream.ready:
                 new = reader.read() or ()
-                text = "".join(told(one, number=events.event_id(one)) for one in new)
+                text = "".join(format_event(one, number=events.event_id(one)) for one in new)
                 if text := heartbeat.filled(text):
                     stream.send(text)
             stream.pause(events.POLL_SECONDS)
@@ -210,10 +210,10 @@ def _stream_tap(
                 missed += len(messages)
                 stream.pause(WRITABLE_POLL_SECONDS)
                 continue
-            text = "".join(told(one) for one in messages)
+            text = "".join(format_event(one) for one in messages)
             if reader.dropped + missed > reported_missed:
                 reported_missed = reader.dropped + missed
-                text += told({"messages": reported_missed}, event="missed")
+                text += format_event({"messages": reported_missed}, event="missed")
             if text := heartbeat.filled(text):
                 stream.send(text)
             if not more:

@@ -27,7 +27,7 @@ from trouped.net.http.routes import HttpRoutes
 from trouped.storage.read.reader import Reader
 
 if TYPE_CHECKING:
-    from trouped.actors.gateway.http.debug_actors import ActorPages
+    from trouped.actors.gateway.http.debug_actors import DebugRoutes
     from trouped.actors.metrics.collector import MemberCollector
 
 Read = Callable[..., None]
@@ -70,7 +70,7 @@ class MemberEndpoints:
         collector: Callable[[], MemberCollector],
         count: Count,
         checks: CheckCounts,
-        debug: Callable[[], ActorPages] | None = None,
+        debug: Callable[[], DebugRoutes] | None = None,
         memory: ActorMemory | None = None,
         refresh: Callable[[], None] = lambda: None,
         access: DebugAccess | None = None,
@@ -145,7 +145,7 @@ class MemberEndpoints:
 
             self._refresh()
             response = Response(200, exposition(self._collector()), _METRICS_TYPE, closes=closes)
-            if request.takes_gzip:
+            if request.accepts_gzip:
                 body = zlib.compress(response.body, level=1, wbits=31)
                 response = replaced(response, body=body, headers=_GZIP)
             request.reply(response)

@@ -73,7 +73,7 @@ class SlowRequests:
         if context.config.enable_distributed_tracing:
             self._traces = TraceExporter(context.config, name, log)
 
-    def look(self, now: float) -> list[dict[str, Any]]:
+    def poll(self, now: float) -> list[dict[str, Any]]:
         """Examine the requests answered since the last tick, and return the new slow ones."""
         newest = self._shm.slots[self._shm.recorder(self._name)]
         if newest == self._seen:

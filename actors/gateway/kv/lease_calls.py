@@ -37,7 +37,7 @@ class LeaseAnswer(Protocol):
 
     closed: bool
 
-    def told(self, token: Any, seconds: int) -> None:
+    def responded(self, token: Any, seconds: int) -> None:
         """Receive the lease's remaining seconds, or UNKNOWN if there is no such lease."""
 
     def refused(self, token: Any, status: Status) -> None:
@@ -151,7 +151,7 @@ class LeaseCalls:
             if left >= 0:
                 self._waiting -= 1
                 try:
-                    request.answer.told(request.token, left)
+                    request.answer.responded(request.token, left)
                 except Exception as error:  # noqa: BLE001
                     contain(error)
                     request.answer.refused(request.token, INTERNAL_ERROR)
@@ -171,7 +171,7 @@ class LeaseCalls:
             self._ask_later(request)
             return
         self.done(request)
-        request.answer.told(request.token, UNKNOWN)
+        request.answer.responded(request.token, UNKNOWN)
         request.answer.settle()
 
     def _ask_later(self, request: _Request) -> None:

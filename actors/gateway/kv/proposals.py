@@ -378,7 +378,7 @@ class Proposals:
             Propose(self.session, batch.first_id, batch.count, batch.payload, batch.operations)
         )
 
-    def late(self, now: float) -> list[tuple[int, int]]:
+    def check_overdue(self, now: float) -> list[tuple[int, int]]:
         """Fail the calls that have timed out, and return the batches whose retry is due.
 
         Call it regularly, because these calls also measure the age of queued requests.
@@ -409,7 +409,7 @@ class Proposals:
         if batch is not None:
             self._resend(batch, now)
 
-    def tell_mark(self, now: float) -> None:
+    def propose_mark_if_idle(self, now: float) -> None:
         """Propose the low-water mark after one idle second, so that old results are deleted."""
         if self._batches or self._queued or self._mark_sent == self._next_id or not self.open:
             self._idle_since = None

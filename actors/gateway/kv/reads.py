@@ -131,7 +131,7 @@ class Reads:
         return pause
 
     @property
-    def is_lone(self) -> bool:
+    def can_speculate(self) -> bool:
         """Whether to speculate: exactly one read awaits its index, and no other is queued."""
         if (
             self._speculation.query is None
@@ -141,7 +141,7 @@ class Reads:
             return False
         return len(self._rounds[0].reads) == 1 and not self._new
 
-    def look_ahead(self) -> None:
+    def speculate(self) -> None:
         """Execute the single pending read speculatively, while its ReadIndex is in flight."""
         only = self._rounds[0]
         with self.reader.view() as view:
@@ -222,7 +222,7 @@ class Reads:
                 reads += waiting.popleft().reads
         fail_all(reads, status)
 
-    def late(self, now: float) -> int:
+    def check_overdue(self, now: float) -> int:
         """Fail the rounds that have timed out, retry a slow ReadIndex, and return the retry count.
 
         It also polls the database for the parked reads, in case the applier's message was lost.

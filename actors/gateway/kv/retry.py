@@ -62,7 +62,7 @@ def retry_late(
     Nothing is resent while the applier is busy. It may be working on these batches or on earlier
     ones, and a duplicate of a txn over a large range would cost it as much time again.
     """
-    due = proposals.late(now)
+    due = proposals.check_overdue(now)
     answer_from_database(reader, proposals, due, found)
     if applier_busy:
         return 0

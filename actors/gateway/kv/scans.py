@@ -190,11 +190,11 @@ class _UnaryJob:
         self.close = scan.close
 
     def ready(self) -> bool:
-        return self._call.take_room(0)
+        return self._call.reserve_capacity(0)
 
     def finish(self, call: Call) -> None:
         answer = b"".join([self._header(self._scan.revision), *self._scan.body()])
-        call.take_room(len(answer))
+        call.reserve_capacity(len(answer))
         call.reply(answer)
 
 

@@ -127,10 +127,10 @@ class _BodySender:
 
     def _send_more(self) -> None:
         request = self._request
-        request.on_room = None
+        request.on_writable = None
         while self._sent < len(self._body):
             if not request.writable:
-                request.on_room = self._send_more
+                request.on_writable = self._send_more
                 return
             piece = self._body[self._sent : self._sent + PIECE_BYTES]
             self._sent += len(piece)

@@ -18,7 +18,7 @@ from trouped.actors.shared.sqlite_wal_reset import ListingGate
 from trouped.api.backend import Backend
 from trouped.api.v2.keys import KeysService
 from trouped.api.v2.members import MembersService, failure
-from trouped.api.v2.put_fast_path import PlainPuts
+from trouped.api.v2.put_fast_path import PutFastPath
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.net.http.routes import HttpRoutes, clean_path
 from trouped.storage.read.reader import Reader
@@ -73,18 +73,18 @@ class V2Routes:
         """Return the number of open v2 watches."""
         return len(self._watches)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Deliver new events to watches and track the leader. Called after commits and per tick."""
         self._watches.poll()
-        self._stats.look()
+        self._stats.poll()
 
     def _is_refused(self) -> bool:
-        return self._status.asks_for_users and not self._unguarded
+        return self._status.auth_enabled and not self._unguarded
 
     def add_to(self, routes: HttpRoutes) -> None:
         """Register /v2/. Paths arrive uncleaned, and `handle` redirects them as etcd does."""
         routes.add_unclean("/v2/", self.handle, *VERBS)
-        routes.quick = PlainPuts(self._keys, routes.heads).take
+        routes.quick = PutFastPath(self._keys, routes.heads).take
 
     def handle(self, request: Request) -> None:
         """Dispatch a request to its handler, which may respond later."""

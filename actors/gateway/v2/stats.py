@@ -47,7 +47,7 @@ class V2Stats:
         self._leader = 0
         self._leader_since = time.time()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Record the current leader and when it changed. Call this frequently."""
         if self._status.leader != self._leader:
             self._leader, self._leader_since = self._status.leader, time.time()

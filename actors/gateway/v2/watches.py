@@ -18,7 +18,7 @@ from typing import Any, Final
 from trouped.api.v2.form import Parameters
 from trouped.api.v2.keys import JSON
 from trouped.kv.v2.errors import V2Code, V2Error
-from trouped.kv.v2.rows import EVENTS_KEPT, EVENTS_TOLD, REFRESH, REMOVED_DIRECTORY
+from trouped.kv.v2.rows import EVENTS_KEPT, EVENTS_REQUESTABLE, REFRESH, REMOVED_DIRECTORY
 from trouped.kv.v2.text import event_line
 from trouped.net.http.messages import Request, Response
 from trouped.storage.read.reader import Reader
@@ -90,7 +90,7 @@ class V2Watches:
         reads = view.v2()
         index = reads.index()
         since = parameters.wait_index or index + 1
-        oldest = max(1, index - EVENTS_TOLD + 1)
+        oldest = max(1, index - EVENTS_REQUESTABLE + 1)
         if since < oldest:
             cause = b"the requested history has been cleared [%d/%d]" % (oldest, since)
             raise V2Error(V2Code.EVENT_CLEARED, cause)

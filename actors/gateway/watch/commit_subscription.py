@@ -19,7 +19,7 @@ class V2Watchers(Protocol):
 
     def __len__(self) -> int: ...
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Deliver new events to the watches."""
 
 
@@ -52,7 +52,7 @@ class CommitSubscription:
             self._reads.wake()
             self._hub.notice()
             if self.v2 is not None:
-                self.v2.look()
+                self.v2.poll()
 
     def tick(self) -> None:
         """Unsubscribe if nothing waits for commits. Doing this only per tick avoids flapping."""

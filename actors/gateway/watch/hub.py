@@ -74,7 +74,7 @@ class WatchHub:
         call_soon: Callable[[Callable[[], None]], Any],
         call_later: Callable[[float, Callable[[], None]], Any],
         *,
-        turned: Callable[[], None],
+        after_read: Callable[[], None],
         users_changed: Callable[[EventReader], None],
         hold_pruning: Callable[[int], None],
     ) -> None:
@@ -95,7 +95,7 @@ class WatchHub:
         self._has_unread = False
         self._scheduled = False
         self._auth: int | None = None
-        self.turned = turned
+        self.after_read = after_read
         self.users_changed = users_changed
         self._hold_pruning = hold_pruning
         self.events = 0
@@ -273,7 +273,7 @@ class WatchHub:
             self._has_unread = True
             self._schedule()
         self._update_pruning_hold()
-        self.turned()
+        self.after_read()
 
     def _schedule(self) -> None:
         if not self._scheduled:
@@ -307,7 +307,7 @@ class WatchHub:
             self._cursors_paused = True
             self._call_later(CURSOR_PAUSE_SECONDS, self._resume_cursors)
         self._update_pruning_hold()
-        self.turned()
+        self.after_read()
 
     def _resume_cursors(self) -> None:
         self._cursors_paused = False

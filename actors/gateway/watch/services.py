@@ -29,8 +29,8 @@ class WatchServices:
             EventReader(resources.directory),
             actor.loop.call_soon,
             actor.loop.call_later,
-            turned=self._answer_progress_requests,
-            users_changed=backend.guard.look,
+            after_read=self._answer_progress_requests,
+            users_changed=backend.guard.refresh,
             hold_pruning=self._hold_pruning,
         )
         self._watch = WatchService(
@@ -41,10 +41,10 @@ class WatchServices:
         )
         self._lock = LockService(backend, hub)
         self._election = ElectionService(backend, hub)
-        backend.guard.changed = self._watch.look_at_users
+        backend.guard.changed = self._watch.recheck_permissions
 
     def _answer_progress_requests(self) -> None:
-        self._watch.turned()
+        self._watch.after_read()
 
     def _hold_pruning(self, revision: int) -> None:
         self._shared.unread_revision = revision

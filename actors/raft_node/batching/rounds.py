@@ -112,7 +112,7 @@ class RequestBatcher:
             self._props.append(received)
         elif leads and not self._node.needs_round(received):
             self._reads_without_round.append(received)
-            self._cpu.look(now)
+            self._cpu.poll(now)
             if self._cpu.spacing:
                 self._outbox.asks(received.from_, now)
         else:
@@ -143,7 +143,7 @@ class RequestBatcher:
                 before = raft.log.last_index()
                 dropped = self._submit_entries(leads=leads)
                 if in_rounds and (last := raft.log.last_index()) > before:
-                    self._cpu.look(now)
+                    self._cpu.poll(now)
                     self._entry_rounds.begun(last, now, self._cpu.spacing)
                     self._carried += waiting
             else:

@@ -42,7 +42,7 @@ def observed(cluster: Cluster) -> Iterator[Load]:
         client = cluster.client(cluster.leader())
         last = history.check(client)
         watchers.finish(read(client, first, last), compacted=0)
-    events = sum(len(events) for each in watchers.followers for _, events in each.told)
+    events = sum(len(events) for each in watchers.followers for _, events in each.received)
     print(f"\n{history.checked} operations linearizable, {events} events")  # noqa: T201
     assert events > last - first > WRITES
     assert all(each.resumed for each in watchers.followers)

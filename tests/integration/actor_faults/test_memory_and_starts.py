@@ -21,7 +21,7 @@ from trouped.observe.fault_client import inject
 from trouped.observe.member_view import ObserveError
 from trouped.pytest_trouped.client import CallError, Client
 from trouped.pytest_trouped.member import Member, MemberError
-from trouped.supervisor.faults.injection import RootFaults
+from trouped.supervisor.faults.injection import SupervisorFaults
 
 PAGE = os.sysconf("SC_PAGESIZE")
 MEBIBYTE = 1 << 20
@@ -89,7 +89,7 @@ def test_hog_size_out_of_range_is_refused(size: int) -> None:
 
 
 def test_crash_at_start_fault_ends_on_expiry_or_heal(tmp_path: Path) -> None:
-    faults = RootFaults(tmp_path, {"applier": 0, "lessor": 0}.__getitem__, enabled=True)
+    faults = SupervisorFaults(tmp_path, {"applier": 0, "lessor": 0}.__getitem__, enabled=True)
     order = {"verb": "crash", "at_start": True}
 
     assert faults.order(order | {"actor": "applier", "for": 0.1}) == {"for": 0.1}
@@ -140,4 +140,4 @@ def test_hog_affects_the_named_actor_and_failed_starts_are_retried(
             with Client(member.endpoint) as client:
                 eventually(lambda: client.put(b"colour", b"blue") > 1, "it runs again")
 
-        assert "InjectedFaultError: told to crash at every start" in member.log
+        assert "InjectedFaultError: injected fault: crash at every start" in member.log

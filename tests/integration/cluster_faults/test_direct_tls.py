@@ -16,7 +16,7 @@ from tests.support.cluster_faults.direct_links import wait_joined
 from trouped.pytest_trouped.cluster import Cluster, ClusterMember
 from trouped.transport.peers.frame import GREETING, encode_frame
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.reject_log import GUEST_REFUSED
+from trouped.transport.peers.reject_log import INBOUND_REJECTED
 from trouped.transport.peers.tcp.connection import TAKEN
 
 pytestmark = pytest.mark.e2e
@@ -111,9 +111,9 @@ def test_bad_certificate_is_rejected_and_logged_once(
     accepted = [is_accepted(tls_setup, member, tls_setup.shown[case]) for _ in range(3)]
 
     assert not any(accepted)
-    cluster.wait_for(lambda: bool(logged_errors(member, GUEST_REFUSED, cause)), cause, 30)
+    cluster.wait_for(lambda: bool(logged_errors(member, INBOUND_REJECTED, cause)), cause, 30)
     assert cluster.client(member).put(b"still", case.encode())
-    assert len(logged_errors(member, GUEST_REFUSED, cause)) == 1
+    assert len(logged_errors(member, INBOUND_REJECTED, cause)) == 1
     assert member.actors() == before
 
 

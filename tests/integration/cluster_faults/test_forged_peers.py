@@ -30,7 +30,7 @@ from trouped.transport.peers.lanes import Lane
 pytestmark = pytest.mark.e2e
 
 REJECTED_FRAMES = "rejected connection on peer endpoint"
-REJECTED_CHUNKS = "rejected from a peer's snapshotter"
+REJECTED_CHUNKS = "rejected a snapshot message from a peer"
 COMPACTED = "compacted Raft logs"
 PUTS = 5_000
 FORGED = 12

@@ -27,12 +27,12 @@ from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.storage.fs.faults import FaultyFiles
 from trouped.storage.fs.files import ACTOR_VARIABLE, FAULT_VARIABLE
 from trouped.storage.maintenance.failed_sync import MARKER
-from trouped.supervisor.faults.injection import SYNCING, RootFaults
+from trouped.supervisor.faults.injection import SYNCING, SupervisorFaults
 
 
 @pytest.fixture
-def faults(tmp_path: Path) -> RootFaults:
-    return RootFaults(tmp_path, lambda _: 0, enabled=True)
+def faults(tmp_path: Path) -> SupervisorFaults:
+    return SupervisorFaults(tmp_path, lambda _: 0, enabled=True)
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def applier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 def test_only_writes_that_extend_a_file_fail_on_a_full_disk(
-    tmp_path: Path, faults: RootFaults
+    tmp_path: Path, faults: SupervisorFaults
 ) -> None:
     files = FaultyFiles(tmp_path / "disk-faults")
     descriptor = files.create(tmp_path / "file")
@@ -64,7 +64,9 @@ def test_only_writes_that_extend_a_file_fail_on_a_full_disk(
     assert files.free_bytes(tmp_path) > 0
 
 
-def test_removed_file_frees_space_until_the_next_fault(tmp_path: Path, faults: RootFaults) -> None:
+def test_removed_file_frees_space_until_the_next_fault(
+    tmp_path: Path, faults: SupervisorFaults
+) -> None:
     files = FaultyFiles(tmp_path / "disk-faults")
     (tmp_path / "old").write_bytes(bytes(8192))
     (tmp_path / "older").write_bytes(bytes(8192))
@@ -85,7 +87,7 @@ def test_removed_file_frees_space_until_the_next_fault(tmp_path: Path, faults: R
 
 @pytest.mark.usefixtures("applier")
 def test_full_disk_fails_commits_until_the_ballast_is_released(
-    tmp_path: Path, faults: RootFaults
+    tmp_path: Path, faults: SupervisorFaults
 ) -> None:
     ballast = Ballast(tmp_path)
     assert ballast.keep()
@@ -107,7 +109,7 @@ def test_full_disk_fails_commits_until_the_ballast_is_released(
 
 
 def test_database_sync_fails_only_in_the_named_actor(
-    tmp_path: Path, faults: RootFaults, applier: str
+    tmp_path: Path, faults: SupervisorFaults, applier: str
 ) -> None:
     database = open_or_create(tmp_path / "db")
     database.execute("CREATE TABLE own (value)")
@@ -130,7 +132,7 @@ def test_database_sync_fails_only_in_the_named_actor(
 
 
 def test_invalid_disk_fault_is_rejected(tmp_path: Path) -> None:
-    faults = RootFaults(tmp_path, {"lessor": 1, "applier": 2}.__getitem__, enabled=True)
+    faults = SupervisorFaults(tmp_path, {"lessor": 1, "applier": 2}.__getitem__, enabled=True)
 
     assert faults.order({"verb": "fsync-fail", "actor": "lessor"}) == {
         "error": "fsync-fail does not apply to lessor: it syncs no file"
@@ -233,7 +235,7 @@ def test_failed_checkpoint_sync_stops_the_member_without_data_loss(
         marker = broken.data_dir / "member" / "db" / MARKER
         assert marker.exists()
         broken.restart()
-        assert "the log of the database has been written again" in broken.log
+        assert "the SQLite WAL has been rewritten" in broken.log
         assert not marker.exists()
 
         with Client(broken.endpoint) as client:

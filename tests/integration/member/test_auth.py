@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from google.protobuf.message import Message
 
-from tests.compat.differential.auth.calls import NOBODY, Player, Step
+from tests.compat.differential.auth.calls import ANONYMOUS, Player, Step
 from tests.support.api.json_answers import Exchange
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.auth_pb2 import Permission
@@ -87,7 +87,7 @@ def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Users]:
         users = Users(member)
         fruit = Permission(permType=Permission.READWRITE, key=b"fruit/", range_end=b"fruit0")
         users.must_succeed(
-            NOBODY,
+            ANONYMOUS,
             PUT,
             pb.AuthUserAddRequest(name="root", password="secret"),
             pb.AuthUserGrantRoleRequest(user="root", role="root"),
@@ -122,7 +122,7 @@ def users(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Users]:
     ids=lambda request: type(request).__name__,
 )
 def test_requests_without_a_valid_token_are_rejected(users: Users, request_: Message) -> None:
-    assert users.send(NOBODY, request_) == NO_NAME
+    assert users.send(ANONYMOUS, request_) == NO_NAME
     assert users.send("guessed.1", request_) == INVALID
 
 
@@ -224,11 +224,11 @@ def test_anonymous_requests_are_rejected_as_soon_as_auth_is_enabled(
     users: Users, request_: Message
 ) -> None:
     users.must_succeed("#root", pb.AuthDisableRequest())
-    users.must_succeed(NOBODY, pb.LeaseGrantRequest(ID=8, TTL=60))
+    users.must_succeed(ANONYMOUS, pb.LeaseGrantRequest(ID=8, TTL=60))
 
-    users.must_succeed(NOBODY, pb.AuthEnableRequest())
+    users.must_succeed(ANONYMOUS, pb.AuthEnableRequest())
 
-    assert users.send(NOBODY, request_) == NO_NAME
+    assert users.send(ANONYMOUS, request_) == NO_NAME
     users.must_succeed(users.log_in("root"), pb.LeaseRevokeRequest(ID=8))
 
 
@@ -241,7 +241,7 @@ def test_permissions_survive_a_restart(users: Users) -> None:
 
     users.restart()
 
-    assert users.send(NOBODY, GET) == NO_NAME
+    assert users.send(ANONYMOUS, GET) == NO_NAME
     assert users.send(tokens[emil], GET) == INVALID
     assert users.send(tokens[dora], GET) in (DENIED, INVALID)  # etcd's simple tokens are gone
     assert users.send(users.log_in("dora"), GET) == DENIED

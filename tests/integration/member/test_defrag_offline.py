@@ -64,7 +64,7 @@ def test_a_stopped_member_is_defragmented(member: Member) -> None:
     failure = f"Failed to defragment etcd data[{member.data_dir}]"
     assert (in_use.returncode, in_use.stderr) == (
         1,
-        f"Error: {failure} (timeout: a member uses it)\n",
+        f"Error: {failure} (timeout: a running member holds the lock)\n",
     )
     assert (done.returncode, done.stdout) == (0, "")
     assert "finished defragmenting directory" in done.stderr

@@ -83,5 +83,7 @@ def test_flags_without_effect_are_logged(tmp_path: Path) -> None:
     with Member(tmp_path, flags=flags) as member:
         lines = [json.loads(line) for line in member.log.splitlines()]
 
-    (logged,) = (line for line in lines if line["msg"] == "these settings change nothing here")
+    (logged,) = (
+        line for line in lines if line["msg"] == "these settings have no effect in trouped"
+    )
     assert logged["flags-without-effect"] == ["memory-mlock", "feature-gates PriorityRequest"]

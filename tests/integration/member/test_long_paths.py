@@ -15,7 +15,7 @@ from trouped.pytest_trouped.cluster import Cluster
 from trouped.pytest_trouped.member import Member, MemberError
 from trouped.storage.db import database
 from trouped.storage.fs.long_paths import PATH_BYTES_MAX
-from trouped.supervisor.startup.data_directory import FOLDER_BYTES_MAX
+from trouped.supervisor.startup.data_directory import DIRECTORY_PATH_BYTES_MAX
 
 
 def directory_of_length(base: Path, length: int) -> Path:
@@ -49,7 +49,7 @@ def test_a_reader_sees_the_writers_commits(length: int, is_linked: bool, tmp_pat
 
 @pytest.mark.e2e
 @pytest.mark.long
-@pytest.mark.parametrize("length", [600, FOLDER_BYTES_MAX - len("/again/m1.etcd")])
+@pytest.mark.parametrize("length", [600, DIRECTORY_PATH_BYTES_MAX - len("/again/m1.etcd")])
 def test_every_command_works_on_a_long_path(length: int, tmp_path: Path) -> None:
     directory = directory_of_length(tmp_path, length)
     backup = directory / "backup.db"
@@ -94,7 +94,7 @@ def test_a_follower_installs_a_snapshot_on_a_long_path(tmp_path: Path) -> None:
 @pytest.mark.e2e
 @pytest.mark.long
 @pytest.mark.parametrize("flag", ["--data-dir", "--wal-dir"])
-@pytest.mark.parametrize("length", [FOLDER_BYTES_MAX + 1, 5000])
+@pytest.mark.parametrize("length", [DIRECTORY_PATH_BYTES_MAX + 1, 5000])
 def test_beyond_the_limit_the_error_names_the_cause(flag: str, length: int, tmp_path: Path) -> None:
     setting = f"{flag}={directory_of_length(tmp_path, length)}"
     member = Member(tmp_path, flags=[setting])

@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.compat.differential.auth.calls import NOBODY, Player, Step
+from tests.compat.differential.auth.calls import ANONYMOUS, Player, Step
 from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.etcdpb.health_pb2 import HealthCheckResponse
@@ -62,7 +62,7 @@ def test_the_first_requests_after_ready_succeed(
         for member in cluster.members:
             eventually(partial(is_ready, member), "it is ready")
             with Player(member.endpoint) as player:
-                answer = player.play(Step.of(NOBODY, pb.AuthRoleAddRequest(name=member.name)))
+                answer = player.play(Step.of(ANONYMOUS, pb.AuthRoleAddRequest(name=member.name)))
             assert answer.startswith("header"), answer
             assert {health(member) for _ in range(4)} == {HealthCheckResponse.SERVING}
     finally:

@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.compat.differential.auth.calls import NOBODY, Player, Step
+from tests.compat.differential.auth.calls import ANONYMOUS, Player, Step
 from tests.support.member.patched import patched_trouped
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.cluster import Cluster
@@ -58,7 +58,7 @@ def test_tokens_work_on_every_member_and_expire_across_gateway_restarts(tmp_path
                 pb.AuthUserGrantRoleRequest(user="root", role="root"),
                 pb.AuthEnableRequest(),
             ):
-                assert player.play(Step.of(NOBODY, request)).startswith("header")
+                assert player.play(Step.of(ANONYMOUS, request)).startswith("header")
         for issuer in members:
             token = log_in(issuer)
             for member in members:

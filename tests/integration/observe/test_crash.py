@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.observe.fake_member import Paper
+from tests.support.observe.fake_member import FakeMember
 from tests.support.supervisor.toys import ToyMember, eventually
 from trouped.cli.troupectl import run
 from trouped.observe import crash
 from trouped.observe.member_view import MemberView, ObserveError
-from trouped.supervisor.logs.crash_record import REPORTS_MAX, Ended, in_words
+from trouped.supervisor.logs.crash_record import REPORTS_MAX, ExitRecord, describe_decision
 from trouped.supervisor.logs.crash_report import CrashReporter
 from trouped.supervisor.logs.tracebacks import TraceFile, redacted, take_trace, trace_path
 from trouped.supervisor.spec import ChildSpec
@@ -121,7 +121,7 @@ def test_the_event_of_an_exit_names_decision_and_report(member: ToyMember) -> No
     assert {event["report"] for event in exits} <= set(names)
 
 
-def ended(**changes: Any) -> Ended:
+def ended(**changes: Any) -> ExitRecord:
     spec = ChildSpec(name="applier", module="m", exit_code=82, reason="r")
     fields: dict[str, Any] = {
         "spec": spec,
@@ -131,11 +131,11 @@ def ended(**changes: Any) -> Ended:
         "restarts_used": 1,
         "decision": Restart(0.5),
     }
-    return Ended(**fields | changes)
+    return ExitRecord(**fields | changes)
 
 
 def test_a_report_holds_recorder_mailbox_and_current_message(tmp_path: Path) -> None:
-    fake = Paper(tmp_path)
+    fake = FakeMember(tmp_path)
     Recorder(fake.shm, "applier", 3).note(Kind.IN, 6, 2, 7, 1, 40, 70, time.monotonic_ns())
     fake.shm.slots[fake.shm.edge("raft-node", "applier") + 1] = 4
     fake.shm.set("applier", Cell.TAG, 6)
@@ -156,7 +156,7 @@ def test_a_report_holds_recorder_mailbox_and_current_message(tmp_path: Path) -> 
 
 
 def test_number_of_reports_is_bounded(tmp_path: Path) -> None:
-    fake = Paper(tmp_path)
+    fake = FakeMember(tmp_path)
     reporter = CrashReporter(tmp_path, tmp_path)
 
     made = []
@@ -168,7 +168,7 @@ def test_number_of_reports_is_bounded(tmp_path: Path) -> None:
 
 
 def test_failure_to_write_a_report_is_not_fatal(tmp_path: Path) -> None:
-    fake = Paper(tmp_path)
+    fake = FakeMember(tmp_path)
     blocked = tmp_path / "file"
     blocked.write_text("")
     reporter = CrashReporter(tmp_path, blocked)
@@ -180,7 +180,7 @@ def test_failure_to_write_a_report_is_not_fatal(tmp_path: Path) -> None:
 
 
 def test_missing_run_directory_produces_no_report(tmp_path: Path) -> None:
-    shm = Paper(tmp_path).shm
+    shm = FakeMember(tmp_path).shm
     reporter = CrashReporter(tmp_path / "gone", tmp_path)
 
     reporter.report(ended(), shm)
@@ -227,12 +227,12 @@ def test_process_dumps_its_stack_on_request_and_continues(tmp_path: Path) -> Non
 
 
 def test_restart_decisions_are_described() -> None:
-    assert in_words(Restart(0.0)) == "restart at once"
-    assert in_words(Escalate(82)) == "stop the member with exit code 82"
+    assert describe_decision(Restart(0.0)) == "restart at once"
+    assert describe_decision(Escalate(82)) == "stop the member with exit code 82"
 
 
 def test_a_broken_report_is_an_error_not_a_traceback(tmp_path: Path) -> None:
-    Paper(tmp_path)
+    FakeMember(tmp_path)
     folder = crash.crash_directory(tmp_path)
     folder.mkdir(parents=True)
     (folder / "x.json").write_text("{")

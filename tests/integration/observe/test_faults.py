@@ -28,7 +28,7 @@ from trouped.observe import explain, fault_client, top
 from trouped.observe.member_view import MemberView, ObserveError, is_stopped
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member
-from trouped.supervisor.faults.injection import RootFaults
+from trouped.supervisor.faults.injection import SupervisorFaults
 from trouped.transport.local.run_directory import find_run_directory
 from trouped.transport.shm.table import Cell
 
@@ -318,7 +318,7 @@ class FakeActor:
 def test_without_the_flag_every_fault_is_refused(tmp_path: Path) -> None:
     fake_actor = FakeActor()
     actor = ActorFaults(fake_actor, enabled=False)
-    root = RootFaults(tmp_path, lambda _: os.getpid(), enabled=False)
+    root = SupervisorFaults(tmp_path, lambda _: os.getpid(), enabled=False)
 
     for verb in fault_client.VERBS:
         assert "--enable-faults" in actor.order({"verb": verb})["error"]
@@ -446,7 +446,7 @@ def test_out_of_range_arguments_give_a_one_line_error(order: dict[str, Any], wor
 def test_heal_thaws_and_an_earlier_freeze_does_not_end_a_later_one(tmp_path: Path) -> None:
     sleeper = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"])
     try:
-        faults = RootFaults(tmp_path, lambda _: sleeper.pid, enabled=True)
+        faults = SupervisorFaults(tmp_path, lambda _: sleeper.pid, enabled=True)
         order = {"verb": "freeze", "actor": "applier"}
 
         faults.order(order | {"for": 60})

@@ -17,10 +17,10 @@ from tests.support.observe.chromium import Browser, chromium
 from tests.support.retry import retry_if_starved
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.debug_faults import (
-    FaultOrderError,
     FaultRefusedError,
+    InvalidFaultError,
     check_owner,
-    parse_order,
+    parse_fault,
 )
 from trouped.cli.troupectl import run
 from trouped.observe import fault_client
@@ -195,11 +195,11 @@ def test_only_the_exact_key_is_accepted(tmp_path: Path) -> None:
     ],
 )
 def test_malformed_fault_request_is_rejected(body: bytes) -> None:
-    with pytest.raises(FaultOrderError):
-        parse_order(body)
+    with pytest.raises(InvalidFaultError):
+        parse_fault(body)
 
 
 def test_fault_request_has_the_arguments_of_troupectl_fault() -> None:
     body = b'{"verb": "drop", "target": "a:b", "for": 2, "type": "Apply", "ratio": 0.5}'
 
-    assert parse_order(body) == ("drop", "a:b", {"for": 2, "type": "Apply", "ratio": 0.5})
+    assert parse_fault(body) == ("drop", "a:b", {"for": 2, "type": "Apply", "ratio": 0.5})

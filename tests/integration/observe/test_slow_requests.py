@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.observe.explain import RecordWriter, put
-from tests.support.observe.fake_member import Paper
+from tests.support.observe.fake_member import FakeMember
 from tests.support.supervisor.toys import eventually
 from trouped.actors.gateway.http.slow_requests import KEPT_MAX, SlowRequests
 from trouped.actors.messages import Applied, Propose
@@ -27,7 +27,7 @@ from trouped.transport.shm.recorder import Record
 
 @pytest.fixture
 def trace(tmp_path: Path) -> RecordWriter:
-    return RecordWriter(Paper(tmp_path))
+    return RecordWriter(FakeMember(tmp_path))
 
 
 def slow(trace: RecordWriter, threshold: float) -> SlowRequests:
@@ -51,18 +51,18 @@ def test_a_request_over_the_threshold_is_kept_with_its_verdict(trace: RecordWrit
     monitor = slow(trace, 0.3)
     put(trace, applier_waits=400)
 
-    (found,) = monitor.look(1.0)
+    (found,) = monitor.poll(1.0)
 
     assert found["verdict"].startswith("406 ms: 400 ms waiting in applier's mailbox")
     assert monitor.to_list()["slow"] == [found]
-    assert monitor.look(2.0) == []
+    assert monitor.poll(2.0) == []
 
 
 def test_a_quick_request_is_a_sample_once_in_ten_seconds(trace: RecordWriter) -> None:
     monitor = slow(trace, 0.3)
     for now in (1.0, 10.5, 11.5):
         put(trace)
-        assert monitor.look(now) == []
+        assert monitor.poll(now) == []
 
     assert len(monitor.to_list()["samples"]) == 2
     assert monitor.to_list()["slow"] == []
@@ -71,15 +71,15 @@ def test_a_quick_request_is_a_sample_once_in_ten_seconds(trace: RecordWriter) ->
 def test_response_in_a_later_poll_is_matched_to_its_request(trace: RecordWriter) -> None:
     monitor = slow(trace, 0.3)
     trace.sent("gateway-0", "raft-node", Propose, 0, 41, 9)
-    assert monitor.look(1.0) == []
+    assert monitor.poll(1.0) == []
     trace.sent("applier", "gateway-0", Applied, 500, 40, 3, items=4)
     trace.handled("gateway-0", "applier", Applied, 501, 40, 3, wait=1)
 
     # This Applied record has one item, so it covers only request 40 and not this one.
-    assert monitor.look(2.0) == []
+    assert monitor.poll(2.0) == []
     trace.handled("gateway-0", "applier", Applied, 600, 41, 3, wait=1)
 
-    assert len(monitor.look(3.0)) <= 1
+    assert len(monitor.poll(3.0)) <= 1
     assert monitor._open == {}
 
 
@@ -87,7 +87,7 @@ def test_retried_request_is_timed_from_its_first_attempt(trace: RecordWriter) ->
     monitor = slow(trace, 0.3)
     put(trace, applier_waits=400, again=350)
 
-    found = monitor.look(1.0)
+    found = monitor.poll(1.0)
 
     assert [one["total_ns"] // 1_000_000 for one in found] == [405]
 
@@ -96,7 +96,7 @@ def test_number_of_saved_requests_is_bounded(trace: RecordWriter) -> None:
     monitor = slow(trace, 0.001)
     for now in range(KEPT_MAX + 5):
         put(trace)
-        monitor.look(10.0 * now)  # far enough apart to refill the time budget
+        monitor.poll(10.0 * now)  # far enough apart to refill the time budget
 
     assert len(monitor.to_list()["slow"]) == KEPT_MAX
 
@@ -117,9 +117,9 @@ def test_explaining_is_rate_limited_when_everything_is_slow(
     counts = []
     for turn in range(20):
         put(trace)
-        counts.append(len(monitor.look(1.0 + turn / 10)))
+        counts.append(len(monitor.poll(1.0 + turn / 10)))
     put(trace)
-    later = monitor.look(60.0)
+    later = monitor.poll(60.0)
 
     assert counts[0] == 1
     assert sum(counts) == 4  # an initial budget of 50 ms, plus 20 ms earned in 2 s

@@ -15,15 +15,20 @@ from typing import Any
 
 import pytest
 
-from tests.support.observe.fake_member import LogFile, Paper
+from tests.support.observe.fake_member import FakeMember, LogFile
 from tests.support.retry import detect_starvation, retry_if_starved, run_with_retries
 from tests.support.stopwatch import Stopwatch
 from tests.support.supervisor.toys import eventually
 from tests.support.timing import (
     timing_checks,
 )
-from trouped.actors.gateway.http.debug_actors import ActorPages
-from trouped.actors.gateway.http.debug_streams import ALIVE_SECONDS, STREAMS_MAX, EventStreams, told
+from trouped.actors.gateway.http.debug_actors import DebugRoutes
+from trouped.actors.gateway.http.debug_streams import (
+    ALIVE_SECONDS,
+    STREAMS_MAX,
+    EventStreams,
+    format_event,
+)
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.net import containment
 from trouped.net.http.http1 import Http1Connection
@@ -215,14 +220,14 @@ class FakeTappedActor:
     """A fake control socket that always has a message for a tap."""
 
     def __init__(self, folder: Path, name: str) -> None:
-        self.told = 0
+        self.format_event = 0
         self.stopped = 0
         handlers = {"tap": lambda _: {"tap": 1}, "tap-read": self._read, "tap-stop": self._stop}
         ControlServer(folder / f"{name}.ctl", handlers).start()
 
     def _read(self, _: dict[str, Any]) -> dict[str, Any]:
-        self.told += 1
-        message = {"number": self.told, "monotonic_ns": time.monotonic_ns()}
+        self.format_event += 1
+        message = {"number": self.format_event, "monotonic_ns": time.monotonic_ns()}
         return {"messages": [message], "dropped": 0, "more": False}
 
     def _stop(self, _: dict[str, Any]) -> dict[str, Any]:
@@ -252,13 +257,13 @@ def test_blocked_reader_is_skipped_and_then_gets_the_missed_count(
         FakeTappedActor(tmp_path, "applier"),
     )
     streams = EventStreams(loop, ())
-    streams.tap(request, Paper(tmp_path).view(), "applier")  # type: ignore[arg-type]
+    streams.tap(request, FakeMember(tmp_path).view(), "applier")  # type: ignore[arg-type]
     run_until(loop, lambda: len(request.data()) > 1)
 
     request.writable = False
-    run_until(loop, lambda: speaker.told > request.data()[-1]["number"] + 3)
+    run_until(loop, lambda: speaker.format_event > request.data()[-1]["number"] + 3)
     before = len(request.data())
-    run_until(loop, lambda: speaker.told > request.data()[-1]["number"] + 6)
+    run_until(loop, lambda: speaker.format_event > request.data()[-1]["number"] + 6)
     assert len(request.data()) == before
     request.writable = True
     run_until(loop, lambda: "messages" in request.data()[-1])
@@ -290,7 +295,7 @@ def test_a_stream_that_fails_is_logged_and_ends(
     loop, request = asyncio.new_event_loop(), FakeStreamRequest()
     streams = EventStreams(loop, ())
 
-    streams.tap(request, Paper(tmp_path).view(), "applier")  # type: ignore[arg-type]
+    streams.tap(request, FakeMember(tmp_path).view(), "applier")  # type: ignore[arg-type]
     run_until(loop, lambda: request.ended)
 
     assert "KeyError" in request.data()[-1]["error"]
@@ -306,10 +311,10 @@ def test_a_page_that_fails_is_logged_and_answered(
     tmp_path: Path, contained: tuple[LogFile, list[int]]
 ) -> None:
     log, counted = contained
-    fake = Paper(tmp_path)
+    fake = FakeMember(tmp_path)
     ControlServer(tmp_path / "root.ctl", {"events": lambda _: {}}).start()
     loop, routes = asyncio.new_event_loop(), HttpRoutes()
-    ActorPages(fake.run_dir, loop).add_to(routes)
+    DebugRoutes(fake.run_dir, loop).add_to(routes)
     connection = Http1Connection(routes, Limits(), time.monotonic)
 
     connection.receive(b"GET /debug/actors/events.json HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -329,7 +334,7 @@ def test_head_request_for_a_stream_is_answered_at_once(tmp_path: Path) -> None:
     loop = asyncio.new_event_loop()
     streams = EventStreams(loop, ())
 
-    answer = streams.events(FakeStreamRequest("HEAD"), Paper(tmp_path).view())  # type: ignore[arg-type]
+    answer = streams.events(FakeStreamRequest("HEAD"), FakeMember(tmp_path).view())  # type: ignore[arg-type]
 
     assert answer is not None
     assert answer.content_type == "text/event-stream"
@@ -343,7 +348,7 @@ def test_event_is_resent_only_when_it_gains_details(tmp_path: Path) -> None:
 
     events = [event(1.0), event(2.0)]
     ControlServer(tmp_path / "root.ctl", {"events": lambda _: {"events": events}}).start()
-    view = Paper(tmp_path).view()
+    view = FakeMember(tmp_path).view()
 
     with EventReader(view, after=event_id(event(1.0))) as reader:
         assert reader.read() == [event(2.0)]
@@ -354,6 +359,6 @@ def test_event_is_resent_only_when_it_gains_details(tmp_path: Path) -> None:
 
 
 def test_event_is_encoded_in_the_server_sent_events_format() -> None:
-    assert told({"a": "x\ny"}, event="missed", number="7") == (
+    assert format_event({"a": "x\ny"}, event="missed", number="7") == (
         'id: 7\nevent: missed\ndata: {"a":"x\\ny"}\n\n'
     )

@@ -20,7 +20,7 @@ from tests.support.supervisor.toys import eventually
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.member import Member, distro_binary, trouped_binary
-from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
+from trouped.supervisor.bootstrap.srv_cluster import cluster_from_dns
 from trouped.supervisor.bootstrap.srv_records import LookupFailedError, SrvRecord
 from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
@@ -145,7 +145,7 @@ def address(host: str) -> str:
 def test_a_member_finds_itself_in_dns_by_name_or_address(own: str) -> None:
     lines: list[str] = []
 
-    config = found_in_dns(
+    config = cluster_from_dns(
         read(f"--initial-advertise-peer-urls={own}"),
         lambda level, msg, **fields: lines.append(msg),
         address,
@@ -178,7 +178,7 @@ def test_a_member_finds_itself_in_dns_by_name_or_address(own: str) -> None:
 def test_member_missing_from_dns_does_not_start(flags: list[str], text: str) -> None:
     """The expected messages were recorded from etcd 3.7.1."""
     with pytest.raises(ConfigError) as caught:
-        found_in_dns(read(*flags), lambda *_, **__: None, address, records)
+        cluster_from_dns(read(*flags), lambda *_, **__: None, address, records)
 
     assert str(caught.value) == f"error setting up initial cluster: {text}"
 

@@ -123,7 +123,7 @@ def test_force_new_cluster_refuses_a_member_that_is_not_in_its_cluster(
     assert refused.returncode == 1
     assert (line["level"], line["error"]) == (
         "fatal",
-        "--force-new-cluster: member a1 is not in the cluster that its data tells of",
+        "--force-new-cluster: member a1 is not in the cluster that its data describes",
     )
     assert line["advice"]
     assert "Traceback" not in refused.stderr

@@ -241,7 +241,7 @@ def test_every_command_has_human_readable_output(
     ("command", "complaint"),
     [
         ("crash show", "no actor has crashed"),
-        ("tap applier --type Applly", "no type of messages 'Applly'; there are Applied, "),
+        ("tap applier --type Applly", "no message type 'Applly'; there are Applied, "),
         ("tap applier --from nobody", "no actor 'nobody'; there are root, applier"),
         ("fault freeze", "name an actor: applier, gateway-0"),
     ],

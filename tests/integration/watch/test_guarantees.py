@@ -170,7 +170,7 @@ def one_round(members: Sequence[Member], seed: int, seconds: float) -> Totals:
         finally:
             followings.close()
     followers = followings.followers
-    events = sum(len(events) for f in followers for _, events in f.told)
+    events = sum(len(events) for f in followers for _, events in f.received)
     assert events > 0
     assert sum(len(f.bookmarks) for f in followers) > 0
     cancelled = sum(len(f.gaps) for f in followers)

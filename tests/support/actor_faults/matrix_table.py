@@ -86,7 +86,7 @@ def _promised(actor: str, fault: str) -> str:
     noticed: dict[Effect, list[str]] = {}
     for subject in ALL:
         if (actor, fault, subject) in EITHER:  # an error only for calls in flight
-            noticed[Effect.ERRORS] = ["calls under way"]
+            noticed[Effect.ERRORS] = ["calls in flight"]
             continue
         (effect,) = declared(actor, fault, subject)
         if effect is not Effect.NONE:

@@ -196,7 +196,7 @@ class Bench:
             self.history,  # type: ignore[arg-type]
             self.loop.call_soon,
             self.loop.call_later,
-            turned=lambda: None,
+            after_read=lambda: None,
             users_changed=lambda reader: None,
             hold_pruning=lambda revision: self.hold_pruning(revision),
         )

@@ -28,7 +28,7 @@ class Caller:
         self.on_close: Callable[[], None] | None = None
         self.on_drain: Callable[[], None] | None = None
 
-    def take_room(self, size: int) -> bool:
+    def reserve_capacity(self, size: int) -> bool:
         return self.reads
 
     def reply(self, message: bytes) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from tests.support.observe.fake_member import Paper
+from tests.support.observe.fake_member import FakeMember
 from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates
 from trouped.actors.wire import WIRE
 from trouped.observe.explain import explain
@@ -20,7 +20,7 @@ FLUSH = 250
 class RecordWriter:
     """Writes records. Their times are milliseconds after a start ten seconds in the past."""
 
-    def __init__(self, fake: Paper) -> None:
+    def __init__(self, fake: FakeMember) -> None:
         self.fake = fake
         self.began = time.monotonic_ns() - 10_000 * MS
         self.rings = {name: Recorder(fake.shm, name, 1) for name in fake.shm.names}

@@ -16,7 +16,7 @@ from trouped.transport.shm.table import Cell, SharedTable, State
 NAMES = ("root", "applier", "raft-node", "gateway-0")
 
 
-class Paper:
+class FakeMember:
     """The run directory of a member whose actors are simulated by the test."""
 
     def __init__(self, run_dir: Path, names: tuple[str, ...] = NAMES) -> None:
@@ -31,13 +31,13 @@ class Paper:
             "children": [],
         }
         (run_dir / "info.json").write_text(json.dumps(info))
-        self.players: list[Player] = []
+        self.players: list[FakeActor] = []
 
     def view(self) -> MemberView:
         return MemberView(self.run_dir)
 
-    def player(self, name: str, *neighbours: str, incarnation: int = 1) -> Player:
-        player = Player(self, name, neighbours, incarnation)
+    def player(self, name: str, *neighbours: str, incarnation: int = 1) -> FakeActor:
+        player = FakeActor(self, name, neighbours, incarnation)
         self.players.append(player)
         return player
 
@@ -58,11 +58,11 @@ class LogFile(Logger):
         return [json.loads(line) for line in self._path.read_bytes().splitlines()]
 
 
-class Player:
+class FakeActor:
     """One simulated actor: its streams and its observer, driven by the test."""
 
     def __init__(
-        self, fake: Paper, name: str, neighbours: tuple[str, ...], incarnation: int
+        self, fake: FakeMember, name: str, neighbours: tuple[str, ...], incarnation: int
     ) -> None:
         self.name = name
         self.shm = fake.shm
@@ -110,7 +110,7 @@ class Player:
                 self.links.handled(accepted[0])
 
 
-def introduce(*players: Player) -> None:
+def introduce(*players: FakeActor) -> None:
     """Open all streams between these actors."""
     for _ in range(3):
         for player in players:

@@ -113,7 +113,7 @@ class World:
             assert time.monotonic() - watch.began < TIMEOUT_SECONDS, (
                 "timed out waiting for the condition"
             )
-            self.turn()
+            self.run_once()
         own, passed = watch.seconds, time.monotonic() - watch.began
         self.waited = passed - own
         return passed
@@ -123,8 +123,8 @@ class World:
         until = time.monotonic() + seconds
         self.run(lambda: time.monotonic() >= until)
 
-    def turn(self) -> None:
-        self.loop.turn(0.002)
+    def run_once(self) -> None:
+        self.loop.run_once(0.002)
         now = time.monotonic()
         for peers in self.peers.values():
             peers.tick(now)

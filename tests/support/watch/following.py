@@ -43,7 +43,7 @@ class Follower:
     wanted: Wanted
     after: int = -1
     first: int = -1
-    told: list[tuple[int, list[Happened]]] = field(default_factory=list)
+    received: list[tuple[int, list[Happened]]] = field(default_factory=list)
     bookmarks: list[tuple[int, int]] = field(default_factory=list)
     resumed: int = 0
     gaps: list[tuple[int, int]] = field(default_factory=list)
@@ -68,7 +68,7 @@ class Follower:
     def take(self, response: pb.WatchResponse) -> None:
         """Record a response: either events or a progress notification."""
         if not response.events:
-            count = sum(len(events) for _, events in self.told)
+            count = sum(len(events) for _, events in self.received)
             self.bookmarks.append((count, response.header.revision))
             self.after = max(self.after, response.header.revision)
             return
@@ -78,7 +78,7 @@ class Follower:
             self._pieces.append(Happened(pair.mod_revision, bool(event.type), pair, before))
         if not response.fragment:
             for revision, events in groupby(self._pieces, key=lambda event: event.revision):
-                self.told.append((revision, list(events)))
+                self.received.append((revision, list(events)))
             self.after = self._pieces[-1].revision
             self._pieces = []
 
@@ -100,9 +100,11 @@ class Follower:
         requested, except up to revision `compacted`.
         """
         assert all(compact <= compacted for _, compact in self.gaps), "cancelled too early"
-        revisions = [revision for revision, _ in self.told]
+        revisions = [revision for revision, _ in self.received]
         assert revisions == sorted(set(revisions)), "ordered, unique, atomic"
-        received = [e for _, events in self.told for e in sorted(events, key=lambda e: e.pair.key)]
+        received = [
+            e for _, events in self.received for e in sorted(events, key=lambda e: e.pair.key)
+        ]
         goal = self.goal(history)
         assert [(e.revision, e.deleted, e.pair) for e in received] == [
             (e.revision, e.deleted, e.pair) for e in goal
@@ -228,7 +230,7 @@ class Followings:
         """Wait until every watcher has received enough events, then close and check them."""
 
         def complete(follower: Follower) -> bool:
-            received = sum(len(events) for _, events in list(follower.told))
+            received = sum(len(events) for _, events in list(follower.received))
             return received >= len(follower.goal(history))
 
         waiting = self.followers

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.observe.explain import FLUSH, MS, TAGS, RecordWriter, put
-from tests.support.observe.fake_member import Paper
+from tests.support.observe.fake_member import FakeMember
 from trouped.actors.messages import Applied, Apply, PeerReceived, Propose, ReadIndex, ReadStates
 from trouped.actors.runtime.instrumentation import SYNC_TAG
 from trouped.kv.operations import Operation
@@ -20,7 +20,7 @@ from trouped.transport.shm.table import Cell, Edge
 
 @pytest.fixture
 def trace(tmp_path: Path) -> RecordWriter:
-    return RecordWriter(Paper(tmp_path))
+    return RecordWriter(FakeMember(tmp_path))
 
 
 def test_retried_request_is_timed_from_its_first_attempt(trace: RecordWriter) -> None:

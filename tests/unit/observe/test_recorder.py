@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.observe.fake_member import Paper, Player, introduce
+from tests.support.observe.fake_member import FakeActor, FakeMember, introduce
 from trouped.actors.messages import CommittedTo, Propose
 from trouped.actors.runtime.instrumentation import FLUSH_TAG, NOTED_NS, TICK_TAG
 from trouped.observe.recorder import recorder
@@ -18,14 +18,14 @@ from trouped.transport.shm.table import RECORDS, SharedTable
 
 
 @pytest.fixture
-def fake(tmp_path: Path) -> Iterator[Paper]:
-    made = Paper(tmp_path)
+def fake(tmp_path: Path) -> Iterator[FakeMember]:
+    made = FakeMember(tmp_path)
     yield made
     made.close()
 
 
 @pytest.fixture
-def pair(fake: Paper) -> tuple[Player, Player]:
+def pair(fake: FakeMember) -> tuple[FakeActor, FakeActor]:
     """A gateway and a raft node with open streams to each other."""
     gateway = fake.player("gateway-0", "raft-node")
     raft_node = fake.player("raft-node", "gateway-0")
@@ -33,7 +33,9 @@ def pair(fake: Paper) -> tuple[Player, Player]:
     return gateway, raft_node
 
 
-def test_a_message_is_recorded_at_both_ends(fake: Paper, pair: tuple[Player, Player]) -> None:
+def test_a_message_is_recorded_at_both_ends(
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
+) -> None:
     gateway, raft_node = pair
 
     gateway.links.send("raft-node", Propose(7, 41, 3, b"secret"), 3)
@@ -56,7 +58,7 @@ def test_a_message_is_recorded_at_both_ends(fake: Paper, pair: tuple[Player, Pla
 
 
 def test_a_handler_that_never_ends_leaves_an_unfinished_record(
-    fake: Paper, pair: tuple[Player, Player]
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
 ) -> None:
     gateway, raft_node = pair
     gateway.links.send("raft-node", Propose(7, 1, 1, b""))
@@ -67,7 +69,7 @@ def test_a_handler_that_never_ends_leaves_an_unfinished_record(
     assert (last["type"], last["unfinished"], last["work_ns"]) == ("Propose", True, None)
 
 
-def test_the_recorder_holds_no_payload(fake: Paper, pair: tuple[Player, Player]) -> None:
+def test_the_recorder_holds_no_payload(fake: FakeMember, pair: tuple[FakeActor, FakeActor]) -> None:
     gateway, raft_node = pair
 
     gateway.links.send("raft-node", Propose(7, 1, 1, b"pa55word"))
@@ -76,7 +78,7 @@ def test_the_recorder_holds_no_payload(fake: Paper, pair: tuple[Player, Player])
     assert b"pa55word" not in (fake.run_dir / "board").read_bytes()
 
 
-def test_oldest_records_are_overwritten(fake: Paper) -> None:
+def test_oldest_records_are_overwritten(fake: FakeMember) -> None:
     ring = Recorder(fake.shm, "applier", 1)
 
     for sequence in range(RECORDS + 10):
@@ -86,7 +88,7 @@ def test_oldest_records_are_overwritten(fake: Paper) -> None:
     assert [record.sequence for record in found] == list(range(10, RECORDS + 10))
 
 
-def test_new_incarnation_continues_the_previous_recording(fake: Paper) -> None:
+def test_new_incarnation_continues_the_previous_recording(fake: FakeMember) -> None:
     Recorder(fake.shm, "applier", 1).note(Kind.IN, 6, 2, 5, 1, 1, 0, 10)
 
     Recorder(SharedTable(fake.run_dir / "board"), "applier", 2).note(Kind.IN, 6, 2, 0, 1, 1, 0, 20)
@@ -95,7 +97,7 @@ def test_new_incarnation_continues_the_previous_recording(fake: Paper) -> None:
     assert [(record.number, record.incarnation) for record in found] == [(1, 1), (2, 2)]
 
 
-def test_recorders_and_histograms_of_actors_do_not_overlap(fake: Paper) -> None:
+def test_recorders_and_histograms_of_actors_do_not_overlap(fake: FakeMember) -> None:
     for name in fake.shm.names:
         first = fake.shm.latency(name)
         for word in range(first, first + 196):
@@ -111,7 +113,7 @@ def test_recorders_and_histograms_of_actors_do_not_overlap(fake: Paper) -> None:
 
 
 def test_waiting_and_working_are_counted_per_message(
-    fake: Paper, pair: tuple[Player, Player]
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
 ) -> None:
     gateway, raft_node = pair
     for number in range(10):
@@ -127,7 +129,7 @@ def test_waiting_and_working_are_counted_per_message(
 
 
 def test_a_flush_is_recorded_when_it_ends_a_batch_or_takes_long(
-    fake: Paper, pair: tuple[Player, Player]
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
 ) -> None:
     gateway, raft_node = pair
     now = time.monotonic_ns()
@@ -145,7 +147,7 @@ def test_a_flush_is_recorded_when_it_ends_a_batch_or_takes_long(
 
 
 def test_nothing_is_written_while_it_is_switched_off(
-    fake: Paper, pair: tuple[Player, Player]
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
 ) -> None:
     gateway, raft_node = pair
     before = len(records(fake.shm, "raft-node"))
@@ -165,7 +167,7 @@ def test_nothing_is_written_while_it_is_switched_off(
 
 
 def test_message_that_overflows_an_edge_is_recorded_as_dropped(
-    fake: Paper, pair: tuple[Player, Player]
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
 ) -> None:
     gateway, _ = pair
 
@@ -177,7 +179,7 @@ def test_message_that_overflows_an_edge_is_recorded_as_dropped(
 
 
 def test_depth_and_rates_of_a_flooded_actor_are_exact(
-    fake: Paper, pair: tuple[Player, Player]
+    fake: FakeMember, pair: tuple[FakeActor, FakeActor]
 ) -> None:
     gateway, raft_node = pair
     before = fake.view().sample("raft-node")

@@ -78,7 +78,7 @@ def _member(
 
 
 @frozen
-class Question:
+class MemberListRequest:
     """A request for the member list. `urls` are where to send the reply, the most likely first."""
 
     urls: tuple[str, ...]
@@ -89,7 +89,7 @@ class Question:
         return data
 
     @classmethod
-    def decode(cls, data: bytes) -> Question:
+    def decode(cls, data: bytes) -> MemberListRequest:
         """Decode the payload of an ASK frame. Raises ValueError."""
         try:
             urls, *_ = msgpack.unpackb(data)

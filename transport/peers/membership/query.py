@@ -47,7 +47,7 @@ from trouped.transport.peers.lanes import CHANNELS
 from trouped.transport.peers.membership.announce import (
     UNKNOWN_PEERS_MAX,
     MemberAnnouncement,
-    Question,
+    MemberListRequest,
 )
 from trouped.transport.peers.membership.one_shot import OneShotMessage, OneShotSender
 from trouped.transport.peers.poll_loop import PollLoop
@@ -61,7 +61,7 @@ NO_MEMBERS: Final = MemberAnnouncement(0, ())
 
 
 @frozen
-class Patience:
+class QueryTimeouts:
     """The timeouts of a member list query, in seconds since its start.
 
     `connection` limits the wait for a connection and `answer` the wait for a reply. A host that
@@ -74,10 +74,10 @@ class Patience:
 
 
 @frozen
-class Heard:
+class MemberListReply:
     """A member list received from a cluster, and that cluster's id."""
 
-    introduction: MemberAnnouncement
+    announcement: MemberAnnouncement
     cluster_id: int
 
 
@@ -85,15 +85,15 @@ class Heard:
 class Outcome:
     """The result of a member list query: the best reply, or None and the error for each URL."""
 
-    heard: Heard | None
-    troubles: Mapping[str, str]
+    heard: MemberListReply | None
+    errors_by_url: Mapping[str, str]
 
 
 def ask(
     settings: PeerSettings,
     others: Mapping[str, Sequence[str]],
     own_urls: Sequence[str],
-    timeouts: Patience,
+    timeouts: QueryTimeouts,
     log: Logger,
 ) -> Outcome:
     """Query all `others` (name -> peer URLs) concurrently, and block until there is a result.
@@ -105,7 +105,7 @@ def ask(
     settings = replaced(settings, descriptors=tuple(map(os.dup, settings.descriptors)))
     with closing(MemberQuery(settings, others, own_urls, timeouts, loop, log)) as query:
         while not query.advance(time.monotonic()):
-            loop.turn(POLL_SECONDS)
+            loop.run_once(POLL_SECONDS)
         # after a success, rejections were only members trying out keys
         if query.outcome().heard is None:
             query.log_rejections()
@@ -120,7 +120,7 @@ class MemberQuery:
         settings: PeerSettings,
         others: Mapping[str, Sequence[str]],
         own_urls: Sequence[str],
-        timeouts: Patience,
+        timeouts: QueryTimeouts,
         poll: Poll,
         log: Logger,
     ) -> None:
@@ -141,8 +141,8 @@ class MemberQuery:
         self._addresses: dict[str, tuple[str, ...] | None] = {
             host: (host,) if is_numeric(host) else None for _, _, host, _ in self._wanted
         }
-        self._answers: list[Heard] = []
-        self._announced: dict[int, Heard] = {}
+        self._answers: list[MemberListReply] = []
+        self._announced: dict[int, MemberListReply] = {}
         self._first_answer = self._first_announcement = 0.0
         self._context: Context = zmq.Context()
         timing, keys = settings.timing, settings.keys
@@ -150,7 +150,7 @@ class MemberQuery:
         self._tunnel = open_tunnel(settings)
         self._one_shots = OneShotSender(self._context, poll, timing, keys, self._tunnel)
         self._threads: list[threading.Thread] = []
-        self._listener = Listener(self._context, settings, poll, log, self._hear, self._tunnel)
+        self._listener = Listener(self._context, settings, poll, log, self._on_frame, self._tunnel)
         try:
             self._listener.open()
         except (OSError, ValueError):
@@ -204,12 +204,12 @@ class MemberQuery:
     def outcome(self) -> Outcome:
         """Return the best result so far."""
         candidates = self._answers or list(self._announced.values())
-        heard = max(candidates, key=lambda one: one.introduction.index) if candidates else None
-        troubles = {url: "no such host" for urls in self._others.values() for url in urls}
-        troubles |= {url: "DNS lookup timed out" for _, url, _, _ in self._wanted}
+        heard = max(candidates, key=lambda one: one.announcement.index) if candidates else None
+        errors_by_url = {url: "no such host" for urls in self._others.values() for url in urls}
+        errors_by_url |= {url: "DNS lookup timed out" for _, url, _, _ in self._wanted}
         for request in self._requests.values():
-            troubles[request.url] = request.error or "no answer"
-        return Outcome(heard, {} if heard else troubles)
+            errors_by_url[request.url] = request.error or "no answer"
+        return Outcome(heard, {} if heard else errors_by_url)
 
     # ---- sending requests ----
 
@@ -239,7 +239,9 @@ class MemberQuery:
         session = random.SystemRandom().getrandbits(64)
         reply_urls = dict.fromkeys((*self._own_urls, *self._observed_urls(target)))
         timing = self._settings.timing
-        request = _Request(url, Question(tuple(reply_urls)).encode(), now, timing.silence_seconds)
+        request = _Request(
+            url, MemberListRequest(tuple(reply_urls)).encode(), now, timing.silence_seconds
+        )
         request.connection = Connection(
             self._context,
             self._poll,
@@ -271,7 +273,7 @@ class MemberQuery:
 
     # ---- receiving replies ----
 
-    def _hear(self, frame: bytes, key: str) -> None:
+    def _on_frame(self, frame: bytes, key: str) -> None:
         header = decode_header(frame)
         payloads = decode_payloads(frame, header.payload_count) if header else None
         if header is None or not payloads:
@@ -279,7 +281,7 @@ class MemberQuery:
             return
         try:
             if header.lane == ASK:
-                urls = Question.decode(payloads[0]).reply_urls(self._settings.urls)
+                urls = MemberListRequest.decode(payloads[0]).reply_urls(self._settings.urls)
                 message = OneShotMessage((0, 0, 0, header.session), INTRODUCE, NO_MEMBERS.encode)
                 self._one_shots.begin(header.session, urls, key.encode(), message)
             elif header.lane == INTRODUCE:
@@ -290,16 +292,16 @@ class MemberQuery:
             self._listener.reject(Reason.MALFORMED, f"member {header.sender:x}")
 
     def _on_announcement(
-        self, header: Header, introduction: MemberAnnouncement, now: float
+        self, header: Header, announcement: MemberAnnouncement, now: float
     ) -> None:
-        heard = Heard(introduction, header.cluster_id)
+        heard = MemberListReply(announcement, header.cluster_id)
         request = self._requests.get(header.session)
         if request is not None and not header.receiver:
             request.is_open = False
-            if introduction.members:
+            if announcement.members:
                 self._answers.append(heard)
                 self._first_answer = self._first_answer or now
-        elif introduction.find(header.receiver) and len(self._announced) < UNKNOWN_PEERS_MAX:
+        elif announcement.find(header.receiver) and len(self._announced) < UNKNOWN_PEERS_MAX:
             self._announced[header.sender] = heard
             self._first_announcement = self._first_announcement or now
 
@@ -331,7 +333,7 @@ class _Request:
         self._began = self._tried = now
         self._send_at = 0.0
 
-    def advance(self, now: float, timeouts: Patience) -> None:
+    def advance(self, now: float, timeouts: QueryTimeouts) -> None:
         """Repeat the request, since the member may have been too busy to reply, or time out."""
         if self.connection.up:
             self._send(now)

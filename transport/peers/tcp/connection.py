@@ -57,7 +57,7 @@ class RefusedError(Exception):
 
 
 @frozen
-class Place:
+class PeerAddress:
     """The address of a peer's raft node. If `is_secure`, it is dialled with TLS as `host`."""
 
     member: int
@@ -117,17 +117,17 @@ class Outbound:
         lane: int,
         route: tuple[int, int, int, int],
         *,
-        patience: float,
+        max_wait_seconds: float,
     ) -> None:
         """Wrap a blocking socket that has sent GREETING.
 
-        Queued payloads expire after `patience`.
+        Queued payloads expire after `max_wait_seconds`.
         """
         self.socket = connection
         self.lane = lane
         self._route = route
         self._channel: Channel = CHANNELS[lane]
-        self._outbox = Outbox(self._channel.outbox_bytes, patience)
+        self._outbox = Outbox(self._channel.outbox_bytes, max_wait_seconds)
         self._counter = 0
         self._unsent: bytes | memoryview = b""
         self._would_block = _would_block(connection)
@@ -156,7 +156,7 @@ class Outbound:
             dropped += len(self._outbox.put(now, self.lane, payload))
         return 0, dropped
 
-    def go_on(self, now: float) -> tuple[int, int]:
+    def resume(self, now: float) -> tuple[int, int]:
         """Resume sending when the socket is writable again. Returns and raises like `send`."""
         self._write(self._unsent)
         size, dropped = 0, len(self._outbox.expire(now))
@@ -192,7 +192,7 @@ class Outbound:
             pass
         self._unsent = rest
 
-    def is_over(self) -> bool:
+    def is_closed(self) -> bool:
         """Return whether the peer has closed the connection. The peer never sends data on it."""
         try:
             return not self.socket.recv(READ_BYTES)

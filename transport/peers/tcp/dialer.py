@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Final
 from trouped.base.records import frozen
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.lanes import CHANNELS
-from trouped.transport.peers.reject_log import GUEST_REFUSED, PEER_REFUSED, RefusalLog, remote_of
+from trouped.transport.peers.reject_log import INBOUND_REJECTED, PEER_REFUSED, RefusalLog, remote_of
 from trouped.transport.peers.tcp.connection import (
     Inbound,
     Outbound,
-    Place,
+    PeerAddress,
     RefusedError,
     inbox_path,
 )
@@ -39,7 +39,7 @@ INBOUND_HANDSHAKES_MAX: Final = 64
 class Dialled:
     """The result of dialling a peer's raft node; `outbound` is None if the attempt failed."""
 
-    place: Place
+    peer_address: PeerAddress
     lane: int
     outbound: Outbound | None
 
@@ -67,9 +67,9 @@ class Handshakes:
         path.unlink(missing_ok=True)
         self._inbox.bind(str(path))
         self.inbox = self._inbox.fileno()
-        """A descriptor that is readable when `handed` has connections to receive."""
+        """A descriptor that is readable when `take_inbound` has connections to receive."""
         self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        """An eventfd that is readable when `made` has results."""
+        """An eventfd that is readable when `completed` has results."""
         self.refusals = RefusalLog()
         """The TLS rejections, by either side, that are waiting to be logged."""
         self._identity = identity
@@ -79,7 +79,7 @@ class Handshakes:
         self._inbound_handshakes = 0
         self._failure: BaseException | None = None
 
-    def made(self) -> list[Dialled | Inbound]:
+    def completed(self) -> list[Dialled | Inbound]:
         """Return the dial results and inbound TLS connections completed since the last call.
 
         Re-raises any unexpected exception from a handshake thread.
@@ -91,21 +91,23 @@ class Handshakes:
         found: list[Dialled | Inbound] = []
         with suppress(Empty):
             while True:
-                made = self._results.get_nowait()
-                if not isinstance(made, Dialled):
+                completed = self._results.get_nowait()
+                if not isinstance(completed, Dialled):
                     self._inbound_handshakes -= 1
-                if made is not None:
-                    found.append(made)
+                if completed is not None:
+                    found.append(completed)
         return found
 
-    def dial(self, place: Place, lane: int) -> None:
+    def dial(self, peer_address: PeerAddress, lane: int) -> None:
         """Start dialling a peer in the background."""
-        self._start(lambda: self._publish(Dialled(place, lane, self._connect(place, lane))))
+        self._start(
+            lambda: self._publish(Dialled(peer_address, lane, self._connect(peer_address, lane)))
+        )
 
-    def handed(self, *, takes: bool) -> list[Inbound]:
+    def take_inbound(self, *, takes: bool) -> list[Inbound]:
         """Receive the connections passed on by the transport, and return the plaintext ones.
 
-        TLS connections are returned by `made` after their handshake. If `takes` is false, all
+        TLS connections are returned by `completed` after their handshake. If `takes` is false, all
         connections are closed instead.
         """
         found: list[Inbound] = []
@@ -138,40 +140,44 @@ class Handshakes:
         def run() -> None:
             try:
                 work()
-            except BaseException as error:  # noqa: BLE001  # re-raised by `made`
+            except BaseException as error:  # noqa: BLE001  # re-raised by `completed`
                 self._failure = error
                 os.eventfd_write(self.descriptor, 1)
 
         threading.Thread(target=run, name="handshake", daemon=True).start()
 
-    def _publish(self, made: Dialled | Inbound | None) -> None:
-        self._results.put(made)
+    def _publish(self, completed: Dialled | Inbound | None) -> None:
+        self._results.put(completed)
         os.eventfd_write(self.descriptor, 1)
 
-    def _connect(self, place: Place, lane: int) -> Outbound | None:
+    def _connect(self, peer_address: PeerAddress, lane: int) -> Outbound | None:
         unit_ms = self._timing.unit_ms
-        user_timeout_ms = 5 * unit_ms * CHANNELS[lane].patience
+        user_timeout_ms = 5 * unit_ms * CHANNELS[lane].timeout_factor
         try:
-            outgoing = socket.socket(socket.AF_INET6 if ":" in place.address else socket.AF_INET)
+            outgoing = socket.socket(
+                socket.AF_INET6 if ":" in peer_address.address else socket.AF_INET
+            )
         except OSError:  # out of descriptors or memory; messages keep going through the transport
             return None
         try:
             outgoing.settimeout(self._timing.silence_seconds)
-            outgoing.connect((place.address, place.port))
+            outgoing.connect((peer_address.address, peer_address.port))
             outgoing.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             outgoing.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, user_timeout_ms)
             outgoing.settimeout(self._timing.dial_seconds)
             outgoing.sendall(GREETING)
-            if place.is_secure:
-                outgoing = self._handshake(outgoing, place.host)
+            if peer_address.is_secure:
+                outgoing = self._handshake(outgoing, peer_address.host)
             session = int.from_bytes(os.urandom(8), "little")
-            route = (*self._identity, place.member, session)
-            outbound = Outbound(outgoing, lane, route, patience=self._timing.election_seconds)
+            route = (*self._identity, peer_address.member, session)
+            outbound = Outbound(
+                outgoing, lane, route, max_wait_seconds=self._timing.election_seconds
+            )
             outbound.begin()
         except (OSError, RefusedError) as error:
             outgoing.close()
-            if place.is_secure:
-                self._log_failure(PEER_REFUSED, error, place.address, place.port)
+            if peer_address.is_secure:
+                self._log_failure(PEER_REFUSED, error, peer_address.address, peer_address.port)
             return None
         return outbound
 
@@ -183,7 +189,7 @@ class Handshakes:
             accepted.setblocking(False)
         except (OSError, RefusedError) as error:
             accepted.close()
-            self._log_failure(GUEST_REFUSED, error, *remote)
+            self._log_failure(INBOUND_REJECTED, error, *remote)
             return None
         return Inbound(accepted)
 

@@ -171,25 +171,27 @@ class Connection:
             # Only a last resort: the tunnel has its own deadlines, and serialises handshakes.
             socket.setsockopt(zmq.HANDSHAKE_IVL, round(2000 * self._timing.dial_seconds))
             destination = (target.host, urlsplit(target.endpoint).hostname or "", target.port)
-            self._tunnel_route = self._tunnel.outbound.add_route(destination, self.channel.patience)
+            self._tunnel_route = self._tunnel.outbound.add_route(
+                destination, self.channel.timeout_factor
+            )
             self._seen_connect_failures = 0
         socket.connect(
             target.endpoint if self._tunnel_route is None else self._tunnel_route.endpoint
         )
 
     def _set_options(self, socket: zmq.Socket[bytes], target: Target) -> None:
-        unit, patience = self._timing.unit_ms, self.channel.patience
+        unit, timeout_factor = self._timing.unit_ms, self.channel.timeout_factor
         for option, value in (
             (zmq.LINGER, 0),
             (zmq.IMMEDIATE, 1),
             (zmq.SNDHWM, self.channel.messages_max),
             (zmq.IPV6, int("[" in target.endpoint)),
-            (zmq.HEARTBEAT_IVL, unit * patience),
-            (zmq.HEARTBEAT_TIMEOUT, 3 * unit * max(patience, self._slack)),
+            (zmq.HEARTBEAT_IVL, unit * timeout_factor),
+            (zmq.HEARTBEAT_TIMEOUT, 3 * unit * max(timeout_factor, self._slack)),
             (zmq.CONNECT_TIMEOUT, 3 * unit),  # the same as the liveness timeout
             (zmq.RECONNECT_IVL, unit // 20),  # short: a refusal shows that the peer is gone
             (zmq.RECONNECT_IVL_MAX, unit // 2),
-            (zmq.TCP_MAXRT, 5 * unit * patience),
+            (zmq.TCP_MAXRT, 5 * unit * timeout_factor),
             (zmq.HANDSHAKE_IVL, 10 * unit),
             (zmq.MAXMSGSIZE, 1024),  # the peer never sends in this direction
         ):

@@ -20,7 +20,7 @@ from trouped.transport.local.log import Logger
 from trouped.transport.local.streams import has_more
 from trouped.transport.peers.address import adopt, bind
 from trouped.transport.peers.frame import Reason
-from trouped.transport.peers.reject_log import GUEST_REFUSED
+from trouped.transport.peers.reject_log import INBOUND_REJECTED
 from trouped.transport.peers.tcp.port_mux import PortMux
 from trouped.transport.peers.timing import Timing
 from trouped.transport.peers.zeromq.connection import Context, Poll, next_event
@@ -189,7 +189,7 @@ class Listener:
         if total > self._logged and now >= self._next_log:
             self._next_log = now + LOG_SECONDS
             self._log.warning(
-                GUEST_REFUSED,
+                INBOUND_REJECTED,
                 count=total - self._logged,
                 last=self._example,
                 total={reason.name.lower(): self.rejected[reason] for reason in Reason},

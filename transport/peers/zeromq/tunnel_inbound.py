@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from trouped.transport.peers.frame import GREETING, ZMTP_FIRST_BYTE
-from trouped.transport.peers.reject_log import GUEST_REFUSED, RefusalLog, remote_of
+from trouped.transport.peers.reject_log import INBOUND_REJECTED, RefusalLog, remote_of
 from trouped.transport.peers.security import Security
 from trouped.transport.peers.tcp.connection import RefusedError, hand_over
 from trouped.transport.peers.timing import Timing
@@ -69,7 +69,7 @@ class InboundTunnel:
             except RefusedError as error:
                 with self._lock:
                     self.refused += 1
-                self._refusals.note(GUEST_REFUSED, str(error), host, port)
+                self._refusals.note(INBOUND_REJECTED, str(error), host, port)
 
     def _route(self, remote: socket.socket) -> None:
         with self._workers.closing_on_error(remote):

@@ -185,7 +185,7 @@ class OutboundTunnel:
         except RefusedError as error:
             if not self._fallback.is_enabled:
                 raise
-            message = "no TLS with a peer: speaking plaintext"
+            message = "TLS with a peer failed; falling back to plaintext"
             self._refusals.note(message, str(error), route.address, route.port)
         remote = self._connect(route)
         with self._workers.closing_on_error(remote):

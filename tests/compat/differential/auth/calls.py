@@ -23,7 +23,7 @@ from trouped.etcdpb import election_pb2, lock_pb2, rpc_pb2
 from trouped.pytest_trouped.client import OPTIONS, Answer
 
 Certified = Callable[[str], grpc.ChannelCredentials]
-NOBODY: Final = "-"
+ANONYMOUS: Final = "-"
 STRANGER: Final = "stranger"  # only etcd treats a certificate without a name as a nameless user
 TIMEOUT_SECONDS: Final = 60.0
 STREAMS_MAX: Final = 8  # watch streams kept open, one per login
@@ -133,7 +133,7 @@ class Player:
 
     def _metadata(self, caller: str) -> tuple[tuple[str, str], ...]:
         token = self.tokens.get(caller) if caller.startswith("#") else caller
-        nameless = token is None or caller == NOBODY or caller.startswith("@")
+        nameless = token is None or caller == ANONYMOUS or caller.startswith("@")
         return () if nameless else (("token", str(token)),)
 
     def _call(self, step: Step) -> Message:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from tests.compat.differential.auth.calls import NOBODY, STRANGER, Step, revision_in
+from tests.compat.differential.auth.calls import ANONYMOUS, STRANGER, Step, revision_in
 from tests.compat.differential.workload import KEYS, LEASES, RANGE_ENDS, Workload, prefix_end
 from trouped.etcdpb import auth_pb2, election_pb2, lock_pb2
 from trouped.etcdpb import rpc_pb2 as pb
@@ -121,7 +121,7 @@ class AuthWorkload:
             return f"@{self._user() or STRANGER}"
         kind = self._random.randrange(20)
         if kind == 0 or not self._alive:
-            return NOBODY
+            return ANONYMOUS
         if kind == 1:
             return str(self._one_of(("", "junk", "junk.1", "a.b.c", "junk.x")))
         if kind == 2:

@@ -174,7 +174,7 @@ def test_without_a_leader_proposals_do_not_pile_up(harness: Harness) -> None:
     harness.proposals.flush(0.0)
 
     for tick in range(200):
-        harness.proposals.late(7.0 + tick / 20)
+        harness.proposals.check_overdue(7.0 + tick / 20)
 
     piled_up = len(harness.proposals)
     harness.publisher.start(publish=True)

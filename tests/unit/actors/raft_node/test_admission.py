@@ -10,7 +10,7 @@ import pytest
 from tests.support.actors.raft_node_cluster import Bench, Node
 from tests.support.actors.shm import make_shm
 from trouped.actors.peering.admission import Admission
-from trouped.actors.peering.joining import invite, is_invited
+from trouped.actors.peering.joining import has_join_info, write_join_info
 from trouped.actors.shared.raft_state import RaftState
 from trouped.storage.fs.failures import LostDataError
 from trouped.transport.local.mailbox import Tick
@@ -93,8 +93,8 @@ def test_a_member_with_a_history_is_not_asked_about_it(tmp_path: Path) -> None:
 def test_bootstrapping_discards_earlier_join_information(tmp_path: Path) -> None:
     (tmp_path / "member").mkdir()
     make_shm(tmp_path)
-    invite(tmp_path, JoinInfo(5, 7))
+    write_join_info(tmp_path, JoinInfo(5, 7))
 
     Node(tmp_path, "m1").kill()
 
-    assert not is_invited(tmp_path)
+    assert not has_join_info(tmp_path)

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.actors.shm import context, make_shm, set_peer
 from tests.support.storage.database_driver import filled
-from trouped.actors.gateway.admin.member_changes import order_of
+from trouped.actors.gateway.admin.member_changes import proposal_for
 from trouped.actors.metrics.layout import PeerMetric
 from trouped.actors.raft_node.conf_changes import ConfChangeFilter
 from trouped.actors.shared.peer_status import PeerStatus
@@ -57,7 +57,7 @@ def leader(tmp_path: Path) -> Leader:
 
 
 def proposed(change: MemberChange) -> Entry:
-    order = order_of(change)
+    order = proposal_for(change)
     return Entry(0, 0, order.data, EntryType(order.kind))
 
 

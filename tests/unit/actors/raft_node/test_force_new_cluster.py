@@ -10,7 +10,7 @@ import pytest
 from trouped.actors.raft_node.force_new_cluster import (
     NotAMemberError,
     changes_to,
-    go_on_alone,
+    force_new_cluster,
     members_after,
 )
 from trouped.raft.conf_change import ConfChange, ConfChangeType, encode
@@ -72,7 +72,7 @@ def test_a_non_member_is_refused_and_its_log_is_unchanged(
     make_log(tmp_path / "wal", 1, changes)
 
     with pytest.raises(NotAMemberError, match="member 1 is not in the cluster"):
-        go_on_alone(tmp_path / "wal", tmp_path / "db")
+        force_new_cluster(tmp_path / "wal", tmp_path / "db")
 
     wal, _ = Wal.open(tmp_path / "wal", OsFiles())
     assert wal.last_index == len(changes)
@@ -82,7 +82,7 @@ def test_a_non_member_is_refused_and_its_log_is_unchanged(
 def test_a_member_writes_the_removal_of_the_others(tmp_path: Path) -> None:
     make_log(tmp_path / "wal", 1, [(ADD, 1), (ADD, 2), (ADD, 3)])
 
-    assert go_on_alone(tmp_path / "wal", tmp_path / "db") == [2, 3]
+    assert force_new_cluster(tmp_path / "wal", tmp_path / "db") == [2, 3]
 
     wal, _ = Wal.open(tmp_path / "wal", OsFiles())
     assert members_after(ConfState(), wal.entries(1, wal.last_index + 1)) == ({1}, set())

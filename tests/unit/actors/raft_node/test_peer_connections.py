@@ -20,7 +20,7 @@ from trouped.transport.local.log import Logger
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.lanes import Lane
 from trouped.transport.peers.poll_loop import PollLoop
-from trouped.transport.peers.tcp.connection import Place, hand_over
+from trouped.transport.peers.tcp.connection import PeerAddress, hand_over
 from trouped.transport.peers.timing import Timing
 
 CLUSTER = 0xC1
@@ -46,11 +46,11 @@ class Node:
         self.direct = PeerConnections(self, loop, shm, folder, identity, timing, self._no_tls)
 
     @property
-    def place(self) -> Place:
+    def peer_address(self) -> PeerAddress:
         host, port = self._listener.getsockname()
-        return Place(self.member, host, host, port, False)
+        return PeerAddress(self.member, host, host, port, False)
 
-    def turn(self) -> None:
+    def run_once(self) -> None:
         """Stand in for the transport and for the clock."""
         with suppress(BlockingIOError):
             hand_over(self._listener.accept()[0], self.folder, is_secure=False)
@@ -86,17 +86,17 @@ class Pair:
         began = time.monotonic()
         while not until():
             assert time.monotonic() - began < PATIENCE_SECONDS, "it never happened"
-            self.turn()
+            self.run_once()
 
-    def turn(self) -> None:
-        self.loop.turn(0.005)
+    def run_once(self) -> None:
+        self.loop.run_once(0.005)
         for node in self.nodes:
-            node.turn()
+            node.run_once()
 
     def join(self) -> None:
         first, second = self.nodes
-        first.direct.set_addresses([second.place], time.monotonic())
-        second.direct.set_addresses([first.place], time.monotonic())
+        first.direct.set_addresses([second.peer_address], time.monotonic())
+        second.direct.set_addresses([first.peer_address], time.monotonic())
         self.run(lambda: first.direct.reaches(2) and second.direct.reaches(1))
 
 
@@ -139,15 +139,15 @@ def test_all_messages_use_the_transport_while_a_fault_is_set(pair: Pair) -> None
 
 def test_an_unidentified_connection_is_closed_while_a_fault_is_set(pair: Pair) -> None:
     first, _ = pair.nodes
-    with socket.create_connection((first.place.address, first.place.port)) as guest:
+    with socket.create_connection((first.peer_address.address, first.peer_address.port)) as guest:
         guest.sendall(GREETING)
         for _ in range(10):
-            pair.turn()
+            pair.run_once()
         first.faulty = True
 
         guest.sendall(b"who I am")
         for _ in range(10):
-            pair.turn()
+            pair.run_once()
 
         guest.settimeout(PATIENCE_SECONDS)
         with suppress(ConnectionResetError):  # what it said was not read

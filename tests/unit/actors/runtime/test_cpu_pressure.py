@@ -22,7 +22,7 @@ def spent(seconds: float) -> float:
     cpu = CpuWait()
     until = time.monotonic() + seconds
     while (now := time.monotonic()) < until:
-        cpu.look(now)
+        cpu.poll(now)
     return cpu.share
 
 
@@ -66,7 +66,7 @@ def test_share_is_unchanged_when_out_of_descriptors() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (1, hard))
     try:
-        cpu.look(10.0)
+        cpu.poll(10.0)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 

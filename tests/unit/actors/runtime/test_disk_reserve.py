@@ -15,7 +15,7 @@ from trouped.actors.runtime.disk_reserve import (
     Ballast,
 )
 from trouped.storage.db.database import DiskFullError
-from trouped.storage.fs.failures import once_there_is_space
+from trouped.storage.fs.failures import retry_while_disk_full
 from trouped.storage.wal.errors import WalSpaceError
 
 
@@ -32,7 +32,7 @@ def test_the_reserve_takes_up_space_and_gives_it_back(tmp_path: Path) -> None:
     assert freed == expected
     assert not ballast.present
     assert ballast.release() == 0
-    assert ballast.room_bytes == min(WAL_RESERVE_BYTES_MAX, expected // 4)
+    assert ballast.wal_reserve_bytes == min(WAL_RESERVE_BYTES_MAX, expected // 4)
 
 
 def test_a_reserve_from_an_earlier_run_is_found(tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ def test_start_on_a_full_disk_is_retried_each_time_space_is_freed() -> None:
             raise full[len(told)]
         return "started"
 
-    assert once_there_is_space(start, told.append) == "started"
+    assert retry_while_disk_full(start, told.append) == "started"
     assert told == full
 
 
@@ -75,7 +75,7 @@ def test_other_start_failures_are_not_retried() -> None:
         raise PermissionError(errno.EACCES, "no")
 
     with pytest.raises(PermissionError):
-        once_there_is_space(start, lambda error: pytest.fail(str(error)))
+        retry_while_disk_full(start, lambda error: pytest.fail(str(error)))
 
 
 def test_reserve_does_not_take_the_last_free_space(

@@ -13,7 +13,7 @@ GUARD_SECONDS = 5.0
 
 
 class Turns(LoopActor):
-    """A LoopActor whose `end_turn` returns the delay that `end(which)` gives for each call."""
+    """A LoopActor whose `flush_iteration` returns the delay that `end(which)` gives."""
 
     def __init__(self, end: Callable[[int], float]) -> None:
         self.loop = uvloop.new_event_loop()
@@ -24,7 +24,7 @@ class Turns(LoopActor):
         self.ended: list[float] = []
         self._end = end
 
-    def end_turn(self) -> float:
+    def flush_iteration(self) -> float:
         self.ended.append(time.monotonic())
         return self._end(len(self.ended))
 

@@ -57,7 +57,7 @@ class Harness:
 
     def turn(self, *, prunes: bool = False) -> None:
         self.now += 1.0
-        self.job.look(self.now, prunes=prunes)
+        self.job.poll(self.now, prunes=prunes)
 
     def answer(self, *outcomes: Vacuuming) -> None:
         """Let the compactor send steps with these outcomes, and then let the gateways poll."""
@@ -65,7 +65,7 @@ class Harness:
             self.turn()
             self.job.vacuumed(outcome, self.now)
         for gateway in self.gateways:
-            gateway.look()
+            gateway.poll()
 
     def inflight(self) -> int:
         return self.shm.get("compactor", CompactorState.defrag_inflight.cell)

@@ -15,17 +15,17 @@ NOW = 100 * STALL_NS
 def test_raft_log_is_stalled_when_one_message_or_sync_takes_long(tmp_path: Path) -> None:
     shm = make_shm(tmp_path)
     status = SharedMemberStatus(shm, 0)
-    idle = status.log_stands(NOW)
+    idle = status.is_log_stalled(NOW)
 
     # the start of a message that has long finished
     shm.set("raft-node", Cell.SINCE_NS, NOW - 2 * STALL_NS)
-    after_a_message = status.log_stands(NOW)
+    after_a_message = status.is_log_stalled(NOW)
     shm.set("raft-node", Cell.TAG, 250)
-    in_a_message = status.log_stands(NOW)
+    in_a_message = status.is_log_stalled(NOW)
     shm.set("raft-node", Cell.SINCE_NS, NOW - STALL_NS // 2)
-    in_a_short_one = status.log_stands(NOW)
+    in_a_short_one = status.is_log_stalled(NOW)
     shm.set("raft-node", RaftState.sync_since_ns.cell, NOW - 2 * STALL_NS)
-    in_a_sync = status.log_stands(NOW)
+    in_a_sync = status.is_log_stalled(NOW)
 
     assert (idle, after_a_message, in_a_short_one) == (False, False, False)
     assert (in_a_message, in_a_sync) == (True, True)

@@ -24,7 +24,7 @@ from trouped.actors.snapshotter.receiver import IDLE_SECONDS_MAX, SYNC_BYTES, WA
 from trouped.actors.snapshotter.sender import LINGER_SECONDS
 from trouped.raft.messages import MsgSnap, MsgVote
 from trouped.raft.state import ConfState, Snapshot, SnapshotMetadata
-from trouped.storage.db.database import place, snapshot_name
+from trouped.storage.db.database import parse_file_name, snapshot_name
 from trouped.storage.fs.files import Files, OsFiles
 from trouped.storage.maintenance.snapshot_purge import waiting
 
@@ -355,7 +355,9 @@ def test_waiting_files_are_delivered_to_raft_again(start_link: Start) -> None:
 
     assert not link.leader.ended[-1][2]
     (message,) = link.follower.delivered
-    newest = max(place(name)[1] for name in waiting(link.follower.directory, 0, OsFiles()))
+    newest = max(
+        parse_file_name(name)[1] for name in waiting(link.follower.directory, 0, OsFiles())
+    )
     assert (message.from_, message.term) == (LEADER, TERM + 5)
     assert message.snapshot.metadata == SnapshotMetadata(newest, TERM, CONF)
     link.follower.applied = newest

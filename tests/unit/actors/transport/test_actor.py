@@ -18,7 +18,7 @@ from tests.support.transport.peers_world import free_ports, url
 from trouped.actors.messages import PeerLinks, PeerMessages, PeerReceived, PeersChanged
 from trouped.actors.metrics.histograms import round_trips
 from trouped.actors.metrics.layout import PeerMetric, TransportMetric
-from trouped.actors.peering.joining import invite
+from trouped.actors.peering.joining import write_join_info
 from trouped.actors.shared.raft_state import RaftState
 from trouped.actors.shared.slots import Slot, cell_of
 from trouped.actors.shared.transport_state import TransportState
@@ -261,7 +261,7 @@ def test_joining_member_accepts_peers_before_its_database_lists_them(
     peers = tuple(PeerMember(member.id, member.name, member.peer_urls) for member in members)
     joiner.bootstrap([])
     first.bootstrap(members)
-    invite(joiner.directory, JoinInfo(joiner.member_id, CLUSTER, peers))
+    write_join_info(joiner.directory, JoinInfo(joiner.member_id, CLUSTER, peers))
     run(pair, lambda: all(node.slot(TransportState.active_peers) == 1 for node in pair))
 
     first.send("raft-node", PeerMessages([2], [Lane.APPEND], [b"entries"]))

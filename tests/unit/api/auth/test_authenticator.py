@@ -29,7 +29,7 @@ class Signed:
 
 def test_a_cached_signed_token_still_expires() -> None:
     guard = Authenticator(Signed())
-    guard.look(VIEW)
+    guard.refresh(VIEW)
     call = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
 
     guard.now = 99.0
@@ -54,7 +54,7 @@ def test_the_token_cache_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_the_keys_are_not_read_for_the_root_user() -> None:
     guard = Authenticator(Signed())
-    guard.look(VIEW)
+    guard.refresh(VIEW)
     call = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
 
     guard.check_keys(call, VIEW, lambda: pytest.fail("they were read"))
@@ -72,7 +72,7 @@ def test_a_token_expires_on_every_connection_that_uses_it(monkeypatch: pytest.Mo
             return "root", None, math.inf
 
     guard = Authenticator(Simple())
-    guard.look(VIEW)
+    guard.refresh(VIEW)
     first = SimpleNamespace(identity=guard.identify({b"token": b"t"}))
     for other in (b"a", b"b"):
         guard.identify({b"token": other})
@@ -92,7 +92,7 @@ def test_a_token_expires_on_every_connection_that_uses_it(monkeypatch: pytest.Mo
 
 def test_a_token_used_right_after_take_used_is_reported_next_time() -> None:
     guard = Authenticator(Signed())
-    guard.look(VIEW)
+    guard.refresh(VIEW)
     calls = [SimpleNamespace(identity=guard.identify({b"token": name})) for name in (b"a", b"b")]
     for call in calls:
         guard.caller(call, VIEW)

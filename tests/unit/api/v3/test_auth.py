@@ -49,7 +49,7 @@ class Harness:
             release=lambda: supported,
         )
         self.backend = Backend(view=view)
-        self.backend.guard.look(view)
+        self.backend.guard.refresh(view)
         self.service = AuthService(self.backend, Passwords())
         self.caller = Caller()
 

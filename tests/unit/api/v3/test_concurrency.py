@@ -73,7 +73,7 @@ class FakeBackend:
         self.refuse: Status | None = None
         self.bench = Bench()
         self.guard = Authenticator(SimpleTokens(300))
-        self.bench.hub.users_changed = self.guard.look
+        self.bench.hub.users_changed = self.guard.refresh
         self.caller = Caller()
 
     def propose(self, op: int, request: bytes, answer: Any) -> None:

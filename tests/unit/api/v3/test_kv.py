@@ -8,7 +8,7 @@ import pytest
 from google.protobuf.message import Message
 
 from tests.support.api.backend import CLUSTER_ID, MEMBER_ID, TERM, Backend, Caller
-from trouped.api.v3.kv import ROOMLESS_BYTES, KvService, refused
+from trouped.api.v3.kv import SMALL_RESPONSE_BYTES, KvService, refused
 from trouped.etcdpb.rpc_pb2 import (
     AlarmType,
     CompactionRequest,
@@ -259,7 +259,7 @@ def test_a_large_read_is_deferred_while_the_client_is_not_reading(harness: Harne
         ("Range", RangeRequest(key=b"k")),
         ("Txn", TxnRequest(success=[GET])),
     ):
-        harness.backend.view.padding = b"x" * ROOMLESS_BYTES
+        harness.backend.view.padding = b"x" * SMALL_RESPONSE_BYTES
         caller = harness.ask(method, request_)
         caller.reads = False
 

@@ -37,7 +37,7 @@ from trouped.kv.store import Lease
 
 class Status:
     revision = 9
-    asks_for_users = False
+    auth_enabled = False
 
 
 class View:
@@ -202,7 +202,7 @@ def test_the_remaining_ttl_comes_from_the_lessor_and_the_rest_from_the_database(
     call = time_to_live(service, backend, 5, keys=keys)
     ((kind, lease, answer, token),) = backend.asked
 
-    answer.told(token, 41)
+    answer.responded(token, 41)
     backend.serve()
 
     assert (kind, lease) == (REMAINING, 5)
@@ -226,7 +226,7 @@ def test_a_lease_unknown_to_the_lessor_has_a_ttl_of_minus_one_and_no_keys(
     call = time_to_live(service, backend, 5, keys=True)
     ((_, _, answer, token),) = backend.asked
 
-    answer.told(token, UNKNOWN)
+    answer.responded(token, UNKNOWN)
 
     response = LeaseTimeToLiveResponse.FromString(call.outcomes[0])
     assert (response.ID, response.TTL, response.grantedTTL) == (5, -1, 0)
@@ -240,7 +240,7 @@ def test_keys_of_a_lease_are_read_when_the_client_reads(
     ((_, _, answer, token),) = backend.asked
     call.reads = False
     backend.reads.clear()
-    answer.told(token, 41)
+    answer.responded(token, 41)
     backend.serve()
     early = list(call.outcomes)
 
@@ -257,7 +257,7 @@ def test_a_lease_revoked_before_its_keys_are_read_is_reported_as_unknown(
     call = time_to_live(service, backend, 5, keys=True)
     ((_, _, answer, token),) = backend.asked
     backend.reads.clear()
-    answer.told(token, 41)
+    answer.responded(token, 41)
 
     backend.view = Emptied()
     backend.serve()
@@ -287,13 +287,13 @@ def test_keep_alives_are_answered_in_order_when_they_can_be(
         stream.on_message(keep_alive(lease))
     first, second, third = (token for _, _, _, token in backend.asked)
 
-    stream.told(second, 20)
+    stream.responded(second, 20)
     stream.settle()
     assert call.messages == []
-    stream.told(first, 10)
+    stream.responded(first, 10)
     stream.settle()
     assert [(m.ID, m.TTL) for m in call.messages] == [(1, 10), (2, 20)]
-    stream.told(third, UNKNOWN)
+    stream.responded(third, UNKNOWN)
     stream.settle()
 
     assert [(m.ID, m.TTL) for m in call.messages] == [(1, 10), (2, 20), (3, 0)]
@@ -306,7 +306,7 @@ def test_the_header_revision_predates_the_renewal(service: LeaseService, backend
     stream.on_message(keep_alive(1))
     backend.member_status.revision = 99
     try:
-        stream.told(backend.asked[0][3], 10)
+        stream.responded(backend.asked[0][3], 10)
         stream.settle()
     finally:
         del backend.member_status.revision
@@ -318,11 +318,11 @@ def test_a_renewal_is_authorized_as_soon_as_auth_is_enabled(
     service: LeaseService, backend: Backend
 ) -> None:
     call: Any = Stream()
-    backend.member_status.asks_for_users = True  # the Authenticator's cache does not know yet
+    backend.member_status.auth_enabled = True  # the Authenticator's cache does not know yet
     try:
         service.keep_alive(call).on_message(keep_alive(1))
     finally:
-        del backend.member_status.asks_for_users
+        del backend.member_status.auth_enabled
 
     assert len(backend.reads) == 1
     assert backend.asked == []
@@ -337,7 +337,7 @@ def test_a_stream_ends_with_its_last_answer_after_the_client_has_closed_its_side
     stream.on_half_close()
     assert call.outcomes == []
 
-    stream.told(backend.asked[0][3], 10)
+    stream.responded(backend.asked[0][3], 10)
     stream.settle()
 
     assert len(call.messages) == 1
@@ -352,7 +352,7 @@ def test_a_keep_alive_that_fails_ends_the_stream_after_what_was_answered(
     for lease in (1, 2):
         stream.on_message(keep_alive(lease))
 
-    stream.told(backend.asked[0][3], 10)
+    stream.responded(backend.asked[0][3], 10)
     stream.refused(backend.asked[1][3], TIMEOUT)
 
     assert [m.ID for m in call.messages] == [1]
@@ -370,7 +370,7 @@ def test_a_flood_is_queued_and_eventually_fails_its_stream(
         stream.on_message(keep_alive(lease))
     assert len(backend.asked) == 2
 
-    stream.told(backend.asked[0][3], 10)
+    stream.responded(backend.asked[0][3], 10)
     stream.settle()
     assert len(backend.asked) == 3
     for lease in range(6, 8):
@@ -388,7 +388,7 @@ def test_renewals_pause_while_the_client_is_not_reading(
     for lease in (1, 2):
         stream.on_message(keep_alive(lease))
     call.writable = False
-    stream.told(backend.asked[0][3], 10)
+    stream.responded(backend.asked[0][3], 10)
     stream.settle()
     assert len(backend.asked) == 1
 
@@ -414,7 +414,7 @@ def test_a_renewal_needs_write_permission_on_all_of_the_leases_keys(
 
     view = SimpleNamespace(auth=11, auth_rows=lambda prefix: rows, lease_key=lease_key)
     backend.view = view
-    backend.guard.look(view)  # type: ignore[arg-type]
+    backend.guard.refresh(view)  # type: ignore[arg-type]
     call: Any = Stream()
     call.identity = backend.guard.identify({b"token": b"t"})
     call.identity.packed, call.identity.caller = 11, ("anna", 5)

@@ -74,9 +74,9 @@ class Harness:
             max_request_bytes=FRAGMENT_BYTES - 512 * 1024,
             progress_seconds=PROGRESS_SECONDS,
         )
-        self.bench.hub.turned = self.service.turned
-        self.bench.hub.users_changed = self.backend.guard.look
-        self.backend.guard.changed = self.service.look_at_users
+        self.bench.hub.after_read = self.service.after_read
+        self.bench.hub.users_changed = self.backend.guard.refresh
+        self.backend.guard.changed = self.service.recheck_permissions
         self.service.tick(0.0)
         self.call, self.stream = self.open()
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.bolt_file import rows, written
-from trouped.cli.tools.snapshot import in_units, run, shown
+from trouped.cli.tools.snapshot import format_bytes, run, shown
 from trouped.storage.bolt.records import KEY, META
 from trouped.storage.bolt.status import Status
 
@@ -45,7 +45,7 @@ def test_status_is_printed_in_etcdutls_formats() -> None:
      (1_234_567, "1.2 MB"), (344_000_000, "344 MB"), (2_150_000_000, "2.2 GB")],
 )  # fmt: skip
 def test_sizes_are_in_units_of_a_thousand(size: int, text: str) -> None:
-    assert in_units(size) == text
+    assert format_bytes(size) == text
 
 
 def test_status_of_a_file(file: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -247,7 +247,7 @@ def test_gzip_is_used_only_if_the_client_accepts_it(codings: str, takes: bool) -
 
     site.get("/later", f"Accept-Encoding: {codings}")
 
-    assert site.waiting[0].takes_gzip is takes
+    assert site.waiting[0].accepts_gzip is takes
 
 
 def test_an_absolute_target_without_a_path_is_the_root() -> None:

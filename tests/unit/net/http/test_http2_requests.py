@@ -99,7 +99,7 @@ def test_a_stream_waits_for_a_client_that_does_not_read() -> None:
     site.exchange()
     (request,) = site.waiting
     resumed = []
-    request.on_room = lambda: resumed.append(True)
+    request.on_writable = lambda: resumed.append(True)
 
     request.begin(Response(200, bytes(1_000_000)))
     site.exchange()
@@ -140,7 +140,7 @@ def test_draining_ends_streams_and_waits_for_other_requests() -> None:
     site.server.drain()
     site.exchange()
     assert [answer.closed for answer in answers] == [True, False]
-    assert site.server.owes
+    assert site.server.has_responses_in_flight
 
     unary.reply(Response(200, b"late"))
     site.exchange()

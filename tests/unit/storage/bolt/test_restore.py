@@ -25,7 +25,7 @@ from trouped.storage.bolt.records import (
     SCHEDULED_COMPACT,
     compact_revision,
 )
-from trouped.storage.bolt.restore import Founding, restore
+from trouped.storage.bolt.restore import NewCluster, restore
 from trouped.storage.db.database import open_writer
 from trouped.storage.db.store import SqliteStore
 from trouped.storage.fs.files import OsFiles
@@ -36,7 +36,7 @@ from trouped.storage.wal.log import Wal
 HASH_FIELDS = ("hash", "revision", "compact_revision")
 SHARED = Path(__file__).parents[4].parent / "shared" / "etcd-snapshots"
 SAMPLES = Path(os.environ.get("TROUPED_ETCD_SNAPSHOTS", SHARED))
-FOUNDING = Founding("default", {"default": ("http://localhost:2380",)}, "etcd-cluster")
+FOUNDING = NewCluster("default", {"default": ("http://localhost:2380",)}, "etcd-cluster")
 
 
 def sample(name: str) -> tuple[Path, dict[str, Any]]:

@@ -55,8 +55,8 @@ def test_directory_name_need_not_be_utf_8(tmp_path: Path) -> None:
     driver = filled(folder)
     driver.put("a")
 
-    assert driver.store.keep_room(1 << 20)
-    assert driver.store.is_short()
+    assert driver.store.preallocate_wal(1 << 20)
+    assert driver.store.is_file_shrunk()
     driver.close()
     assert os.listdir(bytes(tmp_path)) == [b"caf\xe9 %41?"]
 
@@ -66,7 +66,7 @@ def test_preallocated_sqlite_wal_space_is_used_and_otherwise_ignored(tmp_path: P
     driver.put("a")
     log = Path(driver.store._connection.filename + "-wal")
 
-    kept = driver.store.keep_room(1 << 20)
+    kept = driver.store.preallocate_wal(1 << 20)
     size = log.stat().st_size
     driver.put("b")
     driver.put("c")
@@ -75,7 +75,7 @@ def test_preallocated_sqlite_wal_space_is_used_and_otherwise_ignored(tmp_path: P
     assert size > 1 << 20
     assert log.stat().st_blocks * 512 >= size
     assert log.stat().st_size == size
-    assert driver.store.keep_room(1 << 20)
+    assert driver.store.preallocate_wal(1 << 20)
     assert log.stat().st_size > size
     killed = tmp_path / "killed"
     shutil.copytree(log.parent, killed)

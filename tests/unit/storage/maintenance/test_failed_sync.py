@@ -17,7 +17,7 @@ from trouped.storage.maintenance.failed_sync import (
     MARKER,
     PIECE_BYTES,
     note_failed_sync,
-    write_again,
+    rewrite_sqlite_wal,
 )
 
 
@@ -26,7 +26,7 @@ def test_without_a_failure_nothing_is_written(tmp_path: Path) -> None:
     log.write_bytes(b"frames")
     before = log.stat()
 
-    assert not write_again(tmp_path, OsFiles())
+    assert not rewrite_sqlite_wal(tmp_path, OsFiles())
 
     assert log.stat() == before
 
@@ -44,7 +44,7 @@ def test_what_only_the_page_cache_has_is_on_the_disk_afterwards(tmp_path: Path) 
     note_failed_sync(folder, files)
     note_failed_sync(folder, files)
 
-    assert write_again(folder, files)
+    assert rewrite_sqlite_wal(folder, files)
 
     assert sorted(path.name for path in folder.iterdir()) == ["db.0-0", "db.0-0-wal"]
     disk = Disk(read_journal(tmp_path / "journal" / JOURNAL_NAME), tmp_path, base)
@@ -52,7 +52,7 @@ def test_what_only_the_page_cache_has_is_on_the_disk_afterwards(tmp_path: Path) 
         disk.write_image(len(disk.events), seed, tmp_path / "image")
         assert (tmp_path / "image/db/db.0-0-wal").read_bytes() == durable + cached
         shutil.rmtree(tmp_path / "image")
-    assert not write_again(folder, files)
+    assert not rewrite_sqlite_wal(folder, files)
 
 
 def test_a_disk_that_goes_on_failing_keeps_the_marker(tmp_path: Path) -> None:
@@ -64,7 +64,7 @@ def test_a_disk_that_goes_on_failing_keeps_the_marker(tmp_path: Path) -> None:
     note_failed_sync(tmp_path, OsFiles())
 
     with pytest.raises(OSError, match="Input/output"):
-        write_again(tmp_path, Failing())
+        rewrite_sqlite_wal(tmp_path, Failing())
 
     assert sorted(path.name for path in tmp_path.iterdir()) == ["db.0-0-wal", MARKER]
     assert (tmp_path / "db.0-0-wal").read_bytes() == b"frames"

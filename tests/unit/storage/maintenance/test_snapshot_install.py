@@ -27,7 +27,7 @@ from trouped.storage.fs.recording import JOURNAL_NAME, open_journal, read_journa
 from trouped.storage.maintenance.snapshot import (
     Announced,
     publish,
-    read_facts,
+    read_metadata,
     sort_leftovers,
     verify,
 )
@@ -240,7 +240,7 @@ def test_snapshot_reported_to_raft_can_be_installed_after_a_power_loss(
         store = SqliteStore(open_installed(image / "db", what.term, what.index))
         assert store.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
         store.close()
-        assert read_facts(image / "db" / what.final_name)[:2] == (what.index, TERM)
+        assert read_metadata(image / "db" / what.final_name)[:2] == (what.index, TERM)
         seen.add(frozenset(labels))
 
     assert len(seen) == 2

@@ -47,11 +47,11 @@ def test_the_file_becomes_as_short_as_what_is_in_it(driver: Filled, tmp_path: Pa
 
     while not vacuum_slice(driver.store):
         pass
-    moved = driver.store.is_short()
+    moved = driver.store.is_file_shrunk()
     driver.store.restart_wal()
 
     assert not moved
-    assert driver.store.is_short()
+    assert driver.store.is_file_shrunk()
     assert size(tmp_path) < before / 4
     assert driver.rows() == rows
     assert driver.store.execute("PRAGMA integrity_check").get == "ok"

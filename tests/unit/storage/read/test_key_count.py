@@ -21,7 +21,7 @@ def test_keys_created_and_deleted_since_the_last_refresh_are_counted(
 ) -> None:
     count = KeyCount(driver.directory)
     driver.put("a", "b", "c", "d")
-    count.look()
+    count.refresh()
     seen = [count.keys]
     monkeypatch.setattr(key_count, "_ALL", "not to be used again")
 
@@ -32,7 +32,7 @@ def test_keys_created_and_deleted_since_the_last_refresh_are_counted(
         lambda: None,
     ):
         change()
-        count.look()
+        count.refresh()
         seen.append(count.keys)
 
     assert seen == [4, 5, 3, 4, 4]
@@ -41,7 +41,7 @@ def test_keys_created_and_deleted_since_the_last_refresh_are_counted(
 def test_keys_are_recounted_after_a_compaction(driver: Filled) -> None:
     count = KeyCount(driver.directory)
     driver.put("a", "b", "c", "d")
-    count.look()
+    count.refresh()
     driver.put("e")
     driver.put("e")
     driver.delete("a")
@@ -49,7 +49,7 @@ def test_keys_are_recounted_after_a_compaction(driver: Filled) -> None:
     driver.compact(driver.machine.revision)
     driver.prune()
     driver.put("f")
-    count.look()
+    count.refresh()
 
     assert count.keys == 5
 
@@ -57,10 +57,10 @@ def test_keys_are_recounted_after_a_compaction(driver: Filled) -> None:
 def test_count_is_kept_if_the_database_is_unreadable(driver: Filled, tmp_path: Path) -> None:
     count = KeyCount(driver.directory)
     driver.put("a")
-    count.look()
+    count.refresh()
     (driver.directory / "CURRENT").rename(tmp_path / "away")
     driver.put("b")
 
-    count.look()
+    count.refresh()
 
     assert count.keys == 1

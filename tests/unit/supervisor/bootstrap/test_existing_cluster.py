@@ -13,7 +13,7 @@ from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.url_compare import difference
 from trouped.transport.peers.frame import pack_version
 from trouped.transport.peers.membership.announce import MemberAnnouncement
-from trouped.transport.peers.membership.query import Heard
+from trouped.transport.peers.membership.query import MemberListReply
 from trouped.transport.peers.peer import PeerMember
 
 M1, M2 = "http://127.0.0.1:34001", "http://127.0.0.1:34002"
@@ -42,15 +42,17 @@ def config(cluster: str, *flags: str) -> Config:
     )
 
 
-def heard(*members: PeerMember, version: str = "3.7.0") -> Heard:
-    return Heard(MemberAnnouncement(9, members, pack_version(version)), 0xD52FD21BE1C2491F)
+def heard(*members: PeerMember, version: str = "3.7.0") -> MemberListReply:
+    return MemberListReply(
+        MemberAnnouncement(9, members, pack_version(version)), 0xD52FD21BE1C2491F
+    )
 
 
 def no_names(host: str) -> str:
     return host if host[0].isdigit() else ""
 
 
-def refusal(given: Config, found: Heard) -> str:
+def refusal(given: Config, found: MemberListReply) -> str:
     with pytest.raises(ConfigError) as caught:
         identify(given, found, no_names)
     error = caught.value

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from trouped.actors.peering.joining import is_invited, read_invitation
+from trouped.actors.peering.joining import has_join_info, read_join_info
 from trouped.kv.identity import member_id
 from trouped.supervisor.bootstrap import join as bootstrap_module
 from trouped.supervisor.bootstrap.join import bootstrap
@@ -16,7 +16,7 @@ from trouped.supervisor.config.config import Config
 from trouped.supervisor.config.errors import ConfigError
 from trouped.supervisor.config.load import parse
 from trouped.transport.peers.membership.announce import JoinInfo, MemberAnnouncement
-from trouped.transport.peers.membership.query import Heard, Outcome
+from trouped.transport.peers.membership.query import MemberListReply, Outcome
 from trouped.transport.peers.peer import PeerMember
 
 M1, M2 = "http://127.0.0.1:34001", "http://127.0.0.1:34002"
@@ -70,12 +70,12 @@ def config(data_dir: Path, *flags: str) -> Config:
 
 
 def answer_with(*members: PeerMember) -> Outcome:
-    return Outcome(Heard(MemberAnnouncement(9, members), 0xC1), {})
+    return Outcome(MemberListReply(MemberAnnouncement(9, members), 0xC1), {})
 
 
 def test_initial_member_starts_if_no_peer_answers(begin: Begin, tmp_path: Path) -> None:
     assert not begin(Outcome(None, {M1: "connection refused"})).found
-    assert not is_invited(tmp_path)
+    assert not has_join_info(tmp_path)
 
 
 def test_initial_member_that_lost_its_data_is_refused_without_unsafe_rejoin(begin: Begin) -> None:
@@ -100,7 +100,7 @@ def test_joining_member_saves_its_join_info(begin: Begin, tmp_path: Path) -> Non
 
     begin(answer_with(FIRST, own), "--initial-cluster-state=existing")
 
-    assert read_invitation(tmp_path) == JoinInfo(77, 0xC1, (FIRST, own))
+    assert read_join_info(tmp_path) == JoinInfo(77, 0xC1, (FIRST, own))
 
 
 def test_joining_member_is_refused_if_no_peer_answers(begin: Begin, tmp_path: Path) -> None:
@@ -112,7 +112,7 @@ def test_joining_member_is_refused_if_no_peer_answers(begin: Begin, tmp_path: Pa
         "cannot fetch cluster info from peer urls: "
         "could not retrieve cluster information from the given URLs"
     )
-    assert not is_invited(tmp_path)
+    assert not has_join_info(tmp_path)
 
 
 def test_joining_member_that_lost_its_data_is_refused_without_unsafe_rejoin(
@@ -123,7 +123,7 @@ def test_joining_member_that_lost_its_data_is_refused_without_unsafe_rejoin(
 
     with pytest.raises(ConfigError, match="member 4d has already been bootstrapped"):
         begin(known, "--initial-cluster-state=existing")
-    assert not is_invited(tmp_path)
+    assert not has_join_info(tmp_path)
     begin(known, "--initial-cluster-state=existing", "--unsafe-rejoin")
 
-    assert is_invited(tmp_path)
+    assert has_join_info(tmp_path)

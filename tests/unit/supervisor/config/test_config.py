@@ -75,12 +75,12 @@ def test_every_flag_is_used_or_listed_as_without_effect() -> None:
 def test_settings_that_change_nothing_are_named_in_one_line() -> None:
     config = read("--enable-pprof", "--memory-mlock", "--feature-gates=PriorityRequest=true")
 
-    found = dict(config.warnings)["these settings change nothing here"]
+    found = dict(config.warnings)["these settings have no effect in trouped"]
 
     assert found == {
         "flags-without-effect": ["enable-pprof", "memory-mlock", "feature-gates PriorityRequest"]
     }
-    assert "these settings change nothing here" not in dict(read("--name=a").warnings)
+    assert "these settings have no effect in trouped" not in dict(read("--name=a").warnings)
 
 
 def test_every_flag_has_a_field_and_every_default_is_a_value() -> None:

@@ -175,7 +175,7 @@ def test_unknown_keys_are_logged_in_one_line(tmp_path: Path) -> None:
         "path": str(tmp_path / "etcd.conf.yaml"),
         "keys": ["cert-file", "client-transport-security.certFile", "listen_client_urls"],
     }
-    assert ("unknown keys in the configuration file change nothing", fields) in config.warnings
+    assert ("ignoring unknown keys in the configuration file", fields) in config.warnings
     assert not any("unknown keys" in msg for msg, _ in read(tmp_path, "name: m1").warnings)
 
 

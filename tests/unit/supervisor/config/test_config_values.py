@@ -10,7 +10,7 @@ from trouped.net.go_syntax import (
     HOUR,
     MILLISECOND,
     SECOND,
-    duration_complaint,
+    duration_error,
     format_duration,
     parse_bool,
     parse_duration,
@@ -59,7 +59,7 @@ def test_invalid_duration_is_refused(text: str) -> None:
     ],
 )
 def test_invalid_duration_error_matches_go(text: str, complaint: str) -> None:
-    assert duration_complaint(text) == complaint
+    assert duration_error(text) == complaint
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ from trouped.supervisor.startup.data_directory import (
     is_initialized,
     lock_data_dir,
     lock_wal_dir,
-    when_free,
+    wait_for_lock,
 )
 from trouped.supervisor.startup.run_directory import (
     find_run_directory,
@@ -127,7 +127,7 @@ def test_a_second_process_gets_the_lock_as_soon_as_the_first_is_gone(tmp_path: P
         if len(waited) == 2:
             os.close(held)
 
-    os.close(when_free(lambda: lock_data_dir(tmp_path), waits))
+    os.close(wait_for_lock(lambda: lock_data_dir(tmp_path), waits))
 
     assert len(waited) == 2
     assert waited[1] > waited[0]
@@ -137,7 +137,7 @@ def test_only_lock_conflicts_are_retried(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
 
     with pytest.raises(StartError, match="is a file"):
-        when_free(lambda: lock_data_dir(tmp_path / "file"), lambda _: pytest.fail("it waits"))
+        wait_for_lock(lambda: lock_data_dir(tmp_path / "file"), lambda _: pytest.fail("it waits"))
 
 
 def test_a_data_directory_that_is_a_file_is_named(tmp_path: Path) -> None:

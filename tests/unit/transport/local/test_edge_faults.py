@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.observe.fake_member import Paper, Player, introduce
+from tests.support.observe.fake_member import FakeActor, FakeMember, introduce
 from trouped.actors.messages import CommittedTo
 from trouped.actors.wire import WIRE
 from trouped.transport.local.edge_faults import EdgeFaults, Rule, Verb
@@ -112,8 +112,8 @@ def test_rules_affect_only_matching_frames(line: FakeEdge) -> None:
 
 
 @pytest.fixture
-def pair(tmp_path: Path) -> Iterator[tuple[Player, Player]]:
-    paper = Paper(tmp_path)
+def pair(tmp_path: Path) -> Iterator[tuple[FakeActor, FakeActor]]:
+    paper = FakeMember(tmp_path)
     raft_node = paper.player("raft-node", "applier")
     applier = paper.player("applier", "raft-node")
     introduce(raft_node, applier)
@@ -122,7 +122,7 @@ def pair(tmp_path: Path) -> Iterator[tuple[Player, Player]]:
 
 
 @pytest.mark.parametrize("verb", ["drop", "duplicate", "reorder"])
-def test_broken_stream_is_reopened(pair: tuple[Player, Player], verb: Verb) -> None:
+def test_broken_stream_is_reopened(pair: tuple[FakeActor, FakeActor], verb: Verb) -> None:
     raft_node, applier = pair
     faults = EdgeFaults(lambda: 0.0, lambda: 0.0)
     faults.rules = (Rule(verb, "applier", TAG, 1.0),)
@@ -140,7 +140,7 @@ def test_broken_stream_is_reopened(pair: tuple[Player, Player], verb: Verb) -> N
     assert applier.shm.slots[applier.shm.edge("raft-node", "applier") + 8] > stream
 
 
-def test_delayed_messages_are_handled_in_order(pair: tuple[Player, Player]) -> None:
+def test_delayed_messages_are_handled_in_order(pair: tuple[FakeActor, FakeActor]) -> None:
     raft_node, applier = pair
     faults = EdgeFaults(lambda: 0.0, lambda: 0.0)
     faults.rules = (Rule("delay", "", 0, 1.0, seconds=5.0),)

@@ -45,7 +45,7 @@ class Links:
         assert sender == SENDER
         self.handled_count += 1
 
-    def owed(self) -> bool:
+    def has_pending(self) -> bool:
         return self.reports_pending and has_more(self.socket)
 
     def tick(self, now: float) -> None:

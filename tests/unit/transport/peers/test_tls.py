@@ -248,7 +248,7 @@ def test_accepting_resumes_when_descriptors_are_available(pair: SecureWorld) -> 
             early.connect(pair.listeners[2].getsockname())
             early.sendall(b"no TLS")
             for _ in range(100):
-                pair.turn()
+                pair.run_once()
 
         # A descriptor may be free for one step but not the next, which loses the first connection.
         late.connect(pair.listeners[2].getsockname())

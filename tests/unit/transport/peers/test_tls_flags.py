@@ -14,7 +14,7 @@ import pytest
 from tests.support.certificates import Authority
 from tests.support.transport.peers_tls import flags_of
 from trouped.actors.peering.tls import PeerTls
-from trouped.supervisor.bootstrap.srv_cluster import found_in_dns
+from trouped.supervisor.bootstrap.srv_cluster import cluster_from_dns
 from trouped.supervisor.bootstrap.srv_records import SrvRecord
 from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
@@ -38,7 +38,7 @@ class HandshakeResult:
 def shake_hands(flags: Sequence[str], connection: socket.socket, host: str) -> HandshakeResult:
     config = parse(["--data-dir=d", *flags], {})
     if config.discovery_srv and "--data-dir=initialized" not in flags:
-        config = found_in_dns(
+        config = cluster_from_dns(
             config, lambda *_, **__: None, lambda host: host, lambda *_: [SrvRecord(HOST, 2380)]
         )
     security = PeerTls(config.for_actors(), Logger(sys.stderr.fileno(), "transport"))

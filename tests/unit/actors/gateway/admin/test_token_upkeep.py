@@ -101,7 +101,7 @@ class Gateway:
         self.tick()
         call = SimpleNamespace(identity=self.guard.identify({b"token": token.encode()}))
         with self.world.driver.reader.view() as view:
-            self.guard.look(view)
+            self.guard.refresh(view)
             try:
                 return self.guard.caller(call, view)[0] == "root"
             except EtcdError:

@@ -50,7 +50,7 @@ class Request:
 
     def __init__(self, query: dict[str, list[str]]) -> None:
         self.query = query
-        self.takes_gzip = False
+        self.accepts_gzip = False
         self.answers: list[Response] = []
 
     def reply(self, response: Response) -> None:
@@ -87,11 +87,11 @@ class Site:
         else:
             serve(self.database, call)
 
-    def get(self, path: str, *, takes_gzip: bool = False, **query: list[str]) -> Response:
+    def get(self, path: str, *, accepts_gzip: bool = False, **query: list[str]) -> Response:
         found = self.routes.find(path)
         assert found is not None
         request: Any = Request(query)
-        request.takes_gzip = takes_gzip
+        request.accepts_gzip = accepts_gzip
         answer = found[0](request)
         if answer is not None:
             request.answers.append(answer)
@@ -246,7 +246,7 @@ def test_metrics_are_in_prometheus_text_format(site: Site) -> None:
 
 
 def test_metrics_are_compressed_if_the_client_accepts_gzip(site: Site) -> None:
-    response = site.get("/metrics", takes_gzip=True)
+    response = site.get("/metrics", accepts_gzip=True)
 
     assert response.headers == (("Content-Encoding", "gzip"),)
     assert b"# TYPE etcd_server_has_leader gauge\n" in gzip.decompress(response.body)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.observe.fake_member import Paper
+from tests.support.observe.fake_member import FakeMember
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.observe.member_view import ObserveError
 from trouped.transport.local.control import ControlServer
@@ -19,7 +19,7 @@ from trouped.transport.shm.table import Cell
 def test_a_starting_raft_node_is_reported_as_not_answering(
     tmp_path: Path,
 ) -> None:
-    paper, stats = Paper(tmp_path), dict[str, Any]()
+    paper, stats = FakeMember(tmp_path), dict[str, Any]()
     for name in ("root", "raft-node"):
         paper.shm.set(name, Cell.PID, os.getpid())
     with pytest.raises(ObserveError):

@@ -22,7 +22,7 @@ class Asker:
         self.answers: list[Any] = []
         self.settled = 0
 
-    def told(self, token: Any, seconds: int) -> None:
+    def responded(self, token: Any, seconds: int) -> None:
         self.answers.append((token, seconds))
 
     def refused(self, token: Any, status: Status) -> None:

@@ -140,8 +140,8 @@ def test_a_retry_is_the_same_batch_under_the_same_number(proposals: Proposals, w
     put_all(proposals, 2)
     proposals.flush(0.0)
 
-    assert proposals.late(0.4) == []
-    due = proposals.late(0.6)
+    assert proposals.check_overdue(0.4) == []
+    due = proposals.check_overdue(0.6)
     proposals.retry(due[0][0], 0.6)
 
     assert due == [(1, 2)]
@@ -152,7 +152,7 @@ def test_retries_become_rarer(proposals: Proposals) -> None:
     put_all(proposals, 1)
     proposals.flush(0.0)
 
-    times = [t / 10 for t in range(60) if proposals.late(t / 10)]
+    times = [t / 10 for t in range(60) if proposals.check_overdue(t / 10)]
 
     assert times == [0.5, 1.5, 3.5]
 
@@ -161,7 +161,7 @@ def test_a_call_times_out_but_its_batch_stays_in_flight(proposals: Proposals) ->
     (asker,) = put_all(proposals, 1)
     proposals.flush(0.0)
 
-    proposals.late(7.0)
+    proposals.check_overdue(7.0)
 
     assert asker.outcomes == [TIMEOUT]
     assert list(proposals.unanswered()) == [(1, 1)]
@@ -180,9 +180,9 @@ def test_the_timeout_error_depends_on_the_arrival_time(wire: Wire) -> None:
     proposals.flush(3.0)
     proposals.open = False
     (queued,) = put_all(proposals, 1)
-    proposals.late(4.0)
+    proposals.check_overdue(4.0)
 
-    proposals.late(11.0)
+    proposals.check_overdue(11.0)
 
     assert proposed.outcomes == queued.outcomes == [TIMEOUT_DUE_TO_LEADER_FAIL]
     assert sorted(starts) == [3.0, 4.0]
@@ -207,7 +207,7 @@ def test_an_idle_session_proposes_its_mark_once(proposals: Proposals, wire: Wire
     proposals.applied(1, [2])
 
     for tenth in range(40):
-        proposals.tell_mark(tenth / 10)
+        proposals.propose_mark_if_idle(tenth / 10)
 
     assert len(wire.sent) == 2
     assert wire.batches()[1].mark == 2
@@ -263,13 +263,13 @@ def test_a_session_whose_opening_is_refused_is_not_used(proposals: Proposals) ->
 
 def test_a_queued_call_times_out(proposals: Proposals, wire: Wire) -> None:
     proposals.open = False
-    proposals.late(0.0)
+    proposals.check_overdue(0.0)
     (asker,) = put_all(proposals, 1)
-    proposals.late(0.05)
+    proposals.check_overdue(0.05)
 
-    proposals.late(7.0)
+    proposals.check_overdue(7.0)
     early = list(asker.outcomes)
-    proposals.late(7.05)
+    proposals.check_overdue(7.05)
 
     assert early == []
     assert asker.outcomes == [TIMEOUT]
@@ -280,11 +280,11 @@ def test_a_queued_call_times_out(proposals: Proposals, wire: Wire) -> None:
 def test_only_what_is_too_old_leaves_the_queue(proposals: Proposals) -> None:
     proposals.open = False
     (old,) = put_all(proposals, 1)
-    proposals.late(0.0)
+    proposals.check_overdue(0.0)
     (young,) = put_all(proposals, 1)
-    proposals.late(1.0)
+    proposals.check_overdue(1.0)
 
-    proposals.late(7.5)
+    proposals.check_overdue(7.5)
     proposals.open = True
     proposals.flush(7.5)
 
@@ -295,14 +295,14 @@ def test_only_what_is_too_old_leaves_the_queue(proposals: Proposals) -> None:
 def test_requests_that_left_the_queue_in_time_are_not_expired(proposals: Proposals) -> None:
     proposals.open = False
     first = put_all(proposals, 3)
-    proposals.late(0.0)
+    proposals.check_overdue(0.0)
     proposals.open = True
     proposals.flush(0.1)
     proposals.applied(1, [2, 3, 4])
     proposals.open = False
     second = put_all(proposals, 3)
 
-    proposals.late(7.0)
+    proposals.check_overdue(7.0)
 
     assert [asker.outcomes for asker in first] == [[(2, b"")], [(3, b"")], [(4, b"")]]
     assert [asker.outcomes for asker in second] == [[], [], []]
@@ -357,14 +357,14 @@ def test_a_queued_revocation_times_out(
 ) -> None:
     proposals.open = False
     (queued,) = put_all(proposals, 1)
-    proposals.late(1.0)
+    proposals.check_overdue(1.0)
     revocation = Asker()
     proposals.add(Op.LEASE_REVOKE, b"", revocation)
-    proposals.late(2.0)
+    proposals.check_overdue(2.0)
 
-    proposals.late(8.0)
+    proposals.check_overdue(8.0)
     first = [*queued.outcomes], [*revocation.outcomes]
-    proposals.late(9.0)
+    proposals.check_overdue(9.0)
 
     assert first == ([TIMEOUT], [])
     assert revocation.outcomes == [TIMEOUT]
@@ -374,17 +374,17 @@ def test_the_retry_backoff_is_reset_for_a_new_leader(proposals: Proposals) -> No
     proposals.add(Op.PUT, b"put", Asker())
     proposals.flush(0.0)
     for second in range(60):
-        proposals.late(float(second))
+        proposals.check_overdue(float(second))
 
     proposals.propose_again(60.0)
 
-    assert proposals.late(60.0 + RETRY_SECONDS) != []
+    assert proposals.check_overdue(60.0 + RETRY_SECONDS) != []
 
 
 def test_nothing_waits_for_a_retry_longer_than_a_few_seconds(proposals: Proposals) -> None:
     proposals.add(Op.PUT, b"put", Asker())
     proposals.flush(0.0)
 
-    retried = [second for second in range(60) if proposals.late(float(second))]
+    retried = [second for second in range(60) if proposals.check_overdue(float(second))]
 
     assert max(later - earlier for earlier, later in itertools.pairwise(retried)) <= 4

@@ -119,7 +119,7 @@ def test_a_single_read_is_executed_while_its_read_index_is_in_flight(harness: Ha
 
     single = harness.ask_speculatively()
     harness.reads.flush(1.0)
-    harness.reads.look_ahead()
+    harness.reads.speculate()
     waited = single.outcomes[:]
     harness.reads.confirmed(harness.asked[-1], 0)
 
@@ -135,7 +135,7 @@ def test_a_speculative_result_older_than_the_confirmed_index_is_discarded(harnes
     harness.reads.confirmed(harness.asked[-1], 0)
     single = harness.ask_speculatively()
     harness.reads.flush(1.0)
-    harness.reads.look_ahead()
+    harness.reads.speculate()
 
     harness.reads.confirmed(harness.asked[-1], 7)
     waited = single.outcomes[:]
@@ -146,7 +146,7 @@ def test_a_speculative_result_older_than_the_confirmed_index_is_discarded(harnes
 
     assert waited == []
     assert single.outcomes == [7]
-    assert not harness.reads.is_lone  # until the database has kept up once
+    assert not harness.reads.can_speculate  # until the database has kept up once
 
 
 def test_only_a_single_read_is_executed_speculatively(harness: Harness) -> None:
@@ -155,11 +155,11 @@ def test_only_a_single_read_is_executed_speculatively(harness: Harness) -> None:
     harness.reads.confirmed(harness.asked[-1], 0)
 
     harness.ask_speculatively()
-    alone = harness.reads.is_lone  # no ReadIndex has been sent yet
+    alone = harness.reads.can_speculate  # no ReadIndex has been sent yet
     harness.ask_speculatively()
     harness.reads.flush(1.0)
 
-    assert (alone, harness.reads.is_lone) == (False, False)
+    assert (alone, harness.reads.can_speculate) == (False, False)
 
 
 def test_a_serializable_read_sends_no_read_index(harness: Harness) -> None:
@@ -234,7 +234,7 @@ def test_an_unanswered_index_is_asked_for_again_and_counted(harness: Harness) ->
     harness.ask()
     harness.reads.flush(0.0)
 
-    retries = [harness.reads.late(tenth / 10) for tenth in range(12)]
+    retries = [harness.reads.check_overdue(tenth / 10) for tenth in range(12)]
 
     assert sum(retries) == 2
     assert harness.asked == [1, 2, 3]
@@ -247,7 +247,7 @@ def test_a_read_past_its_timeout_fails_and_is_dropped(harness: Harness) -> None:
     parked_since = harness.ask()
     harness.reads.flush(0.0)
 
-    harness.reads.late(TIMEOUT_SECONDS)
+    harness.reads.check_overdue(TIMEOUT_SECONDS)
 
     assert (unconfirmed.outcomes, parked_since.outcomes) == ([TIMEOUT], [TIMEOUT])
     assert len(harness.reads) == 0
@@ -265,7 +265,7 @@ def test_the_timeout_error_depends_on_the_arrival_time(harness: Harness) -> None
     asker = harness.ask()
     harness.reads.flush(3.0)
 
-    harness.reads.late(3.0 + TIMEOUT_SECONDS)
+    harness.reads.check_overdue(3.0 + TIMEOUT_SECONDS)
 
     assert (asker.outcomes, starts) == ([LEADER_CHANGED], [3.0])
 
@@ -276,7 +276,7 @@ def test_a_lost_applied_message_does_not_block_a_read(harness: Harness) -> None:
     harness.reads.confirmed(1, 5)
     harness.reader.applied_index = 5  # and the message that says so is lost
 
-    harness.reads.late(0.05)
+    harness.reads.check_overdue(0.05)
 
     assert asker.outcomes == [5]
 
@@ -284,7 +284,7 @@ def test_a_lost_applied_message_does_not_block_a_read(harness: Harness) -> None:
 def test_a_gateway_without_reads_opens_no_view(harness: Harness) -> None:
     harness.reads.flush(0.0)
     harness.reads.wake()
-    harness.reads.late(1.0)
+    harness.reads.check_overdue(1.0)
 
     assert harness.reader.views == 0
 

@@ -44,7 +44,7 @@ class Caller:
         self.on_close: Callable[[], None] | None = None
         self.outcome: Any = None
 
-    def take_room(self, size: int) -> bool:
+    def reserve_capacity(self, size: int) -> bool:
         return self.room
 
     def reply(self, message: bytes) -> None:

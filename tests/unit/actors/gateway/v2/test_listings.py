@@ -33,7 +33,7 @@ class Get:
         self.received = b""
         self.closed = False
         self.on_close: Callable[[], None] | None = None
-        self.on_room: Callable[[], None] | None = None
+        self.on_writable: Callable[[], None] | None = None
 
     def begin(self, response: Any) -> None:
         assert response.status == 200
@@ -48,8 +48,8 @@ class Get:
     def take(self) -> None:
         """Read what was sent."""
         self.writable = True
-        if self.on_room is not None:
-            self.on_room()
+        if self.on_writable is not None:
+            self.on_writable()
 
 
 class Harness:

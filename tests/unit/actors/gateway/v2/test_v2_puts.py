@@ -21,7 +21,7 @@ FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 NODE = Node(b"/a", is_dir=False, value=b"1", created=7, modified=7)
 EVENT = b'{"action":"set","node":{"key":"/a"}}\n'
 READY = {
-    "asks_for_users": False,
+    "auth_enabled": False,
     "no_space": False,
     "lowest_release": 3,
     "committed_index": 8,
@@ -105,7 +105,7 @@ def test_a_put_is_the_same_however_it_is_read(path: bytes, body: bytes) -> None:
     assert quick.connection.data_to_send() == full.connection.data_to_send()
 
 
-@pytest.mark.parametrize("status", [{"no_space": True}, {"asks_for_users": True}])
+@pytest.mark.parametrize("status", [{"no_space": True}, {"auth_enabled": True}])
 def test_what_would_be_refused_is_not_proposed(status: dict[str, Any]) -> None:
     client = Client(quick=True, **status)
 

@@ -89,7 +89,7 @@ class Harness:
         self.batcher = RequestBatcher(node, outbox, core.step, self.remind, cpu)
         self.proposals, self.reads = self.batcher.proposals, self.batcher.reads
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Stand in for CpuWait. The test sets `spacing` directly."""
 
     def remind(self) -> None:

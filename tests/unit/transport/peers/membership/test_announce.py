@@ -12,7 +12,11 @@ from tests.support.transport.peers_auth import make_keys
 from tests.support.transport.peers_world import World
 from trouped.transport.peers.frame import MembershipStatus, Reason
 from trouped.transport.peers.lanes import Lane
-from trouped.transport.peers.membership.announce import JoinInfo, MemberAnnouncement, Question
+from trouped.transport.peers.membership.announce import (
+    JoinInfo,
+    MemberAnnouncement,
+    MemberListRequest,
+)
 from trouped.transport.peers.peer import PeerMember
 
 pytestmark = pytest.mark.thorough
@@ -41,7 +45,7 @@ def test_announcements_from_known_peers_are_ignored(tmp_path: Path) -> None:
     ],
 )
 def test_malformed_announcement_or_request_raises_value_error(payload: bytes) -> None:
-    for kind in (MemberAnnouncement, Question):
+    for kind in (MemberAnnouncement, MemberListRequest):
         with pytest.raises(ValueError):  # noqa: PT011  # msgpack's errors have no message
             kind.decode(payload)
 
@@ -62,9 +66,9 @@ def test_join_info_of_an_older_release_has_no_members() -> None:
 
 
 def test_unix_reply_url_is_used_only_by_a_member_that_listens_on_one() -> None:
-    asked = Question(("unix:///run/m", "http://127.0.0.1:1"))
+    asked = MemberListRequest(("unix:///run/m", "http://127.0.0.1:1"))
 
-    assert Question.decode(asked.encode()) == asked
+    assert MemberListRequest.decode(asked.encode()) == asked
     assert asked.reply_urls(["http://0.0.0.0:2380"]) == ["http://127.0.0.1:1"]
     assert asked.reply_urls(["unix:///run/other"]) == list(asked.urls)
 
@@ -117,16 +121,16 @@ def test_unlisted_member_announces_itself(tmp_path: Path) -> None:
         world[1].set_members([first, second])  # it was down when the third was added
         world.run(lambda: world[1].needs_member_list)
         before = list(world[1].links)
-        (unknown,) = world[1].strangers({1, 2})
+        (unknown,) = world[1].unknown_peers({1, 2})
 
-        world[1].set_members([first, second], strangers=[unknown.member])
+        world[1].set_members([first, second], unknown_peers=[unknown.member])
         world.connect()
         world[3].send([1], [Lane.APPEND], [b"news"])
 
         assert before == [2]
         assert unknown.member == third
         assert world.take(1, 1).payloads == [b"news"]
-        assert world[1].strangers({1, 2, 3}) == []
+        assert world[1].unknown_peers({1, 2, 3}) == []
 
 
 def test_member_is_new_only_if_no_peer_reports_it_as_bootstrapped(tmp_path: Path) -> None:

@@ -19,13 +19,18 @@ from trouped.transport.peers import address as peer_address
 from trouped.transport.peers.manager import PeerSettings
 from trouped.transport.peers.membership import query as query_module
 from trouped.transport.peers.membership.announce import MemberAnnouncement
-from trouped.transport.peers.membership.query import Heard, MemberQuery, Patience, ask
+from trouped.transport.peers.membership.query import (
+    MemberListReply,
+    MemberQuery,
+    QueryTimeouts,
+    ask,
+)
 from trouped.transport.peers.peer import PeerMember
 from trouped.transport.peers.zeromq.curve import Keys
 
 pytestmark = pytest.mark.thorough
 
-TIMEOUTS = Patience(connection=8.0, answer=8.0, dial=2.0)
+TIMEOUTS = QueryTimeouts(connection=8.0, answer=8.0, dial=2.0)
 LOG = Logger(2, "root")
 
 
@@ -35,7 +40,7 @@ def newcomer(
     others: Mapping[str, Sequence[str]] | None = None,
     *,
     keys: Keys | None = None,
-    timeouts: Patience = TIMEOUTS,
+    timeouts: QueryTimeouts = TIMEOUTS,
     own_url: str = "",
 ) -> Iterator[MemberQuery]:
     """Start a query of the world's members, from an address that belongs to none of them."""
@@ -63,7 +68,7 @@ def test_query_returns_the_member_list(tmp_path: Path) -> None:
         finish(world, member_query)
 
         expected = MemberAnnouncement(7, (first, *world.members[1:]), 0x30700)
-        assert member_query.outcome().heard == Heard(expected, CLUSTER)
+        assert member_query.outcome().heard == MemberListReply(expected, CLUSTER)
         assert not any(map(any, (peers.rejected for peers in world.peers.values())))
 
 
@@ -76,7 +81,7 @@ def test_reply_with_the_highest_applied_index_wins(tmp_path: Path) -> None:
 
         heard = member_query.outcome().heard
         assert heard is not None
-        assert heard.introduction.index == 6
+        assert heard.announcement.index == 6
 
 
 def test_silent_member_delays_the_query_by_one_election_timeout(tmp_path: Path) -> None:
@@ -98,7 +103,7 @@ def test_query_fails_at_once_if_the_connection_is_refused(tmp_path: Path) -> Non
 
         assert seconds < 1.0 + world.waited
         assert member_query.outcome().heard is None
-        assert member_query.outcome().troubles == {url(port): "connection refused"}
+        assert member_query.outcome().errors_by_url == {url(port): "connection refused"}
 
 
 def test_query_times_out_if_the_port_does_not_respond(tmp_path: Path) -> None:
@@ -108,10 +113,10 @@ def test_query_times_out_if_the_port_does_not_respond(tmp_path: Path) -> None:
     ):
         target_url = url(silent.getsockname()[1])
         with newcomer(
-            world, {"m1": [target_url]}, timeouts=Patience(0.3, 5.0, 0.3)
+            world, {"m1": [target_url]}, timeouts=QueryTimeouts(0.3, 5.0, 0.3)
         ) as member_query:
             assert 0.2 < finish(world, member_query) < 2.0 + world.waited
-            assert member_query.outcome().troubles == {target_url: "connection timed out"}
+            assert member_query.outcome().errors_by_url == {target_url: "connection timed out"}
 
 
 def test_unknown_host_fails_the_query_and_leaves_no_thread(tmp_path: Path) -> None:
@@ -120,7 +125,7 @@ def test_unknown_host_fails_the_query_and_leaves_no_thread(tmp_path: Path) -> No
         with newcomer(world, {"m1": ["http://no.invalid:1"]}) as member_query:
             finish(world, member_query)
 
-        assert member_query.outcome().troubles == {"http://no.invalid:1": "no such host"}
+        assert member_query.outcome().errors_by_url == {"http://no.invalid:1": "no such host"}
         assert threading.active_count() <= before  # the supervisor forks next
 
 
@@ -136,10 +141,12 @@ def test_hanging_dns_lookup_does_not_block_the_query(
     monkeypatch.setattr(query_module, "look_up", look_up)
     others = {"m2": ["http://slow.example:1"]}
     with World(tmp_path, 1) as world:
-        with newcomer(world, others, timeouts=Patience(0.2, 5.0, 0.2)) as member_query:
+        with newcomer(world, others, timeouts=QueryTimeouts(0.2, 5.0, 0.2)) as member_query:
             assert finish(world, member_query) < 1.0 + world.waited
 
-        assert member_query.outcome().troubles == {"http://slow.example:1": "DNS lookup timed out"}
+        assert member_query.outcome().errors_by_url == {
+            "http://slow.example:1": "DNS lookup timed out"
+        }
     answered.set()
 
 
@@ -182,7 +189,7 @@ def test_announcement_is_used_if_no_member_replies(tmp_path: Path) -> None:
 
             heard = new.outcome().heard
             assert heard is not None
-            assert heard.introduction.members == tuple(world.members)
+            assert heard.announcement.members == tuple(world.members)
             assert heard.cluster_id == CLUSTER
             assert 1.5 < seconds < 5.0 + world.waited
 
@@ -193,7 +200,7 @@ def test_query_over_curve_requires_an_allowed_key(tmp_path: Path) -> None:
         with newcomer(world, keys=keys[3]) as member_query:
             finish(world, member_query)
             assert member_query.outcome().heard is not None
-        with newcomer(world, keys=keys[4], timeouts=Patience(1.0, 1.0, 1.0)) as member_query:
+        with newcomer(world, keys=keys[4], timeouts=QueryTimeouts(1.0, 1.0, 1.0)) as member_query:
             finish(world, member_query)
             assert member_query.outcome().heard is None
 
@@ -270,5 +277,5 @@ class _WorldLoop:
         self.unwatch = world.loop.unwatch
         self.wake_at = world.loop.wake_at
 
-    def turn(self, seconds: float) -> None:
-        self._world.turn()
+    def run_once(self, seconds: float) -> None:
+        self._world.run_once()

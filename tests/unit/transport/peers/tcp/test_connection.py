@@ -37,7 +37,7 @@ def ends() -> Iterator[tuple[socket.socket, socket.socket]]:
 
 def joined(near: socket.socket, far: socket.socket) -> tuple[Outbound, Inbound]:
     """Return both ends of an established connection."""
-    outbound = Outbound(near, Lane.APPEND, ROUTE, patience=60.0)
+    outbound = Outbound(near, Lane.APPEND, ROUTE, max_wait_seconds=60.0)
     thread = threading.Thread(target=outbound.begin)
     thread.start()
     far.setblocking(False)
@@ -65,7 +65,7 @@ def test_payloads_of_all_sizes_arrive_in_order(ends: tuple[socket.socket, socket
         payloads, _, is_open = inbound.read(admits)
         assert is_open
         got += payloads
-        outbound.go_on(time.monotonic())
+        outbound.resume(time.monotonic())
 
     assert got == sent
     assert (inbound.sender, inbound.lane) == (1, Lane.APPEND)
@@ -109,11 +109,11 @@ def test_queued_payloads_expire(ends: tuple[socket.socket, socket.socket]) -> No
 
 def test_sender_detects_a_closed_connection(ends: tuple[socket.socket, socket.socket]) -> None:
     outbound, inbound = joined(*ends)
-    assert not outbound.is_over()
+    assert not outbound.is_closed()
 
     ends[1].close()
 
-    assert outbound.is_over()
+    assert outbound.is_closed()
     with pytest.raises(OSError, match="Broken pipe"):
         outbound.send(time.monotonic(), [b"lost"])
     assert inbound.sender == 1
@@ -124,7 +124,7 @@ def test_begin_fails_at_once_if_the_peer_closes(ends: tuple[socket.socket, socke
     far.close()
 
     with pytest.raises(OSError):  # noqa: PT011 - whichever the kernel finds first
-        Outbound(near, Lane.CONTROL, ROUTE, patience=60.0).begin()
+        Outbound(near, Lane.CONTROL, ROUTE, max_wait_seconds=60.0).begin()
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from trouped.supervisor.config.load import parse
 from trouped.transport.local.log import Logger
 from trouped.transport.peers.frame import GREETING
 from trouped.transport.peers.reject_log import PEER_REFUSED
-from trouped.transport.peers.tcp.connection import Place
+from trouped.transport.peers.tcp.connection import PeerAddress
 from trouped.transport.peers.tcp.dialer import Dialled, Handshakes
 from trouped.transport.peers.timing import Timing
 
@@ -36,14 +36,14 @@ def test_dial_fails_cleanly_without_a_free_descriptor(tmp_path: Path) -> None:
     handshakes = Handshakes((0xC1, 1), tmp_path, Timing(), no_tls)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
-        place = Place(2, "127.0.0.1", "127.0.0.1", listener.getsockname()[1], False)
+        peer_address = PeerAddress(2, "127.0.0.1", "127.0.0.1", listener.getsockname()[1], False)
 
         with few_descriptors():
-            handshakes.dial(place, 0)
+            handshakes.dial(peer_address, 0)
             readable, _, _ = select.select([handshakes.descriptor], [], [], TIMEOUT_SECONDS)
 
         assert readable
-        assert handshakes.made() == [Dialled(place, 0, None)]
+        assert handshakes.completed() == [Dialled(peer_address, 0, None)]
         with pytest.raises(BlockingIOError):  # no connection was attempted
             listener.accept()
     os.close(handshakes.descriptor)
@@ -81,19 +81,19 @@ def test_bad_certificate_of_a_dialled_peer_is_logged_once(
         log = Logger(file.fileno(), "raft-node")
         generous = Timing(TIMEOUT_SECONDS / 10, TIMEOUT_SECONDS)
         handshakes = Handshakes((0xC1, 1), tmp_path, generous, lambda: PeerTls(config, log))
-        place = Place(2, "127.0.0.1", "127.0.0.1", listener.getsockname()[1], True)
+        peer_address = PeerAddress(2, "127.0.0.1", "127.0.0.1", listener.getsockname()[1], True)
 
         for lane in range(2):
-            handshakes.dial(place, lane)
+            handshakes.dial(peer_address, lane)
             with listener.accept()[0] as accepted, suppress(ssl.SSLError, ConnectionError):
                 assert accepted.recv(len(GREETING), socket.MSG_WAITALL) == GREETING
                 with server.wrap_socket(accepted, server_side=True) as tls:
                     assert not tls.recv(1)  # nothing is sent to an untrusted peer
             select.select([handshakes.descriptor], [], [], TIMEOUT_SECONDS)
-            assert handshakes.made() == [Dialled(place, lane, None)]
+            assert handshakes.completed() == [Dialled(peer_address, lane, None)]
         handshakes.refusals.write(log)
     os.close(handshakes.descriptor)
 
     (line,) = map(json.loads, (tmp_path / "log").read_text().splitlines())
-    assert (line["msg"], line["remote-addr"]) == (PEER_REFUSED, f"127.0.0.1:{place.port}")
+    assert (line["msg"], line["remote-addr"]) == (PEER_REFUSED, f"127.0.0.1:{peer_address.port}")
     assert cause in line["error"]

@@ -148,7 +148,7 @@ def test_running_out_of_descriptors_does_not_break_the_port(
         client.connect(kept.getsockname())
         client.sendall(first_bytes)
         for _ in range(20):
-            world.turn()
+            world.run_once()
 
     world[1].send([2], [Lane.CONTROL], [b"hello"])
     assert world.take(2, 1).payloads == [b"hello"]
