@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -54,7 +53,7 @@ class Terminals:
             )
         try:
             yield
-            process.send_signal(signal.SIGINT)
+            process.terminate()
             process.wait(60)
         finally:
             process.kill()
