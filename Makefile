@@ -2,16 +2,16 @@ PYTHON ?= python3
 
 .PHONY: install test quick long slow lint format proto flags-page sim
 
-install:        ## this checkout with everything needed to work on it
+install:        ## an editable install with all development tools
 	$(PYTHON) -m pip install -e '.[dev]'
 
-test:           ## the default suite: about six minutes on 2 cores
+test:           ## the default suite: about seven minutes on 2 cores
 	$(PYTHON) -m pytest
 
-quick:          ## what starts no process and is quick: about a minute
+quick:          ## the fast tests that start no process: about a minute
 	$(PYTHON) -m pytest -m "not slow and not long and not e2e and not thorough"
 
-long:           ## scenes that can't be short, and more examples; CI runs them too
+long:           ## tests that cannot be short; CI runs them too
 	$(PYTHON) -m pytest -m "long and not slow"
 
 slow:           ## the long suites: durability, power loss, differential, etcdctl check perf

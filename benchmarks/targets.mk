@@ -5,7 +5,7 @@
 bench:             ## trouped and etcd under the same load, in turn: about 20 minutes
 	$(PYTHON) -m benchmarks.bench
 
-bench-quick:       ## a look at the same table in three minutes
+bench-quick:       ## a rough version of the same table, in three minutes
 	$(PYTHON) -m benchmarks.bench --quick --no-docs
 
 bench-scale:       ## starts and memory with a million keys
@@ -35,5 +35,5 @@ bench-users:       ## what users and permissions cost: five minutes
 bench-v2:          ## puts and gets by the v2 API: about 12 minutes
 	$(PYTHON) -m benchmarks.v2
 
-bench-docs:        ## docs/benchmarks.md anew from the results in build/benchmarks/
+bench-docs:        ## regenerate docs/benchmarks.md from the results in build/benchmarks/
 	$(PYTHON) -m benchmarks.report

@@ -16,7 +16,7 @@ from typing import Any, Final
 import pytest
 from hypothesis import settings
 
-# The same examples in every run, and no complaint about a slow machine.
+# Use the same examples in every run, and no deadline, since the machine may be slow.
 settings.register_profile("trouped", deadline=None, derandomize=True, database=None)
 settings.load_profile("trouped")
 
@@ -50,11 +50,11 @@ sys.addaudithook(_note_start)
 
 
 def _sync_nothing(descriptor: int) -> None:
-    """Stand in for a sync: nobody pulls the plug, and on a busy disk thousands take minutes."""
-    os.fstat(descriptor)  # a closed one is an error all the same
+    """Replace fsync: no test cuts the power, and thousands of syncs take minutes on a busy disk."""
+    os.fstat(descriptor)  # a closed descriptor is still an error
 
 
-os.fsync = os.fdatasync = _sync_nothing  # members, in processes of their own, sync for real
+os.fsync = os.fdatasync = _sync_nothing  # members run in their own processes, and do sync
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -64,10 +64,9 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Keep the bytecode of tests and members, though none is to be written beside the sources.
+    """Cache bytecode outside the source tree when PYTHONDONTWRITEBYTECODE is set.
 
-    Hundreds of members are started, and each would compile every module again; so would each
-    worker, and the next run.
+    Otherwise every worker, and each of hundreds of members, would compile all modules again.
     """
     if os.environ.pop("PYTHONDONTWRITEBYTECODE", None):
         cache = config.cache.mkdir("bytecode") if hasattr(config, "cache") else None
@@ -81,10 +80,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    """Run the whole suite in several processes: most of its time it waits for members.
+    """Run the whole suite in several processes, since it mostly waits for members.
 
-    Only if pytest-xdist is there and nothing else was asked for. Chosen tests run one by one, and
-    so do the suites marked `slow`, which measure.
+    This applies only if pytest-xdist is installed and no options say otherwise. Selected tests run
+    serially, and so do the suites marked `slow`, because they measure.
     """
     options = config.option
     cores = len(os.sched_getaffinity(0))
@@ -97,16 +96,16 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
         and not options.usepdb
         and cores > 1
     ):
-        workers = cores + 1  # tests that wait for members leave room for others
+        workers = cores + 1  # waiting tests leave CPU time for one more
         options.numprocesses = min(workers, WORKERS_MAX)
         options.tx = ["popen"] * options.numprocesses
         options.dist = "loadfile"  # a file's tests share its members
-        options.loadscopereorder = False  # see below
+        options.loadscopereorder = False  # see pytest_collection_modifyitems
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection(session: pytest.Session) -> None:
-    """Let each worker begin with modules of its own, so that it finds the others' compiled."""
+    """Make each worker compile a different share of the test modules first, for all to reuse."""
     config = session.config
     told: dict[str, Any] | None = getattr(config, "workerinput", None)
     if told is not None and config.args == config.getini("testpaths"):
@@ -117,17 +116,17 @@ def pytest_collection(session: pytest.Session) -> None:
         ]
         for path in wanted[number::workers]:
             name = ".".join(path.relative_to(tests.parent).with_suffix("").parts)
-            with suppress(Exception, pytest.skip.Exception):  # the collection will tell of it
+            with suppress(Exception, pytest.skip.Exception):  # collection reports it
                 import_module(name)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Import no module of which `-m` leaves nothing: that takes a third of `make quick`."""
+    """Skip importing modules that `-m` deselects entirely; this saves a third of `make quick`."""
     return True if is_left_out(collection_path, config) else None
 
 
 def is_left_out(path: Path, config: pytest.Config) -> bool:
-    """Tell whether `-m "not this and not that"` leaves out a mark of the whole module."""
+    """Whether an expression like `-m "not a and not b"` excludes a mark of the whole module."""
     chosen: str = config.option.markexpr
     if path.suffix != ".py" or not re.fullmatch(r"not \w+( and not \w+)*", chosen):
         return False
@@ -137,9 +136,9 @@ def is_left_out(path: Path, config: pytest.Config) -> bool:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Begin with the files that take longest, and end with those that want to be alone.
+    """Run the longest files first, and those with `alone` tests last.
 
-    So no worker is left with a long one at the end, and nobody waits for a long one to be alone.
+    That way no worker is left with a long file at the end, and no `alone` test waits for one.
     """
     if hasattr(config, "workerinput"):
         places = dict.fromkeys(map(file_of, items), len(LONGEST) + 1)
@@ -150,22 +149,22 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def file_of(item: pytest.Item) -> str:
-    """Return the path of its file, as LONGEST has it."""
+    """Return the path of a test's file, in the form that LONGEST uses."""
     return item.nodeid.partition("::")[0]
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Let the other processes rest while a test runs that measures (`alone`)."""
+    """Pause the other workers while a test that is marked `alone` runs."""
     if not hasattr(item.config, "workerinput"):
         return (yield)
     alone = item.get_closest_marker("alone") is not None
     with ExitStack() as files:
-        door = files.enter_context((Path(__file__).parent / "__init__.py").open())
-        room = files.enter_context(Path(__file__).open())
-        fcntl.flock(door, fcntl.LOCK_EX)  # nobody else goes in before who waits for it to be empty
-        fcntl.flock(room, fcntl.LOCK_EX if alone else fcntl.LOCK_SH)
-        fcntl.flock(door, fcntl.LOCK_UN)
+        turnstile = files.enter_context((Path(__file__).parent / "__init__.py").open())
+        running = files.enter_context(Path(__file__).open())
+        fcntl.flock(turnstile, fcntl.LOCK_EX)  # keeps new tests out while an `alone` test waits
+        fcntl.flock(running, fcntl.LOCK_EX if alone else fcntl.LOCK_SH)
+        fcntl.flock(turnstile, fcntl.LOCK_UN)
         return (yield)
 
 
@@ -177,7 +176,7 @@ def pytest_runtest_setup() -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Let only tests that are marked `e2e` start processes: `make quick` does without them."""
+    """Fail a test that starts a process without the mark `e2e`, which `make quick` excludes."""
     result = yield
     if _started and item.get_closest_marker("e2e") is None:
         pytest.fail(f"not marked e2e, but starts a process: {_started[0]}", pytrace=False)
@@ -192,6 +191,6 @@ def rewrite(request: pytest.FixtureRequest) -> bool:
 
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have `troupectl` wait for who answers late; who is stopped or dead is not waited for."""
+    """Lengthen troupectl's timeouts for slow actors. Stopped or dead ones are still not awaited."""
     for name in ("events", "peek", "tap", "tree"):
         monkeypatch.setattr(f"trouped.observe.{name}.TIMEOUT_SECONDS", 60.0)

@@ -27,7 +27,7 @@ PROGRAMS = [
 
 
 def test_readmes_test_command_is_what_ci_runs() -> None:
-    """Editable, or the programs and the pytest plugin under test would be an installed copy."""
+    """The install must be editable, or the tests would run an installed copy of the programs."""
     readme = (ROOT / "README.md").read_text()
     command = readme.partition("## Test it\n\n")[2].partition("\n")[0].strip()
 
@@ -36,7 +36,7 @@ def test_readmes_test_command_is_what_ci_runs() -> None:
 
 
 def test_one_import_name_is_installed() -> None:
-    """Nobody's environment gets a package called `api` or `storage`."""
+    """Installing must not add top-level packages such as `api` or `storage`."""
     owners = metadata.packages_distributions()
 
     assert set(owners["trouped"]) == {"trouped"}
@@ -68,7 +68,7 @@ def test_no_script_is_a_link() -> None:
 
 
 def test_types_of_generated_modules_are_installed_with_them() -> None:
-    """To a type checker what is marked as typed is empty otherwise."""
+    """Without their stubs, the generated modules look empty to a type checker."""
     everywhere = SETUP["options.package_data"]["*"].replace(",", " ").split()
 
     assert list((ROOT / "etcdpb").glob("*.pyi"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import subprocess
+from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Final
 
@@ -16,9 +17,9 @@ PACKAGES = (
     "base", "net", "proxy", "cli", "pytest_trouped", "benchmarks", "tests",
 )  # fmt: skip
 FUNCTION_LINES_MAX = 60
-# One file, one job; a number never decides a cut, it only finds what has got out of hand.
+# This limit only finds files that have grown out of hand. Split by responsibility, not by length.
 FILE_LINES_MAX = 1000
-# raft and kv are functions of their input: nothing in them waits, guesses or touches the machine.
+# These packages are pure: they use no clock, randomness or I/O.
 PURE = ("base", "raft", "kv")
 BANNED_IN_PURE: Final = frozenset(
     {
@@ -43,7 +44,7 @@ LAYERS: Final = (
     {"pytest_trouped"},
 )
 VAGUE_NAMES: Final = {"utils", "util", "helpers", "helper", "common", "misc"}
-# Folders of the machine something was written on; they mean nothing to anybody else.
+# Paths on a developer's machine, which mean nothing elsewhere.
 PRIVATE_PATH: Final = re.compile(r"(?<![\w./-])/(?:work|home|Users)/\w|(?<![\w./-])/tmp/[a-z]\w+/")
 TEXT_SUFFIXES: Final = frozenset(
     {"", ".py", ".md", ".toml", ".cfg", ".yaml", ".yml", ".mk", ".service", ".proto", ".json"}
@@ -120,7 +121,7 @@ def _is_misnamed_error(node: ast.ClassDef) -> bool:
 
 
 @pytest.mark.parametrize(
-    "package",  # of most the linter says the same sooner
+    "package",  # the linter checks most of this sooner
     [pytest.param(name, marks=() if name in PURE else pytest.mark.long) for name in PACKAGES],
 )
 def test_files_are_tidy(package: str) -> None:
@@ -129,6 +130,31 @@ def test_files_are_tidy(package: str) -> None:
         found += faults_of(str(path.relative_to(ROOT)), path.read_text())
 
     assert not found, "\n".join(found)
+
+
+@pytest.mark.long
+def test_no_import_cycles() -> None:
+    """Imports inside functions and under TYPE_CHECKING count too."""
+    paths = [path for name in PACKAGES if rank(name) >= 0 for path in (ROOT / name).rglob("*.py")]
+    modules = {".".join(("trouped", *p.relative_to(ROOT).with_suffix("").parts)): p for p in paths}
+    graph: dict[str, set[str]] = {}
+    for module, path in modules.items():
+        named = {
+            name
+            for node in ast.walk(ast.parse(path.read_text()))
+            if isinstance(node, ast.ImportFrom)
+            for name in (node.module, *(f"{node.module}.{alias.name}" for alias in node.names))
+        }
+        graph[module] = modules.keys() & named
+
+    assert len(list(TopologicalSorter(graph).static_order())) == len(modules)  # or CycleError
+
+
+def test_no_test_module_is_imported() -> None:
+    """Shared test code belongs in tests/support."""
+    imported = re.compile(r"^\s*(from|import) tests[\w.]*(\.| import )test_", re.M)
+
+    assert [p for p in (ROOT / "tests").rglob("*.py") if imported.search(p.read_text())] == []
 
 
 @pytest.mark.e2e
