@@ -1,8 +1,9 @@
 """Uses DNS to check that a peer's source address matches a host name in its certificate.
 
-The rule and the order are etcd's (`isHostInDNS`): first the PTR records of the address, then the
-addresses of each name. One match is enough, so a slow lookup need not hold up the next one: each
-gets a head start and then continues in the background.
+The lookups and their order are etcd's (`isHostInDNS`): first the PTR records of the address, then
+the addresses of each name. One match is enough, so a slow lookup need not hold up the others. If a
+lookup has not finished after HEAD_START_SECONDS, it continues in the background and the next one
+starts.
 """
 
 from __future__ import annotations
@@ -101,7 +102,11 @@ class AddressCheck:
                 yield pending.pop(future)(future.result())
 
     def _start(self, lookup: Lookup, subject: str) -> Future[Sequence[str]]:
-        """Start a lookup on a thread, or join the same one in flight, so that none pile up."""
+        """Start a DNS lookup on a new thread, and return its future.
+
+        If the same lookup is already in flight, its future is returned instead, so that threads do
+        not pile up behind a slow DNS server.
+        """
         key = lookup, subject
         with self._lock:
             if key in self._in_flight:
@@ -125,7 +130,10 @@ class AddressCheck:
 
 
 def _has_host(hosts: Sequence[str], found: Sequence[str]) -> bool:
-    """Return whether a reverse lookup has found one of the hosts; `*` covers several labels."""
+    """Return whether a name in `found`, the result of a reverse lookup, matches one of `hosts`.
+
+    A leading `*` in a host may match several DNS labels.
+    """
     names = [name.removesuffix(".") for name in found]
     return any(
         name.endswith(host[1:]) if host.startswith("*.") else name == host

@@ -1,19 +1,22 @@
 """Keeps a member out of Raft if it has lost its data or has been removed from the cluster.
 
-A member that starts empty, with the name and URLs of one that has run before, has lost its data.
-Its vote could elect a leader that lacks entries which this member once acknowledged. So, as in
-etcd, a member without history first checks with its peers. The response to its transport's first
-ping says whether the cluster has seen it run (`MembershipStatus`). Until then it neither sends nor
-handles Raft messages, and Raft's clock does not tick. The members of a new cluster find each other
-in the same way.
+A member has lost its data if it starts empty with the name and URLs of one that has run before. Its
+vote could elect a leader that lacks entries which this member once acknowledged. So, as in etcd, a
+member without Raft history first checks with its peers. A member has history if its term is past
+the first one, in which the initial configuration is written and no leader is elected.
 
-A member has history if its term is past the first one, in which the initial configuration is
-written and no leader is elected. The sole initial member of a cluster that has since grown knows no
-peer to check with. It exits when the other members contact it (actors/transport/actor.py).
+The response to the member's first ping says whether the cluster has seen it run
+(`MembershipStatus`). Until that response arrives, the member neither sends nor handles Raft
+messages, and Raft's clock does not tick. The members of a new cluster find each other in the same
+way.
+
+A member that founded its cluster alone knows no peer to check with, even if the cluster has since
+grown. If it has lost its data, it exits when the other members contact it
+(actors/transport/actor.py).
 
 A member learns of its own removal from its database, or from a peer if it was down at the time. In
-the first case it exits after a short delay, because the client that removed it may be connected to
-it.
+the first case it exits only after a short delay, because the client that requested the removal may
+be connected to this member.
 """
 
 from __future__ import annotations
@@ -49,7 +52,10 @@ class Admission:
         self._leave_at: float | None = None
 
     def granted(self) -> bool:
-        """Return whether the member may take part in Raft yet. Raises LostDataError if never."""
+        """Return whether the member may take part in Raft yet.
+
+        Raises LostDataError if the member has started empty but its peers have seen it run.
+        """
         if self._awaits_status:
             status = self._status()
             if status == MembershipStatus.BOOTSTRAPPED:

@@ -75,7 +75,11 @@ class PeerMessageError(ValueError):
 
 
 def lane_of(message: PeerMessage) -> int:
-    """Return the Lane for a message, so that small messages never queue behind Raft log entries."""
+    """Return the lane (traffic class) on which to send a Raft message.
+
+    Messages with Raft log entries have their own lane, so that small messages never queue behind
+    them.
+    """
     return _APPEND if type(message) in _BULKY else _CONTROL
 
 

@@ -1,9 +1,11 @@
 """Stores the identity of a member that joins a running cluster (`JoinInfo`).
 
-Before any actor starts, the supervisor queries the cluster and writes the result to
-`member/invitation` (supervisor/bootstrap/join.py). The raft node starts an empty Raft log under
-that identity and receives everything else from the leader. Until the member's own database lists
-it, the transport links to every member that announces itself; otherwise it could not respond to the
+Before any actor starts, the supervisor asks the cluster for the new member's id, the cluster id and
+the member list. It writes them to `member/invitation` (supervisor/bootstrap/join.py). The raft node
+starts an empty Raft log under those ids and receives everything else from the leader.
+
+At first the new member's database does not list the member itself. Until it does, the transport
+links to every member that announces itself. Otherwise the new member could not respond to the
 leader.
 """
 

@@ -1,12 +1,14 @@
-"""When a member with peer TLS may still use plaintext, and what it records about that.
+"""Decides when a member with peer TLS may still use plaintext, and records when that ends.
 
-There are two cases, and each ends for good once a marker file is written:
+Plaintext is allowed in two cases. Each case ends permanently once a marker file is written to the
+data directory.
 
-- Release 0.1 accepts the TLS flags but speaks plaintext, even at https:// URLs. While a member of
-  that release may be in the cluster, others fall back to plaintext. That is decided from this
-  member's own data directory, never from what a peer claims.
-- While a cluster moves to https:// one member at a time, those still listed at http:// have no
-  certificate. Their connections are accepted (transport/peers/plaintext_policy.py).
+- trouped 0.1 accepts the TLS flags but speaks plaintext, even at https:// URLs. While a member of
+  that release may be in the cluster, newer members fall back to plaintext. A member decides this
+  from its own data directory, never from what a peer claims.
+- While a cluster moves to https:// one member at a time, the members that still have http:// URLs
+  have no certificate. Their plaintext connections are accepted
+  (transport/peers/plaintext_policy.py).
 """
 
 from __future__ import annotations
@@ -16,11 +18,13 @@ from pathlib import Path
 from typing import Final
 
 TLS_ONLY: Final = Path("member", "peer-tls")
-"""Marks a member that refuses plaintext at its https:// URLs in both cases."""
+"""Marks a member that refuses all plaintext connections at its https:// URLs."""
 NO_FALLBACK: Final = Path("member", "no-plaintext-fallback")
-"""Marks a member that was created after release 0.1, or has seen all members run a later one.
+"""Marks a member that no longer falls back to plaintext for peers of release 0.1.
 
-The release in the database is not enough: a peer that claims to run 0.1 lowers it again.
+The member was created after release 0.1, or has seen all members run a later release. The release
+recorded in the database cannot replace this marker, because a peer that claims to run 0.1 lowers
+that record again.
 """
 
 
@@ -41,7 +45,11 @@ def mark(data_dir: Path, marker: Path = TLS_ONLY) -> None:
 
 
 def may_fall_back(data_dir: Path) -> bool:
-    """Return whether, by this member's own data, a member of release 0.1 may be in the cluster."""
+    """Return whether this member may fall back from TLS to plaintext.
+
+    It may if its own data directory shows that a member of release 0.1, which has no TLS, could be
+    in the cluster.
+    """
     from trouped.storage.db.database import exists  # deferred: the supervisor needs no SQLite
     from trouped.storage.read.reader import Reader
 

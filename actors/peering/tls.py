@@ -38,9 +38,10 @@ from trouped.transport.peers.zeromq.tls_tunnel import TunnelSettings
 def sort_listeners(
     descriptors: Iterable[int], speaks: Iterable[str]
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Split listening sockets into (plaintext, TLS) by the protocol that `speaks` gives for each.
+    """Split listening sockets into (plaintext, TLS).
 
-    Unix sockets are always plaintext, because their traffic cannot be intercepted.
+    `speaks` names the protocol of each descriptor. Unix sockets are always plaintext, because their
+    traffic cannot be intercepted.
     """
     plain: list[int] = []
     secure: list[int] = []
@@ -88,11 +89,12 @@ def settings_of(config: ActorConfig) -> tuple[TlsSettings, TlsSettings]:
 
 
 def _required_server_name(config: ActorConfig) -> str:
-    """Return the name that a dialled peer's certificate needs instead of its host's, or "".
+    """Return the name that a dialled peer's certificate must contain, or "" for the peer's host.
 
     Without a CA file every public CA is trusted, so forged SRV records could name any host that has
-    a certificate. Like etcd, a member that has found its cluster in DNS at this start therefore
-    requires the domain. Only such a member has both --discovery-srv and an initial cluster.
+    a certificate. Like etcd, a member that has discovered its cluster in DNS during this start
+    therefore requires the --discovery-srv domain in the certificate. Such a member is recognised by
+    having both --discovery-srv and an initial cluster.
     """
     is_found_in_dns = config.discovery_srv and "https://" in config.initial_cluster_text
     return config.discovery_srv if is_found_in_dns and not config.peer_trusted_ca_file else ""
@@ -124,7 +126,10 @@ class PeerTls:
         self._lock = threading.Lock()
 
     def _log_reload(self, msg: str, error: str) -> None:
-        """Log a certificate reload or its failure once, although both directions report it."""
+        """Log a certificate reload or its failure, unless it repeats the previous line.
+
+        The inbound and the outbound TLS context each report the same reload.
+        """
         if msg + error != self._last_logged:
             self._last_logged = msg + error
             if error:

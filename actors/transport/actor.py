@@ -161,7 +161,10 @@ class Transport(Actor):
 
     @handles(PeersChanged)
     def peers_changed(self, message: PeersChanged) -> None:
-        """Reread the member list as soon as the database has applied the message's index."""
+        """Schedule a reread of the member list from the database.
+
+        The read is repeated until the database has applied the Raft log up to `message.index`.
+        """
         self._wanted_index = max(self._wanted_index, message.index)
         self._next_members = 0.0
         self.actor_inbox.wake_at(0.0)
@@ -170,7 +173,11 @@ class Transport(Actor):
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
-        """Deliver received payloads, one message per actor, and report lost peers immediately."""
+        """Deliver the payloads received from peers, in one message for each local actor.
+
+        Peers whose process is gone are reported to the raft node here too, without waiting for the
+        next tick.
+        """
         if self._peers is None:
             return
         received = self._peers.take()
@@ -206,7 +213,10 @@ class Transport(Actor):
             self.send("raft-node", PeerLinks(unreachable, lost))
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Resend the direct-connection addresses when the raft node opens a new stream."""
+        """Handle a new stream to `receiver`: the raft node is sent the peers' addresses again.
+
+        The raft node needs those addresses for its direct connections to peers.
+        """
         if receiver == "raft-node":
             self._direct_addresses = []
         return []
@@ -228,9 +238,10 @@ class Transport(Actor):
             self._direct_addresses = direct_addresses
 
     def _publish_faults(self, now: float) -> None:
-        """Publish whether faults are injected. Any thread may call this.
+        """Publish in shared memory whether any faults are injected. Any thread may call this.
 
-        While they are, the raft node sends only through the transport, where the faults apply.
+        While faults are injected, the raft node avoids its direct connections and sends through the
+        transport, where the faults apply.
         """
         assert self._peers is not None
         with self._faults_lock:
@@ -272,7 +283,11 @@ class Transport(Actor):
                 )
 
     def _read_members(self, now: float) -> None:
-        """Read the member list from the database; retry soon if it is behind PeersChanged."""
+        """Read the member list from the database, and update the peer links to match.
+
+        The read is retried soon if the database has not yet applied the index of the last
+        PeersChanged.
+        """
         self._next_members = now + RETRY_SECONDS
         if self._reader is None and exists(self._database_path):
             self._reader = Reader(self._database_path)
@@ -311,11 +326,14 @@ class Transport(Actor):
     def _accepted_unknown_peers(
         self, members: list[PeerMember], removed: Iterable[int], now: float
     ) -> list[PeerMember]:
-        """Return the announced but unlisted members that should get a link.
+        """Return the members that should get a link although the database does not list them.
 
-        A joining member accepts them at once. Any other member waits for one election timeout, by
-        which time the database usually lists them. A sole voter cannot have unknown peers unless it
-        has lost its data, so it raises LostDataError.
+        These are members that have announced themselves. If this member is joining, it accepts them
+        at once. Otherwise it waits for one election timeout, by which time the database usually
+        lists them.
+
+        Raises LostDataError if this member believes that it is the only voter. Unknown peers then
+        mean that it has lost its data.
         """
         assert self._peers is not None
         found = self._peers.unknown_peers({member.id for member in members} | set(removed))
@@ -329,7 +347,12 @@ class Transport(Actor):
         return [unknown.member for unknown in found if now >= unknown.since + delay]
 
     def _limit_plaintext(self, release: int) -> None:
-        """End each use of plaintext for good once no member needs it; see plaintext_fallback.py."""
+        """Permanently stop allowing plaintext peer connections once no member needs them.
+
+        A non-zero `release`, from the database, shows that all members run a release after 0.1, so
+        the fallback from TLS to plaintext ends. Marker files preserve each decision across
+        restarts; see actors/peering/plaintext_fallback.py.
+        """
         assert self._peers is not None
         if self.context.config.unsafe_peer_plaintext:
             return
@@ -340,7 +363,7 @@ class Transport(Actor):
             self.log.info("no member needs plaintext: plaintext is refused from now on")
 
     def _mark(self, marker: Path) -> bool:
-        """Write a marker file once; return whether this call has written it."""
+        """Create a marker file in the data directory; return whether this call created it."""
         if marker in self._markers:
             return False
         try:

@@ -1,9 +1,13 @@
 """Serialises messages as MessagePack arrays: [tag, field, ...].
 
-The caller supplies the table of tags, which is the whole wire contract. Tags are never reused, and
-a field may only be appended, with a default. An older process then ignores unknown fields, and a
-newer one fills in missing ones. Fields are flat: numbers, bytes, text, and lists of these. Messages
-on the hot path are columnar, with one list per field instead of one object per request.
+A tag is a number that identifies a message class. The caller supplies the table that maps tags to
+classes, and that table defines the whole wire format.
+
+To keep versions compatible, tags are never reused, and a field may only be appended, with a
+default. An older process then ignores unknown fields, and a newer one fills in missing ones.
+
+Fields are flat: numbers, bytes, text, and lists of these. Messages on the hot path are columnar,
+with one list per field instead of one object per request.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ class UnknownTagError(ValueError):
 
 
 class Codec:
-    """Encodes and decodes the message classes of one wire table."""
+    """Encodes and decodes messages, given a table that maps numeric tags to message classes."""
 
     def __init__(self, wire: Mapping[int, type]) -> None:
         assert len(set(wire.values())) == len(wire), "a class has two tags"

@@ -25,11 +25,12 @@ class ControlTimeoutError(Exception):
 
 
 class ControlServer:
-    """Serves an actor's control requests on a daemon thread. `ping` is built in.
+    """Serves control requests, such as those of troupectl, for one actor on a daemon thread.
 
-    Handlers run on that thread and must finish within a millisecond. They only read state, or pass
-    a request to the actor's own thread. If a handler finds the actor partly constructed, the client
-    gets an error.
+    `handlers` maps each command name to its handler; `ping` is built in. Handlers run on the daemon
+    thread and must finish within a millisecond. They only read state, or pass a request to the
+    actor's own thread. A request may arrive before the actor is fully constructed, in which case
+    the client gets an error.
     """
 
     def __init__(self, path: Path, handlers: Mapping[str, Handler]) -> None:

@@ -22,10 +22,11 @@ Transmit = Callable[[bytes], None]
 
 @frozen
 class Rule:
-    """A fault for the messages to `receiver` ("" for all) with type `tag` (0 for all).
+    """One injected fault: which messages between actors it affects, how, and until when.
 
-    It affects the fraction `ratio` of them, and a delay lasts `seconds`. The rule expires at
-    `until` (CLOCK_MONOTONIC, in seconds).
+    The rule matches messages to `receiver` ("" for all) with type `tag` (0 for all). It applies
+    `verb` to the fraction `ratio` of those messages, and a delay lasts `seconds`. The rule expires
+    at `until` (CLOCK_MONOTONIC, in seconds).
     """
 
     verb: Verb
@@ -64,11 +65,11 @@ class EdgeFaults:
 
     @property
     def next_due(self) -> float | None:
-        """When the next held frame is due, or None if no frame is held."""
+        """The time at which the next delayed frame must be sent, or None if there is none."""
         return min((held[0].due for held in self._held.values()), default=None)
 
     def send(self, receiver: str, tag: int, stream: int, frame: bytes, transmit: Transmit) -> None:
-        """Send a frame, applying the first rule that matches it."""
+        """Send a frame through `transmit`, subject to the first fault rule that matches it."""
         now = self._clock()
         self.release(now, {receiver: stream})
         rule = self._rule(receiver, tag, now)
@@ -95,9 +96,10 @@ class EdgeFaults:
                     held.transmit(held.frame)
 
     def release(self, now: float, streams: dict[str, int]) -> None:
-        """Send the held frames that are due, or all of them if no rule is left.
+        """Send the delayed frames that are due, or all of them if no fault rule is left.
 
-        `streams` gives each receiver's current stream. Frames of earlier streams are discarded.
+        `streams` maps each receiver to the id of its current stream. Frames of earlier streams are
+        discarded.
         """
         if not self.rules:
             now = float("inf")

@@ -1,18 +1,26 @@
-"""An actor's mailbox: a pykka inbox that reads the actor's incoming streams.
+"""An actor's mailbox: the queue from which pykka takes the actor's next message.
 
-The actor's own thread polls the socket, so a message from another process needs no extra thread
-hop, and the actor still handles one message at a time. Frames are drained eagerly into a bounded
-queue, because libzmq cannot report how many messages it holds.
+The mailbox merges messages from other actors, which arrive on a ZeroMQ socket (streams.py), with
+messages that originate in this process. The actor's own thread polls the socket. So no second
+thread has to pass messages on, and the actor still handles one message at a time. Received messages
+are moved eagerly into a bounded queue, because libzmq cannot report how many it holds.
 
-The actor receives a Flush whenever the inbox is empty, or after BATCH_MAX messages. That is when it
-commits, fsyncs and sends the batch's output, so group commit needs no timer. Timers are messages
-too: a Tick arrives at least every `tick_seconds`. There is at most one Tick per batch, so an actor
-with a slow Tick handler still handles its other messages.
+The mailbox generates two messages itself:
 
-The mailbox waits with one epoll over all descriptors, because zmq_poll would query every socket on
-each of the several polls per batch. A ZeroMQ descriptor (ZMQ_FD) is edge-triggered, so a socket
-must be read until it is empty. The mailbox's own socket is emptied before the actor blocks. Within
-a batch, the counters in shared memory show more cheaply whether more frames have been sent.
+- A Flush is delivered when no message is waiting, or after BATCH_MAX messages. The messages between
+  two Flushes form a *batch*. On a Flush the actor commits, fsyncs and sends the output of the whole
+  batch, so group commit needs no timer.
+- A Tick is the actor's timer, and is delivered at least every `tick_seconds`. There is at most one
+  Tick per batch, so an actor with a slow Tick handler still handles its other messages.
+
+An actor can ask the mailbox to watch other sockets too. The mailbox waits for all sockets with one
+epoll. It avoids zmq_poll, which queries every socket on each call, because there are several polls
+per batch.
+
+The descriptor of a ZeroMQ socket (ZMQ_FD) is edge-triggered: it does not signal again for messages
+that were left unread. So the mailbox reads its own socket until it is empty before the actor
+blocks. In the middle of a batch, the mailbox instead looks at the message counts that senders keep
+in shared memory. Reading those counts is cheaper than asking the socket whether more has arrived.
 """
 
 from __future__ import annotations
@@ -38,7 +46,10 @@ LINGER_SECONDS: Final = 0.001
 
 @message
 class Flush:
-    """End of a batch. Never crosses a process boundary."""
+    """Tells an actor that a batch of messages has ended, so it should commit and send.
+
+    The actor's own mailbox generates this message. It is never sent to another process.
+    """
 
 
 @message
@@ -65,10 +76,13 @@ class _Watched(NamedTuple):
 
 
 class Mailbox:
-    """Implements pykka's ActorInbox over the PULL socket of `links` and a local queue.
+    """Supplies an actor's messages to pykka, by implementing pykka's ActorInbox interface.
 
-    Invariant: before the mailbox blocks, every socket has been found empty since its descriptor
-    last signalled.
+    Messages from other actors arrive on the ZeroMQ PULL socket of `links`. Messages from within
+    this process arrive through `put`.
+
+    Invariant: the mailbox blocks only after it has read every socket until empty since that socket
+    last signalled. ZeroMQ would not signal again for messages that were left unread.
     """
 
     def __init__(self, links: Links, shm: SharedTable, name: str, *, tick_seconds: float) -> None:
@@ -104,7 +118,11 @@ class Mailbox:
         os.eventfd_write(self._wake, 1)
 
     def get(self) -> Envelope[Any]:
-        """Return the next message; blocks only after a Flush."""
+        """Return the actor's next message, which may be a generated Flush or Tick.
+
+        If no message is waiting, the current batch is first ended with a Flush. Only the call after
+        that blocks.
+        """
         while True:
             if self._local:
                 return self._local.popleft()
@@ -168,7 +186,11 @@ class Mailbox:
             self._next_tick = when
 
     def empty(self) -> bool:
-        """Return whether no process-local message is queued; pykka rejects these after a stop."""
+        """Return whether no process-local message is queued.
+
+        After the actor has stopped, pykka uses this method to find the remaining messages and
+        reject them.
+        """
         return not self._local
 
     def peek(self) -> list[Received]:
@@ -209,7 +231,7 @@ class Mailbox:
             self._drain()
 
     def _drain(self) -> None:
-        """Read one frame, and continue while shared memory shows that more have been sent."""
+        """Queue one frame from the socket, and more while the senders' counters show more."""
         links = self.links
         receive, queue = links.socket.recv, self._queue
         self._socket_empty = False
@@ -257,10 +279,11 @@ class Mailbox:
         self._shm_slots[self._loops] += 1
 
     def _busy_wait(self, soon: float, until: float) -> float:
-        """Poll until `soon`; return how long to block afterwards, or 0.0 if an event has arrived.
+        """Spin until an event arrives or the time is `soon`; return how long to block afterwards.
 
-        Waking a sleeping CPU takes about 25 us, and the request of a single client involves about a
-        dozen wake-ups. The loop yields to every other runnable process on this CPU.
+        The result is the seconds left before `until`, or 0.0 if an event has arrived. Spinning
+        avoids the 25 us that it takes to wake a sleeping CPU, a cost that a single client's request
+        pays about a dozen times. The loop yields to every other runnable process on this CPU.
         """
         poll, end = self._epoll.poll, min(soon, until)
         while not poll(0.0):

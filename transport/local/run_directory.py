@@ -1,9 +1,12 @@
-"""The run directory, which holds a running member's sockets and shared memory, and its lookup.
+"""Locates and checks run directories, which hold a running member's sockets and shared memory.
 
-A base directory (`--run-dir`, or else the first usable one of `bases`) holds one private directory
-per running member. `ROOT_FILE` in it identifies the member. The supervisor holds an exclusive flock
-on that file for its whole life, so a liveness check needs no process id and cannot be fooled by a
-reused one. The file `<data-dir>/member/run` contains the run directory's path.
+Each running member has one private run directory inside a *base* directory. The base is
+`--run-dir`, or else the first usable candidate from `bases`. The file `<data-dir>/member/run`
+contains the run directory's path.
+
+Each run directory contains a `ROOT_FILE`, which identifies the member. The supervisor holds an
+exclusive flock on that file for its whole life. So a liveness check needs no process id and cannot
+be fooled by a reused one.
 """
 
 from __future__ import annotations
@@ -28,7 +31,10 @@ POINTER: Final = Path("member", "run")
 SYSTEM_BASE: Final = Path("/run/trouped")
 ROOT_FILE_BYTES_MAX: Final = 64 << 10
 _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
-"""The superuser opens other users' ROOT_FILE, which they may have made a symlink or a FIFO."""
+"""Flags for opening a ROOT_FILE safely, without following a symlink or blocking on a FIFO.
+
+The superuser opens the files of other users, who could have put either in the file's place.
+"""
 
 
 class RunDirectoryError(Exception):

@@ -1,23 +1,25 @@
 """Ordered message streams between actors, with sequence numbers and gap detection.
 
 ZeroMQ is fast but not reliable: when a receiver dies, its queued messages vanish without an error.
-So messages on an edge (from one actor to another) travel in a *stream*, whose id the receiver
-chooses:
+So the messages from one actor to another travel in a numbered sequence, called a *stream*. The
+actors with which an actor exchanges messages are its *neighbours*. An *incarnation* is one run of
+an actor's process. The protocol is:
 
-1. The receiver opens a stream by sending a Hello datagram, and repeats it until it is answered. The
-   Hello holds the receiver's incarnation, the stream id, and what the receiver already has.
+1. The receiver chooses a stream id and sends a Hello, which it repeats until it is answered. The
+   Hello is outside any stream. It holds the receiver's incarnation, the stream id, and a number
+   that tells the sender where to resume.
 2. The sender closes its old socket, connects to the incarnation named in the Hello, and sends
    Welcome as message 0 of the new stream. It sends nothing before it has received a Hello.
-3. A message of any other stream is dropped. On a gap in the sequence, the receiver opens a new
-   stream from what it has, so it never skips a message. Messages that an ended stream did not
-   deliver are counted as lost (`SharedTable.lost`).
+3. The receiver drops messages of any other stream. On a gap in the sequence, it opens a new stream
+   that resumes from what it has received, so it never skips a message. Messages that an ended
+   stream did not deliver are counted as lost (`SharedTable.lost`).
 4. An actor that receives a Hello from a new incarnation replies with its own Hello.
-5. Sends never block. A message that does not fit is dropped and counted, and the receiver detects
-   the gap.
+5. Sends never block. A message that does not fit into the socket's queue is dropped and counted,
+   and the receiver detects the gap.
 
 Invariants: there is at most one incoming and one outgoing stream per neighbour. Sequence numbers
-start at 0 and increase by 1. A stream id is (receiver incarnation << 32) + epoch, and is never
-reused.
+start at 0 and increase by 1. A stream id is (receiver incarnation << 32) + epoch, where the epoch
+counts the streams that the receiver has opened. So an id is never reused.
 """
 
 from __future__ import annotations
@@ -60,7 +62,11 @@ SEND_HWM: Final = 10_000
 
 @message
 class Hello:
-    """A receiver's request for a new stream. `have` says what the receiving actor already has."""
+    """An actor's request that another actor start a new message stream to it.
+
+    `sender` is the requesting actor. `have` tells the other actor where to resume; its meaning
+    depends on the two actors.
+    """
 
     sender: str
     incarnation: int
@@ -70,7 +76,10 @@ class Hello:
 
 @message
 class Welcome:
-    """Message 0 of every stream, which names the sender's incarnation. `info` is actor-specific."""
+    """The reply to a Hello, and the first message of every stream between two actors.
+
+    It names the sending actor and its incarnation. The meaning of `info` depends on that actor.
+    """
 
     sender: str
     incarnation: int
@@ -113,7 +122,10 @@ def has_more(socket: zmq.Socket[bytes]) -> bool:
 
 
 class Links:
-    """All streams between one actor and its neighbours. Only the actor's thread may use it."""
+    """The message streams between one actor and its neighbours, the actors that it talks to.
+
+    Only the actor's thread may use this object.
+    """
 
     def __init__(
         self,
@@ -169,12 +181,16 @@ class Links:
         self.socket.bind(mailbox_address(run_dir, name, incarnation))
 
     def start(self) -> None:
-        """Send a Hello to every neighbour."""
+        """Ask every neighbouring actor to open a stream to this one, by sending a Hello."""
         for peer in self._incoming:
             self._open_incoming(peer)
 
     def next_hello(self) -> float | None:
-        """Return when `tick` must next run, to repeat a Hello or release a held frame, or None."""
+        """Return the time at which `tick` must next run, or None if nothing is pending.
+
+        `tick` is needed to repeat an unanswered Hello, or to send a frame that an injected fault
+        has delayed.
+        """
         if self.faults is not None and (due := self.faults.next_due) is not None:
             return due
         if not self._waiting:
@@ -197,7 +213,7 @@ class Links:
                     self._send_hello(peer, state, now)
 
     def has(self, name: str) -> bool:
-        """Return whether the named actor is a neighbour."""
+        """Return whether the named actor is one with which this actor exchanges messages."""
         return name in self._outgoing
 
     def is_open(self, receiver: str) -> bool:
@@ -247,7 +263,10 @@ class Links:
         )
 
     def note_sent(self, receiver: str, body: Any, items: int) -> None:
-        """Record a message that bypassed `receiver` on a direct connection as if it were sent."""
+        """Add a message to the flight recorder as if it had been sent to actor `receiver`.
+
+        This is for messages that bypassed that actor on a direct connection to a peer.
+        """
         if self.recorder.enabled:
             size = sum(map(len, body.payloads))
             self._record(_OUT, receiver, body, items, time.monotonic_ns(), 0, size)
@@ -276,7 +295,11 @@ class Links:
             self.on_sent(receiver, body, items, now, sequence, size)
 
     def accept(self, frame: bytes) -> Received | None:
-        """Check a received frame's stream and sequence; return its message, if any."""
+        """Check a received frame's stream id and sequence number, and return its message.
+
+        Returns None for a Hello, which is handled here, and for a frame of another stream. A frame
+        that is out of sequence also yields None, and makes this actor request a new stream.
+        """
         position, incarnation, stream, sequence, items, sent_ns = _HEADER.unpack_from(frame)
         sender = self._shm.names[position]
         payload = memoryview(frame)[_HEADER.size :]
@@ -318,7 +341,7 @@ class Links:
         return has_pending
 
     def reopen(self, sender: str) -> None:
-        """Request a new stream from a neighbour, starting from what this actor has now."""
+        """Ask a neighbour for a new stream that resumes from what this actor has received."""
         self._open_incoming(sender)
 
     def close(self) -> None:

@@ -162,7 +162,8 @@ class _Host:
 class Resolver:
     """A non-blocking DNS cache whose lookups run on background threads.
 
-    Non-members can supply host names too, so the cache evicts its oldest entry at HOSTS_MAX.
+    Processes outside the cluster can supply host names too, so the cache is bounded. At HOSTS_MAX
+    entries it evicts the oldest.
     """
 
     def __init__(self) -> None:

@@ -1,12 +1,13 @@
 """Network faults injected between members: cuts, delays, losses, duplicates and pauses.
 
-The control thread sets faults and the actor's thread reads them. Each change replaces the whole
-table in one assignment, so the reader never sees a partial update. Without faults the table is
-empty and costs a single check.
-
 A cut drops traffic silently, like a firewall. `cut_out` drops outgoing frames and `cut_in` drops
-incoming ones, so a cut can be one-way. Paused payloads wait in the outbox for at most one election
-timeout.
+incoming ones, so a cut can be one-way. A pause holds payloads in the send queue, for at most one
+election timeout.
+
+The faults are kept in a table by peer. The thread that serves control requests writes the table,
+and the transport actor's thread reads it. Each change replaces the whole table in one assignment,
+so the reader never sees a partial update. Without faults the table is empty and costs a single
+check.
 """
 
 from __future__ import annotations

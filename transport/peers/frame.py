@@ -90,13 +90,15 @@ class Header(NamedTuple):
 
 
 class Probe(NamedTuple):
-    """The body of a PING or PONG frame.
+    """The body of a PING or PONG frame, with which members check liveness and exchange status.
 
-    `sent_ns` is the pinging member's clock, which the PONG echoes. `membership_status` is the
-    receiver's status as the sender sees it. The other fields describe the sender: its versions (see
-    `pack_version`), its applied index and its `release` (kv.version). `takes_direct` is 1 if its
-    raft node accepts direct connections (tcp/connection.py). `tls_only` is 1 if it listens only
-    with TLS.
+    `sent_ns` is the time of the PING on the pinging member's clock, which the PONG echoes.
+    `membership_status` is the receiver's status as the sender sees it.
+
+    The other fields describe the sender. `version` and `cluster_version` are packed by
+    `pack_version`. `release` is the number of its trouped release (kv.version). `takes_direct` is 1
+    if its raft node accepts direct connections (tcp/connection.py). `tls_only` is 1 if it listens
+    only with TLS.
     """
 
     sent_ns: int
@@ -167,7 +169,7 @@ def _length(frame: bytes, start: int) -> bytes:
 
 
 def pack_version(text: str) -> int:
-    """Return "3.7.1" as major << 16 | minor << 8 | patch."""
+    """Pack a version such as "3.7.1" into one integer: major << 16 | minor << 8 | patch."""
     major, minor, patch = (int(part) for part in text.split("."))
     return major << 16 | minor << 8 | patch
 

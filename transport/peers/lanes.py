@@ -35,11 +35,12 @@ class Lane(IntEnum):
 
 @frozen
 class Channel:
-    """The limits of one of the three connections to a peer.
+    """The size limits and timeouts of one of the three connections to a peer.
 
-    `timeout_factor` multiplies the connection's liveness timeouts. A liveness check queues
-    behind the data in the same stream, so a connection for bulk data needs more time. Slow checks
-    are harmless there: when the control connection closes, the other two are redialled anyway.
+    `timeout_factor` multiplies the connection's liveness timeouts. A liveness check queues behind
+    the data on its connection, so a connection for bulk data needs longer timeouts. Those do not
+    delay recovery: when the control connection, which carries heartbeats, closes, the other two are
+    redialled anyway.
     """
 
     name: str

@@ -77,7 +77,10 @@ __all__ = ["PeerMember", "PeerSettings", "Peers", "Received"]
 DIAL_SECONDS: Final = 0.25
 ACTIVE_HEARTBEATS: Final = 10
 PING_HEARTBEATS: Final = 5
-"""A responsive peer is pinged once in this many heartbeats; any other peer on every one."""
+"""A responsive peer is pinged once in this many heartbeat intervals.
+
+An unresponsive peer is pinged in every interval.
+"""
 NO_MEMBERS: Final[Mapping[int, tuple[str, ...]]] = MappingProxyType({})
 _RAFT_LANES: Final = (Lane.CONTROL, Lane.APPEND)
 
@@ -110,7 +113,10 @@ class Peers:
         self.applied_index = 0
         """This member's applied index, which pings report to its peers."""
         self.membership_status = MembershipStatus.UNKNOWN
-        """This member's status as its peers report it; NEW only if none reports otherwise."""
+        """This member's status as its peers report it.
+
+        It is NEW only if no peer reports otherwise.
+        """
         self.heard_directly: Callable[[int], float] = lambda _: 0.0
         """Returns when the raft node last heard from a peer on a direct connection."""
         self._version = pack_version(VERSION)
@@ -159,11 +165,11 @@ class Peers:
         index: int = 0,
         unknown_peers: Iterable[PeerMember] = (),
     ) -> None:
-        """Keep a link to each of these members except this one, and close all other links.
+        """Keep a link to each of `members` except the local one, and close all other links.
 
         A member whose URLs have changed is redialled. `removed` maps the ids of former members to
-        their URLs. `index` is the Raft log index at which this membership was read.
-        `unknown_peers` get links too: they are announced, but not yet listed in the database.
+        their URLs. `index` is the Raft log index at which this membership was read. `unknown_peers`
+        get links too: they have announced themselves, but the database does not list them yet.
         """
         now = time.monotonic()
         wanted = {member.id: member for member in members}
@@ -192,7 +198,10 @@ class Peers:
         self._dial(now)
 
     def expect(self, members: Iterable[PeerMember]) -> None:
-        """Treat members as announced before the database lists them, during a join."""
+        """Record the peers of a joining member as if they had announced themselves.
+
+        The peers can then get links before the joining member's own database lists them.
+        """
         now = time.monotonic()
         for member in members:
             if member.id != self.settings.member_id:
@@ -200,9 +209,10 @@ class Peers:
 
     @property
     def needs_member_list(self) -> bool:
-        """Whether a process has requested the member list or an unlisted member is announced.
+        """Whether the caller should reread the membership from the database.
 
-        In both cases the caller should reread the membership from the database.
+        That is the case when another process has requested the member list, or when a member that
+        is not in the database has announced itself.
         """
         return self._list_requested or bool(self._unknown_peers)
 
@@ -263,7 +273,19 @@ class Peers:
             self._tunnel.fallback.is_enabled = False
 
     def _limit_plaintext(self) -> None:
-        """Disable each use of plaintext as soon as no listed member needs it."""
+        """Stop allowing plaintext on a member with peer TLS once no peer needs plaintext.
+
+        Plaintext is allowed in two cases, and each ends permanently:
+
+        - The fallback from TLS to plaintext ends when no peer can be running release 0.1, which has
+          no TLS.
+        - Inbound plaintext connections are no longer accepted when every peer has an https:// URL.
+          Until then, they are accepted only while a peer without such a URL really listens without
+          TLS.
+
+        Only peers in the database's member list count. Nothing changes until that list includes
+        this member, or if --unsafe-peer-plaintext is set.
+        """
         tls, tunnel = self.settings.tls, self._tunnel
         if tls is None or tunnel is None or tls.keeps_plaintext or not self._announcement:
             return
@@ -318,7 +340,10 @@ class Peers:
         return None if fault is not None and fault.paused else connection
 
     def _log_too_long(self, now: float, member_id: int, size: int) -> None:
-        """Log an oversized payload, at most once a second. It is a bug, and a retry cannot help."""
+        """Log that a payload was too large for a frame, at most once a second.
+
+        An oversized payload indicates a bug, and sending it again cannot help.
+        """
         if now >= self._next_log:
             self._next_log = now + LOG_SECONDS
             self._log.error(
@@ -336,7 +361,11 @@ class Peers:
     # ---- connection events ----
 
     def connection_up(self, member_id: int, connection: Connection) -> None:
-        """Flush the outbox of a writable connection. A peer that has reconnected is not lost."""
+        """Send the queued payloads of a connection that has become writable.
+
+        If it is the control connection, the peer is also pinged, and its earlier disconnect no
+        longer suggests that its process is gone.
+        """
         link = self.links[member_id]
         now = time.monotonic()
         if connection is link.connections[0]:
@@ -347,10 +376,11 @@ class Peers:
             connection.flush(now)
 
     def connection_down(self, member_id: int, connection: Connection) -> None:
-        """Mark the peer as unreachable, because the frames buffered by libzmq are lost.
+        """Handle a closed connection: mark the peer as unreachable, as buffered frames are lost.
 
-        If this was the control connection, the other two are redialled as well. A TLS handshake in
-        progress is left to finish: it is recent, and costly to repeat.
+        If the control connection has closed, the peer's other two connections are redialled as
+        well. The exception is a connection that is still in its TLS handshake, which is recent and
+        would be costly to repeat.
         """
         link = self.links[member_id]
         link.failures += 1
@@ -367,7 +397,10 @@ class Peers:
                 other.dial(other.target)
 
     def connection_failed(self, member_id: int, connection: Connection) -> None:
-        """Handle a failed connection attempt: detect a lost peer and resolve its host again."""
+        """Handle a failed attempt to connect to a peer, and resolve the peer's host name again.
+
+        If the peer had just closed a working control connection, its process is reported as gone.
+        """
         link = self.links[member_id]
         link.failures += 1
         if connection is link.connections[0] and link.closed_at is not None:
@@ -428,7 +461,9 @@ class Peers:
     ) -> bool:
         """Handle a frame that has failed `_check`; return False if it counts as rejected.
 
-        A non-member may request the member list, announce itself, or report this member's removal.
+        Three kinds of frame are valid although their sender is not a known peer: a request for the
+        member list, a member's announcement of itself, and a notice that this member has been
+        removed.
         """
         if header.lane == ASK and header.version == PROTOCOL_VERSION:
             return self._answer_query(header, frame, key.encode())
@@ -528,10 +563,11 @@ class Peers:
                 link.membership_status = probe.membership_status
 
     def _derive_membership_status(self, now: float) -> None:
-        """Derive this member's status from its peers' reports.
+        """Decide from the peers' reports whether this member is NEW or has run before.
 
-        Some peers may not know yet that it has run before, so NEW requires a report from every peer
-        or an election timeout without a contradicting one.
+        One report of BOOTSTRAPPED is enough. But some peers may not know yet that this member has
+        run. So NEW requires a report from every peer, or an election timeout in which no peer has
+        reported BOOTSTRAPPED.
         """
         reports = [link.membership_status for link in self.links.values() if link.membership_status]
         if not reports:
@@ -576,9 +612,10 @@ class Peers:
         self._listener.tick(now)
 
     def _notify_removed(self, member_id: int, key: bytes) -> None:
-        """Notify a former member that still sends frames that it has been removed.
+        """Send a removal notice to a former member that is still sending frames.
 
-        `key` is the CURVE key that it presented. Its name may belong to another member by now.
+        `key` is the CURVE key that the former member presented. The key cannot be looked up by
+        name, because the name may belong to another member by now.
         """
         body = Probe(0, self._version, 0, MembershipStatus.REMOVED).encode()
         message = OneShotMessage(self._route(member_id), PONG, lambda: body)
@@ -646,7 +683,10 @@ class Peers:
         return min([self._version, *(link.version for link in self.links.values())])
 
     def lowest_release(self) -> int:
-        """Return the lowest release number of all members plus one, or 0 while one is unknown."""
+        """Return 1 + the lowest trouped release number among all members.
+
+        Returns 0 while the release of any member is unknown.
+        """
         links = self.links.values()
         if not all(link.version for link in links):
             return 0

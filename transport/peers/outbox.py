@@ -1,8 +1,8 @@
-"""The send queue of one peer connection, bounded in bytes and in time; it drops the oldest.
+"""The send queue of one peer connection, bounded in bytes and in time.
 
-A message older than an election timeout is useless to Raft and may do harm, because its request has
-been repeated since. So no message waits longer than that, whether for a connection or for buffer
-space.
+When the queue is full, its oldest messages are dropped. No message waits longer than an election
+timeout, whether for a connection or for buffer space. An older message is useless to Raft and may
+do harm, because the request in it has been repeated since.
 
 Invariants: entries leave in arrival order. `waiting_bytes` is the total size of the entries, and
 exceeds `bytes_max` only when a single oversized entry is queued.

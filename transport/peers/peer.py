@@ -44,10 +44,13 @@ class PeerMember:
 
 
 class Incoming:
-    """Rejects duplicate and stale frames on one inbound connection, by session and counter.
+    """Rejects duplicate and stale frames on one inbound connection from a peer.
+
+    Each frame carries a *session*, a random id that the sending process chose for its link, and a
+    counter that rises with every frame. This class remembers the highest counter of each session.
 
     A new session never invalidates another. On an unauthenticated link, an attacker could replay a
-    frame of an old session that this member has never seen, and that must not block the peer's
+    frame of an old session that this member has never seen. That frame must not block the peer's
     current session.
     """
 
@@ -73,11 +76,12 @@ class Incoming:
 
 
 class Link:
-    """The state of the link to one peer. Times are CLOCK_MONOTONIC in seconds.
+    """All that a member keeps for one peer: its connections, its health and its statistics.
 
-    `active_since` is None while the peer has not answered a ping recently. `heard` is when its last
-    frame arrived. `closed_at` is when it closed the control connection; it is reset when the peer
-    reconnects or is reported as lost.
+    Times are CLOCK_MONOTONIC in seconds. `active_since` is None while the peer has not answered a
+    ping recently. `heard` is when the peer's last frame arrived. `closed_at` is when the peer
+    closed the control connection, and is reset when the peer reconnects or its process is reported
+    as gone.
     """
 
     def __init__(self, member: PeerMember, connections: list[Connection]) -> None:
@@ -151,7 +155,10 @@ class Link:
         return f"no connection to {connection.target.endpoint}{why}"
 
     def forget(self) -> None:
-        """Mark the peer as inactive and discard its reports, since it may have restarted."""
+        """Mark the peer as inactive, and discard the versions and features that it reported.
+
+        The peer may have restarted with different ones.
+        """
         self.disconnected += self.active_since is not None
         self.active_since = None
         self.version = self.cluster_version = self.release = 0

@@ -1,6 +1,7 @@
-"""Decides from the state of the links when a member with peer TLS still allows plaintext.
+"""Decides from the state of the peer links whether a member with TLS still allows plaintext.
 
-actors/peering/plaintext_fallback.py describes the two cases and records when they have ended.
+Plaintext is needed while a peer may be running release 0.1, which has no TLS, and while a peer is
+still at an http:// URL. actors/peering/plaintext_fallback.py records when each case has ended.
 """
 
 from __future__ import annotations
@@ -12,7 +13,10 @@ from trouped.transport.peers.peer import Link
 
 
 def may_be_first_release(links: Iterable[Link]) -> bool:
-    """Return whether a peer may be running release 0.1: it has run before and has no TLS link."""
+    """Return whether any peer may be running release 0.1, which cannot use TLS.
+
+    A peer may be if it has run before and has no working TLS connection from this member.
+    """
     return any(link.member.bootstrapped and not _uses_tls(link) for link in links)
 
 
@@ -22,11 +26,14 @@ def lists_plaintext_peer(links: Iterable[Link]) -> bool:
 
 
 def reaches_plaintext_peer(links: Iterable[Link]) -> bool:
-    """Return whether a peer that has no https:// URL really listens there without TLS.
+    """Return whether some peer has no https:// URL and really listens without TLS.
 
-    Such a peer accepts Raft messages from any sender, so accepting its connections exposes nothing
-    more. Members that listen by TLS alone don't count, although their URLs may not have been
-    updated: two of them would keep each other's port open for ever.
+    This member then accepts plaintext connections. Doing so exposes nothing more, because that peer
+    already accepts Raft messages from any sender.
+
+    A peer that reports listening only with TLS does not count, even if its URL has not been updated
+    to https://. Otherwise two such members would each keep accepting plaintext for the other for
+    ever.
     """
     return any(
         _has_no_tls_url(link) and link.connections[0].up and not link.tls_only for link in links

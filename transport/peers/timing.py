@@ -26,11 +26,15 @@ class Timing:
     def handshake_seconds(self) -> float:
         """The timeout of an inbound TLS handshake; 10 s by default, as in etcd.
 
-        A tight deadline gains nothing: on a busy machine every retry would miss it as well.
+        A shorter timeout would gain nothing: on a machine that is too busy to meet it, every retry
+        would time out as well.
         """
         return 100 * self.unit_ms / 1000
 
     @property
     def dial_seconds(self) -> float:
-        """How long a dialled peer may take to answer over TLS; it may have to wait for DNS."""
+        """How long to wait for a dialled peer to answer over TLS.
+
+        The peer may need DNS lookups to check this member's certificate.
+        """
         return 3 * self.handshake_seconds

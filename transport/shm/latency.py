@@ -38,7 +38,10 @@ assert Latency.TICK_NS < LATENCY_SLOTS
 
 @frozen
 class Durations:
-    """A snapshot of one histogram: `counts[i]` durations have bit length i, in nanoseconds."""
+    """A copy of one latency histogram.
+
+    `counts[i]` is the number of durations whose value in nanoseconds has a bit length of i.
+    """
 
     counts: tuple[int, ...]
     sum_ns: int

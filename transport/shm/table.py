@@ -1,12 +1,14 @@
 """A member's shared memory: one mmapped file of 64-bit slots, readable even after a crash.
 
 Every slot has exactly one writer (an actor's own thread, or the supervisor), so no lock is needed
-and no update is lost. Each actor has a block that holds its identity and current activity. Each
-edge (from one actor to another) has counters for the messages sent, written by the sender, and for
-those handled, written by the receiver.
+and no update is lost. Each actor has a *block* of slots that holds its identity and current
+activity.
 
-The mailbox depth of an edge is sent minus handled on its current stream. The messages *lost* on an
-edge are sent minus received on its ended streams.
+An *edge* is the one-way path from one actor to another. Its messages travel in a numbered stream,
+which is replaced after a restart or a gap (transport/local/streams.py). For each edge, the sender
+counts the messages sent and the receiver counts those handled. The mailbox depth of an edge is sent
+minus handled on its current stream. The number of *lost* messages is sent minus received on its
+ended streams.
 
 Layout, in 8-byte slots: HEADER_SLOTS with the actor names as JSON, then BLOCK_SLOTS for each actor,
 then EDGE_SLOTS for each ordered pair of actors, then LATENCY_SLOTS for each actor (latency.py),
@@ -36,7 +38,10 @@ RECORDER_SLOTS: Final = 8 + RECORDS * RECORD_BYTES // 8
 
 
 class State(IntEnum):
-    """The lifecycle state of a child. The child writes RUNNING; the supervisor writes the rest."""
+    """The lifecycle state of an actor's process.
+
+    The actor itself writes RUNNING; the supervisor writes the other states.
+    """
 
     STOPPED = 0
     STARTING = 1
@@ -69,7 +74,10 @@ class Cell(IntConstants):
 
 
 class Edge(IntConstants):
-    """Slot offsets of an edge. The sender writes the first eight, and the receiver the rest."""
+    """Slot offsets of the counters for an edge, the one-way path from one actor to another.
+
+    The sender writes the first eight slots, and the receiver the rest.
+    """
 
     SENT_STREAM = 0
     SENT = 1
@@ -128,7 +136,7 @@ class SharedTable:
         return HEADER_SLOTS + self._positions[name] * BLOCK_SLOTS
 
     def edge(self, sender: str, receiver: str) -> int:
-        """Return the index in `slots` at which an edge's counters start."""
+        """Return the index in `slots` of the counters for messages from `sender` to `receiver`."""
         row = self._positions[sender] * len(self.names) + self._positions[receiver]
         return self._edges + row * EDGE_SLOTS
 
@@ -166,14 +174,18 @@ class SharedTable:
         return sum(self.edge_depth(sender, receiver) for sender in self.names)
 
     def edge_depth(self, sender: str, receiver: str) -> int:
-        """Return the number of unhandled messages on an edge's current stream, if any."""
+        """Return how many messages from `sender` are waiting for `receiver` to handle them.
+
+        Only the current stream counts. The result is 0 while the two actors disagree on which
+        stream that is.
+        """
         slots, edge = self.slots, self.edge(sender, receiver)
         if slots[edge + Edge.SENT_STREAM] != slots[edge + Edge.HANDLED_STREAM]:
             return 0
         return max(0, slots[edge + Edge.SENT] - slots[edge + Edge.HANDLED])
 
     def lost(self, sender: str, receiver: str) -> int:
-        """Return the number of messages sent on an edge's ended streams but never read."""
+        """Return how many messages from `sender` never reached `receiver` on streams now ended."""
         slots, edge = self.slots, self.edge(sender, receiver)
         sent = slots[edge + Edge.SENT_ENDED]
         if slots[edge + Edge.SENT_STREAM] != slots[edge + Edge.HANDLED_STREAM]:

@@ -1,9 +1,12 @@
 """Membership announcements, through which members learn of peers that they do not know yet.
 
-A member sends its member list, as of some Raft log index, to every peer that does not answer its
-pings. A member that was down while others were added needs this: one of the new members may now be
-the leader, and only the leader can send it the entries that add them. It tracks such members in
-`UnknownPeers`; etcd calls them remotes.
+An announcement is a member's copy of the member list, as of some Raft log index. A member sends one
+to every peer that does not answer its pings.
+
+Announcements are needed by a member that was down while others were added. One of the new members
+may now be the leader. The returning member would reject that unknown leader, although only the
+leader can send the entries that add the new members. So it tracks the senders of announcements in
+`UnknownPeers`; etcd calls such members remotes.
 
 A process that is about to join requests the same list (query.py). Members of older releases ignore
 that request, but they dial every added member and send it an announcement.
@@ -133,7 +136,10 @@ class JoinInfo:
 
 @slotted
 class UnknownPeer:
-    """An announced but unlisted member, and when it was first and last heard (CLOCK_MONOTONIC)."""
+    """A member that has announced itself but is not yet in the database's member list.
+
+    `since` and `heard` are the times of its first and latest announcement (CLOCK_MONOTONIC).
+    """
 
     member: PeerMember
     since: float
@@ -163,9 +169,10 @@ class UnknownPeers:
     def prune(
         self, listed: Container[int], heard: Callable[[int], float], now: float
     ) -> list[UnknownPeer]:
-        """Return the members that are still unknown, and drop the listed and the silent ones.
+        """Forget the members that are now in `listed` or have gone silent; return the rest.
 
-        `heard(id)` returns when a member was last heard on its link, or 0.0 if it has none.
+        `heard(id)` returns the time of the last frame on a member's link, or 0.0 if the member has
+        no link.
         """
         for member_id, one in list(self._by_id.items()):
             if member_id in listed or now >= max(one.heard, heard(member_id)) + SILENT_SECONDS:

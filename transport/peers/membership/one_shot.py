@@ -1,8 +1,9 @@
 """Sends a single message to a process that is not a peer, over a short-lived connection.
 
-It is used to notify a former member of its removal, and to reply to a member list request.
-Non-members trigger both, so the connections are limited in number and lifetime. They also use their
-own DNS resolver, so that slow host names from a non-member cannot delay a peer.
+There are two such messages: a notice to a former member that it has been removed, and the reply to
+a request for the member list. Processes outside the cluster trigger these messages, so the
+connections are limited in number and lifetime. The connections also have their own DNS resolver, so
+that a slow host name from a non-member cannot delay the lookup of a peer.
 """
 
 from __future__ import annotations
@@ -33,8 +34,9 @@ DELIVERIES_MAX: Final = 16
 
 @frozen
 class OneShotMessage:
-    """A message to send once: the result of `body()`, with a frame's route and lane (frame.py).
+    """A single message for a process that is not a peer.
 
+    `route` and `lane` go into the frame header (frame.py), and `body()` returns the payload.
     Sending is postponed while `body()` returns no bytes.
     """
 
@@ -140,7 +142,7 @@ class _Delivery:
             connection.flush(now)
 
     def connection_down(self, connection: Connection) -> None:
-        """Send the message again after a reconnect, since it may have been lost."""
+        """Mark the message as unsent, since it may have been lost; a reconnect resends it."""
         self._sent = False
 
     def connection_failed(self, connection: Connection) -> None:

@@ -1,12 +1,15 @@
 """Queries a cluster for its member list, from a process that is not a member yet.
 
-etcd fetches the list over HTTP from a peer URL. Here connections are one-way, so the requester
-listens on its own peer URLs and names them in the request. Each member then dials it to reply
-(one_shot.py).
+etcd fetches the list over HTTP from a peer URL. trouped's peer connections are one-way, so the
+requester listens on its own peer URLs and names them in the request. Each member then dials the
+requester to reply (one_shot.py).
 
-The reply with the highest applied index wins, because other members may not know yet which members
-were added, removed or started. Members of older releases do not reply. They do send an announcement
-to a member that was added at this address, and after a delay that is used instead.
+The reply with the highest applied index wins, because a lagging member may not know yet which
+members were added, removed or started.
+
+Members of older releases do not reply. But once a member has been added at the requester's address,
+they send their member list there unasked (announce.py). If no reply arrives, the requester uses
+that list after a delay.
 
 Other processes may be querying at the same time, as all members of a new cluster do. They reply to
 each other with an empty list.
@@ -106,7 +109,8 @@ def ask(
     with closing(MemberQuery(settings, others, own_urls, timeouts, loop, log)) as query:
         while not query.advance(time.monotonic()):
             loop.run_once(POLL_SECONDS)
-        # after a success, rejections were only members trying out keys
+        # After a success, any rejections came only from members that tried the wrong CURVE key
+        # first.
         if query.outcome().heard is None:
             query.log_rejections()
         return query.outcome()
@@ -256,9 +260,9 @@ class MemberQuery:
         request.connection.dial(target)
 
     def _observed_urls(self, target: Target) -> Iterable[str]:
-        """Yield this process's listening URLs as the target sees them.
+        """Yield this process's listening URLs, using the local IP address that faces `target`.
 
-        They are sent in addition to the advertised URLs, which may be wrong.
+        A request names these URLs in addition to the advertised peer URLs, which may be wrong.
         """
         tls = self._settings.tls
         listening = [(descriptor, "http") for descriptor in self._settings.descriptors]
@@ -307,7 +311,7 @@ class MemberQuery:
 
 
 class _Request:
-    """The request to one address. `error` says why no reply will arrive."""
+    """A request for the member list, sent to one address. `error` says why it has failed."""
 
     __slots__ = (
         "_began",
@@ -334,7 +338,10 @@ class _Request:
         self._send_at = 0.0
 
     def advance(self, now: float, timeouts: QueryTimeouts) -> None:
-        """Repeat the request, since the member may have been too busy to reply, or time out."""
+        """Resend the request while connected; give up if connecting has taken too long.
+
+        The request is repeated because the member may have been too busy to reply.
+        """
         if self.connection.up:
             self._send(now)
         elif now >= self._began + timeouts.connection:
@@ -357,7 +364,10 @@ class _Request:
         self._give_up("connection closed")
 
     def connection_failed(self, connection: Connection) -> None:
-        """Give up if the connection was refused, which means that it failed before the timeout."""
+        """Give up if the connection was refused; keep trying if the attempt timed out.
+
+        An attempt counts as refused if it failed before its timeout.
+        """
         now = time.monotonic()
         if now < self._tried + self._timeout:
             self._give_up("connection refused")

@@ -42,7 +42,10 @@ TAKEN: Final = b"\x01"
 SOCKET_NAME: Final = "raft-node.in"
 """The Unix socket in the run directory on which the raft node receives inbound connections."""
 READ_BYTES: Final = 64 << 10
-"""The read size. It exceeds the largest TLS record, so no data hides from epoll in OpenSSL."""
+"""The read size. It exceeds the largest TLS record, so each read consumes a whole record.
+
+A remainder would stay in OpenSSL's buffer, where epoll cannot see it.
+"""
 RECORD_BYTES: Final = 16 << 10
 """The largest TLS record. OpenSSL returns one record per read and does not read ahead."""
 READS_PER_POLL: Final = 16
@@ -58,7 +61,10 @@ class RefusedError(Exception):
 
 @frozen
 class PeerAddress:
-    """The address of a peer's raft node. If `is_secure`, it is dialled with TLS as `host`."""
+    """The address of a peer's raft node.
+
+    If `is_secure` is set, the connection uses TLS, with `host` as the server name.
+    """
 
     member: int
     host: str
@@ -157,7 +163,11 @@ class Outbound:
         return 0, dropped
 
     def resume(self, now: float) -> tuple[int, int]:
-        """Resume sending when the socket is writable again. Returns and raises like `send`."""
+        """Send queued data now that the socket is writable again.
+
+        Returns (bytes of frames sent, number of payloads dropped). Raises OSError if the connection
+        is broken.
+        """
         self._write(self._unsent)
         size, dropped = 0, len(self._outbox.expire(now))
         while not self._unsent:

@@ -55,9 +55,9 @@ class PortMux:
         self._socket_relay: SocketRelay | None = None
 
     def open(self, descriptors: Sequence[int]) -> None:
-        """Take over listening descriptors and start accepting.
+        """Take over listening descriptors and start accepting connections.
 
-        ZeroMQ must be on `inner` already.
+        ZeroMQ must already be listening on the Unix socket `self.inner`.
         """
         for descriptor in descriptors:
             listener = socket.socket(fileno=descriptor)
@@ -81,7 +81,10 @@ class PortMux:
         self.inner.unlink(missing_ok=True)
 
     def tick(self, now: float) -> None:
-        """Relay silent connections and time out slow HTTP requests. Call this frequently."""
+        """Run the timeouts. Call this frequently.
+
+        A connection that has sent nothing is relayed to ZeroMQ, and a slow HTTP request is closed.
+        """
         if self._socket_relay is not None and self._socket_relay.failure is not None:
             raise self._socket_relay.failure
         if self._paused:

@@ -1,1 +1,1 @@
-"""ZeroMQ links between transports, with CURVE or inside a TLS tunnel."""
+"""ZeroMQ connections between members, optionally secured by ZeroMQ's CURVE or a TLS tunnel."""

@@ -1,17 +1,21 @@
-"""One outbound ZeroMQ connection to a peer: a PUSH socket, its monitor and its outbox.
+"""One outbound ZeroMQ connection to a peer: a PUSH socket, its monitor and its send queue.
 
 Connections are one-way, and each side dials the other. A one-way partition therefore affects only
-one direction, and a sender never has to read. With IMMEDIATE, libzmq buffers only a few messages,
-and only for a live connection. The rest wait in the outbox, which is bounded in bytes and in time.
-When a connection closes, libzmq's buffer is lost and Raft is notified.
+one direction, and a sender never has to read.
 
-The monitor reports completed handshakes, disconnects and failed attempts. After a few failures, the
-next target address is tried. A TLS target is reached through the tunnel (tls_tunnel.py), which
-accepts every connection and closes it again if the peer is unreachable.
+With the IMMEDIATE option, libzmq buffers only a few messages, and only for a live connection. The
+rest wait in the send queue (outbox.py), which is bounded in bytes and in time. When a connection
+closes, libzmq's buffer is lost and Raft is notified.
 
-On an overloaded machine the liveness check can time out although the peer is alive, and each TLS
-reconnect adds a handshake to the load. So a TLS connection that closes soon after it came up is
-redialled with twice the liveness timeout, until one connection has lasted.
+ZeroMQ's socket monitor reports completed handshakes, disconnects and failed attempts. After a few
+failures, the peer's next address is tried. A TLS address is reached through a local tunnel
+(tls_tunnel.py). The tunnel accepts every connection from ZeroMQ, and closes it again if the peer is
+unreachable.
+
+On an overloaded machine, ZeroMQ's liveness check can time out although the peer is alive, and each
+TLS reconnect adds a handshake to the load. So a TLS connection that closes soon after it came up is
+redialled with twice the liveness timeout. The timeout is reset after a connection has lasted for
+LASTING_SECONDS.
 """
 
 from __future__ import annotations
@@ -168,7 +172,8 @@ class Connection:
         self._monitor = socket.get_monitor_socket(_EVENTS)
         self._poll.watch(self._monitor, self._on_events)
         if self._tunnel is not None and target.is_secure:
-            # Only a last resort: the tunnel has its own deadlines, and serialises handshakes.
+            # This timeout is only a last resort. The tunnel has its own deadlines, and may hold
+            # this handshake back until others have finished.
             socket.setsockopt(zmq.HANDSHAKE_IVL, round(2000 * self._timing.dial_seconds))
             destination = (target.host, urlsplit(target.endpoint).hostname or "", target.port)
             self._tunnel_route = self._tunnel.outbound.add_route(

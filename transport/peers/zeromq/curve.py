@@ -102,9 +102,10 @@ class Keys:
 
 
 class ZapHandler:
-    """The ZAP handler of a ZeroMQ context, which checks clients' keys on its own thread.
+    """Checks the CURVE key of each inbound connection, on its own thread.
 
-    `refused` counts the rejected keys.
+    ZeroMQ calls this handler through ZAP, its authentication protocol. `refused` counts the
+    rejected keys.
     """
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], keys: Keys) -> None:

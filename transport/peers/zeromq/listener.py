@@ -1,9 +1,10 @@
 """The ZeroMQ PULL socket on which a member receives frames from all of its peers.
 
-PULL reads from its connections round-robin. Rejections are counted by reason and logged at most
-once a second; a disconnect during the handshake is counted but not logged. The supervisor may hold
-the listening socket. It then survives a restart of this process, and peers that dial meanwhile wait
-in its backlog.
+PULL reads from its connections round-robin. Rejected frames and connections are counted by reason
+and logged at most once a second. A disconnect during the handshake is counted but not logged.
+
+The supervisor may hold the underlying listening socket. The port then stays open while this process
+restarts, and peers that dial meanwhile wait in the listen backlog.
 """
 
 from __future__ import annotations
@@ -33,9 +34,10 @@ FRAMES_PER_POLL: Final = 256
 BYTES_PER_POLL: Final = 16 << 20
 RECEIVE_HWM: Final = 32
 FRAME_BYTES_MAX: Final = 512 << 20
-"""The same fixed limit as between etcd's peers, independent of --max-request-bytes.
+"""The largest frame accepted: the same fixed limit as between etcd's peers.
 
-Any entry in the leader's Raft log must reach members that are configured differently.
+It does not depend on --max-request-bytes, because any entry in the leader's Raft log must also
+reach members on which that flag is lower.
 """
 RELOAD_KEYS_SECONDS: Final = 2.0
 LOG_SECONDS: Final = 1.0
@@ -82,10 +84,11 @@ def open_tunnel(settings: PeerSettings) -> TlsTunnel | None:
 
 
 class Listener:
-    """Receives frames from peers and keeps the rejection counters.
+    """Receives frames from all peers on one ZeroMQ socket, and counts rejections.
 
-    `rejected` counts by Reason, and `closed` counts closed connections. Only the actor's thread may
-    use it. CURVE keys are checked on a separate thread.
+    `rejected` counts rejected frames and connections by Reason, and `closed` counts closed
+    connections. Only the actor's thread may use this object. CURVE keys are checked on a separate
+    thread.
     """
 
     def __init__(

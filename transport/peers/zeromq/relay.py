@@ -18,7 +18,10 @@ from functools import partial
 from typing import Final
 
 READ_BYTES: Final = 64 * 1024
-"""The read size. It exceeds the largest TLS record, so no data hides from epoll in OpenSSL."""
+"""The read size. It exceeds the largest TLS record, so each read consumes a whole record.
+
+A remainder would stay in OpenSSL's buffer, where epoll cannot see it.
+"""
 READS_PER_POLL: Final = 4
 RESOURCE_ERRNOS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 """The errors with which accept() reports a lack of descriptors or memory.
@@ -41,7 +44,10 @@ class Pair:
         self._ends = (_End(first, relay.would_block), _End(second, relay.would_block))
 
     def begin(self, for_first: bytes) -> None:
-        """Start relaying. `for_first` holds bytes that were already read from the second socket."""
+        """Start relaying, after sending the bytes `for_first` to the first socket.
+
+        `for_first` is what the caller has already read from the second socket.
+        """
         if not self.is_open:
             return
         for end, other in (self._ends, self._ends[::-1]):
@@ -125,7 +131,10 @@ class SocketRelay:
     """
 
     def __init__(self, would_block: tuple[type[OSError], ...] = ()) -> None:
-        """`would_block` lists the exceptions that act like BlockingIOError, such as TLS's."""
+        """`would_block` lists further exceptions to treat like BlockingIOError.
+
+        A TLS socket, for example, raises SSLWantReadError instead.
+        """
         self.would_block: tuple[type[OSError], ...] = (BlockingIOError, *would_block)
         self._selector = selectors.DefaultSelector()
         self._calls: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
@@ -167,7 +176,10 @@ class SocketRelay:
         self._thread.join()
 
     def close(self) -> None:
-        """Run the remaining calls, then close every watched socket. Call `stop` first."""
+        """Run the functions still queued by `call`, then close every watched socket.
+
+        Call `stop` first.
+        """
         self._run_calls()
         for key in list(self._selector.get_map().values()):
             assert isinstance(key.fileobj, socket.socket)

@@ -28,9 +28,10 @@ RETRY_TLS_SECONDS: Final = 10.0
 
 
 class PlaintextFallback:
-    """Decides whether a TLS tunnel may use plaintext, and closes what is no longer allowed.
+    """Tracks whether a TLS tunnel may use plaintext, and closes forbidden plaintext connections.
 
-    The thread that owns the tunnel writes the two flags; handshake threads read them.
+    The thread that owns the tunnel writes the flags `is_enabled` and `has_http_peer`. Handshake
+    threads read them.
     """
 
     def __init__(self, relay: SocketRelay, *, is_enabled: bool) -> None:
@@ -54,7 +55,11 @@ class PlaintextFallback:
             self._inbound.append(pair)
 
     def close_forbidden(self, outbound: Iterable[Pair]) -> None:
-        """Close the plaintext connections, tracked or in `outbound`, that are no longer allowed."""
+        """Close the plaintext connections that are no longer allowed.
+
+        The candidates are those in `outbound` and the inbound ones that were passed to
+        `track_inbound`.
+        """
         with self._lock:
             self._inbound = [pair for pair in self._inbound if pair.is_open]
             pairs = [] if self.accepts_inbound else list(self._inbound)

@@ -1,13 +1,15 @@
 """The outbound side of the TLS tunnel: carries ZeroMQ's connections to https:// peers.
 
-ZeroMQ connects to the private Unix socket of a `TunnelRoute` instead of the peer. The tunnel then
-dials the peer, checks its certificate and relays between the two connections.
+For each destination the tunnel creates a *route* (`TunnelRoute`), which is a private Unix socket.
+ZeroMQ connects to that socket instead of the peer. The tunnel then dials the peer, checks its
+certificate and relays between the two connections.
 
 Rules:
-1. One handshake runs at a time for each peer address, and bulk connections start late, so that the
-   connection for heartbeats comes up first.
-2. An unreachable peer is distinguished from an untrusted one. `TunnelRoute.connect_failures` counts
-   only the first, because it shows that the peer is down. An untrusted peer is retried slowly.
+
+1. One handshake runs at a time for each peer address, and the connection for snapshots starts late,
+   so that the connection for heartbeats comes up first.
+2. `TunnelRoute.connect_failures` counts only failed TCP connection attempts, because they show that
+   the peer is down. A rejected certificate is not counted, and is retried slowly.
 """
 
 from __future__ import annotations
@@ -76,9 +78,10 @@ class TunnelRoute:
 
 
 class OutboundTunnel:
-    """Owns the routes of a TLS tunnel and dials their peers.
+    """Carries ZeroMQ's outbound connections to peers over TLS.
 
-    Only the thread that owns the tunnel may call the public methods.
+    It owns one route for each connection: a Unix socket that ZeroMQ dials instead of the peer. Only
+    the thread that owns the tunnel may call the public methods.
     """
 
     def __init__(
@@ -102,7 +105,11 @@ class OutboundTunnel:
         self._address_locks: dict[tuple[str, int], threading.Lock] = defaultdict(threading.Lock)
 
     def add_route(self, destination: tuple[str, str, int], timeout_factor: int) -> TunnelRoute:
-        """Create a route to (host name, IP address, port); `timeout_factor` is the Channel's."""
+        """Create a Unix socket that leads over TLS to `destination`, for ZeroMQ to dial.
+
+        `destination` is (host name, IP address, port). `timeout_factor` multiplies the connection's
+        timeouts; see `Channel` in lanes.py.
+        """
         self._routes_created += 1
         if len(self._address_locks) > ADDRESS_LOCKS_MAX:  # mostly addresses of non-members
             self._address_locks.clear()

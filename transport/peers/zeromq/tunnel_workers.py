@@ -146,7 +146,8 @@ class TunnelWorkers:
     def abortable(self, connection: socket.socket, *, is_inbound: bool) -> Iterator[None]:
         """Register a handshake in progress, so that another thread can abort it.
 
-        `close` aborts all handshakes. Exceeding INBOUND_HANDSHAKES_MAX aborts the oldest inbound.
+        `close` aborts all registered handshakes. When there are more than INBOUND_HANDSHAKES_MAX
+        inbound handshakes, the oldest of them is aborted.
         """
         registered = self._inbound if is_inbound else self._outbound
         with self.closing_on_error(connection):
