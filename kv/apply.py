@@ -41,7 +41,7 @@ ALARMS: Final = (AlarmType.NOSPACE, AlarmType.CORRUPT)
 
 
 def result_of(writer: HistoryWriter, response: Message, budget: SizeBudget) -> Result:
-    """Return the result for an applied request, or an error if its response is too large."""
+    """Serialize a response into a Result; return an error if it exceeded `budget`."""
     if budget.is_over:
         return -RESPONSE_TOO_LARGE.number
     body = response.SerializeToString()
@@ -49,10 +49,11 @@ def result_of(writer: HistoryWriter, response: Message, budget: SizeBudget) -> R
 
 
 def put(writer: HistoryWriter, request: PutRequest, budget: SizeBudget) -> PutResponse:
-    """Put one key for a validated request; return the response without header.
+    """Apply a validated PutRequest; return the response without its header.
 
-    With `ignore_value` or `ignore_lease`, an earlier operation of the same txn may have deleted the
-    key. It then counts as having no value and no lease (etcd panics in this case).
+    `ignore_value` and `ignore_lease` reuse the key's current value or lease, but an earlier
+    operation of the same txn may have deleted the key. The key is then treated as having an empty
+    value and no lease (etcd panics in this case).
     """
     response = PutResponse()
     value, lease = request.value, request.lease
@@ -69,7 +70,7 @@ def put(writer: HistoryWriter, request: PutRequest, budget: SizeBudget) -> PutRe
 
 
 def set_kv(response: PutResponse, kv: KV) -> None:
-    """Fill prev_kv."""
+    """Copy a key-value pair into the response's `prev_kv` field."""
     target = response.prev_kv
     target.key, target.value, target.create_revision, target.mod_revision = kv[:4]
     target.version, target.lease = kv[4:]
@@ -81,11 +82,12 @@ def needs_previous(request: PutRequest) -> bool:
 
 
 def apply_put(writer: HistoryWriter, request: PutRequest, budget: SizeBudget) -> Result:
-    """Apply a Put on the general path. Raises EtcdError, checking the lease before the key.
+    """Apply a Put. Raises EtcdError; a missing lease is reported before a missing key.
 
-    A plain Put never gets here: `Machine._execute` applies it inline, as a fast path. Plain means
-    that it has no lease, `prev_kv`, `ignore_value` or `ignore_lease`, that the caller may write the
-    key, and that no alarm is raised. A change to the effect of a Put must be made in both places.
+    Plain Puts never reach this function, because `Machine._execute` applies them inline as a fast
+    path. A Put is plain if it has no lease, `prev_kv`, `ignore_value` or `ignore_lease`, the caller
+    may write the key, and no alarm is raised. A change to the effect of a Put must therefore be
+    made both here and in `Machine._execute`.
     """
     if not writer.has_lease(request.lease):
         raise EtcdError(LEASE_NOT_FOUND)
@@ -128,14 +130,17 @@ def apply_delete_range(
 
 
 def deletes(reads: Reads, request: DeleteRangeRequest) -> int:
-    """Return the most keys that a request can delete."""
+    """Return an upper bound on the number of keys that the request will delete."""
     if not request.range_end:
         return 1
     return reads.count(request.key, range_bounds(request.range_end))
 
 
 def check_changes(count: int) -> None:
-    """Raise EtcdError if one revision cannot hold `count` changes. Call before any change."""
+    """Raise EtcdError if one revision cannot hold `count` changes.
+
+    Call this before the request changes anything, so that a refused request has no effect.
+    """
     if count > SUB_MAX:
         raise EtcdError(TOO_MANY_CHANGES)
 
@@ -174,9 +179,10 @@ def apply_alarm(alarms: set[tuple[int, int]], revision: int, request: AlarmReque
 
 
 def takes_space(request: TxnRequest) -> bool:
-    """Return whether a txn has a top-level put, and so is refused under the NOSPACE alarm.
+    """Return whether either branch of a txn directly contains a put.
 
-    Puts in nested txns are refused by the gateway instead (quota.hides_puts).
+    The state machine refuses these txns while the NOSPACE alarm is raised. A txn that has puts only
+    in nested txns is refused by the gateway instead (see quota.hides_puts).
     """
     return any(op.HasField("request_put") for op in request.success) or any(
         op.HasField("request_put") for op in request.failure

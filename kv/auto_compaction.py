@@ -1,12 +1,13 @@
-"""etcd's two auto-compaction policies, as functions of time and revision.
+"""Decides when to compact history automatically, using etcd's two policies.
 
-- periodic keeps the last `retention` seconds of history. It samples the revision ten times per
-  interval (the retention, at most an hour). Once the window is full, it compacts to the oldest
-  sample.
-- revision keeps the last `retention` revisions, compacting every five minutes.
+- The periodic policy keeps the last `retention` seconds of history. Its *interval* is the
+  retention, but at most an hour. It samples the store's revision ten times per interval. Once the
+  samples span the whole retention, it compacts to the oldest sample.
+- The revision policy keeps the last `retention` revisions, and compacts every five minutes.
 
-Every member polls its policy, leader or not, so a new leader has the same samples as the old one.
-The policies read no clock: the caller passes the time and gets back a revision to compact to.
+Every member polls its policy, whether it is the leader or not, so a new leader has the same samples
+as the old one. The policies read no clock: the caller passes the time and gets back a revision to
+compact to.
 """
 
 from __future__ import annotations
@@ -43,7 +44,10 @@ class AutoCompaction(Protocol):
         """
 
     def notes(self) -> list[int]:
-        """Return the state that a restarted compactor needs, the most important values first."""
+        """Return the policy's state as integers, for `resume` after a compactor restart.
+
+        The most important values come first, because the saved list may be truncated.
+        """
 
     def resume(self, notes: Sequence[int]) -> None:
         """Restore the state from `notes`, which may have been truncated."""
@@ -65,7 +69,10 @@ class Periodic:
         self._asked = 0  # the requested compact revision; requested again until it is reached
 
     def poll(self, now: float, revision: int, compacted: int, *, leads: bool) -> int | None:
-        """Sample the revision when due; compact to the oldest sample once the window is full."""
+        """Sample the revision if a sample is due; return a revision to compact to, or None.
+
+        The result is the oldest sample, once the samples span the whole retention period.
+        """
         if now < self.next_poll:
             return None
         self.next_poll = now + self._step
@@ -84,7 +91,11 @@ class Periodic:
 
     @property
     def next_run(self) -> float | None:
-        """The time when the window is full and an interval has passed."""
+        """The earliest time of the next compaction; None before the first poll.
+
+        The samples must span the retention period, and one interval must have passed since the last
+        compaction.
+        """
         if not self._samples:
             return None
         rest = SAMPLES_PER_INTERVAL if self._asked else self._rest
@@ -92,12 +103,15 @@ class Periodic:
         return self.next_poll + missing * self._step
 
     def notes(self) -> list[int]:
-        """Return the next poll time, the interval's state, and the samples, newest first."""
+        """Return the state for `resume`, with the revision samples last and newest first."""
         due = int(self.next_poll * _MILLISECONDS)
         return [due, self._rest, self._asked, *reversed(self._samples)]
 
     def resume(self, notes: Sequence[int]) -> None:
-        """Restore the state from `notes`. Missed samples keep more history, never less."""
+        """Restore the state that `notes()` returned.
+
+        If samples were missed or lost, more history is retained than configured, never less.
+        """
         due, self._rest, self._asked, *revisions = notes
         self.next_poll = due / _MILLISECONDS
         self._samples.extend(reversed(revisions))
@@ -115,7 +129,7 @@ class Revision:
         self.next_poll = 0.0
 
     def poll(self, now: float, revision: int, compacted: int, *, leads: bool) -> int | None:
-        """Every five minutes compact to `retention` revisions ago."""
+        """Every five minutes, return the revision to compact to: `retention` revisions ago."""
         if now < self.next_poll:
             return None
         is_first, self.next_poll = not self.next_poll, now + REVISION_INTERVAL_SECONDS
@@ -128,7 +142,7 @@ class Revision:
         return self.next_poll or None
 
     def notes(self) -> list[int]:
-        """Return when the interval ends."""
+        """Return the state for `resume`: the time of the next poll, in milliseconds."""
         return [int(self.next_poll * _MILLISECONDS)]
 
     def resume(self, notes: Sequence[int]) -> None:

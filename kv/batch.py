@@ -1,7 +1,8 @@
-"""The data of a Raft entry: one batch of requests from one gateway actor.
+"""Encodes and decodes the payload of a Raft entry: a batch of requests from one gateway.
 
-The cost of consensus is paid per batch. A batch is stored by column: one opcode byte per request,
-and the requests' bytes as the clients sent them. Request number i has the id `first_id + i`.
+Batching lets many requests share the cost of one round of consensus. A batch holds two parallel
+sequences: one opcode byte per request, and the serialized requests as the clients sent them. The
+requests have consecutive ids, so the request at position i has the id `first_id + i`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from trouped.base.records import message
 FIXARRAY: Final = 0x90
 """The high bits of the byte that begins a msgpack array of up to 15 fields."""
 HEAD_BYTES: Final = 1 + 3 * 9
-"""The length of the array byte plus three integers of at most 9 bytes each."""
+"""The maximum length of a batch's prefix: the array byte, session, mark and first id."""
 
 
 Caller: TypeAlias = tuple[str, int]
@@ -28,7 +29,7 @@ class Op(IntEnum):
     """The opcode of a request. The numbers are stored in Raft logs, so never change them."""
 
     OPEN_SESSION = 1
-    """msgpack (member id, slot): open the batch's session."""
+    """Opens the batch's session. The body is msgpack (member id, gateway number)."""
     PUT = 2
     """PutRequest."""
     DELETE_RANGE = 3
@@ -51,9 +52,15 @@ class Op(IntEnum):
     LEASE_REVOKE = 10
     """LeaseRevokeRequest of a client."""
     LEASE_EXPIRE = 11
-    """The lessor revokes an expired lease (kv.lease_ops.encode_expiry). Fenced by term."""
+    """The lessor revokes an expired lease (kv.lease_ops.encode_expiry).
+
+    The request is ignored unless it is committed in the term in which it was proposed.
+    """
     LEASE_CHECKPOINT = 12
-    """The lessor stores remaining TTLs (kv.lease_ops.encode_checkpoints). Fenced by term."""
+    """The lessor stores the remaining TTLs of leases (kv.lease_ops.encode_checkpoints).
+
+    The request is ignored unless it is committed in the term in which it was proposed.
+    """
     AUTH = 13
     """A change of users, roles or tokens: kv.auth.management.AuthOp and its request."""
     V2 = 14
@@ -68,15 +75,15 @@ class BatchDecodeError(ValueError):
 
 @message
 class Batch:
-    """A decoded batch of requests. `ops` has one opcode byte for each request.
+    """The decoded payload of a Raft entry: requests that one gateway proposed together.
 
-    `session` 0 means that the requests are idempotent, so they are not deduplicated.
-
-    `mark` is the session's low-water mark: every request with a lower id has been answered. A batch
-    without requests only advances the mark.
-
-    `callers` identifies the user of each request. It is None if the gateway had authentication
-    disabled.
+    - `session` is the id of the gateway's session, by which retries are deduplicated (session.py).
+      0 means that the requests are idempotent and are not deduplicated.
+    - `mark` is the session's low-water mark: every request with a lower id has been answered. A
+      batch without requests only advances the mark.
+    - `first_id` is the id of the first request, and `ops` has one opcode byte for each request.
+    - `callers` identifies the user of each request. It is None if authentication was disabled when
+      the gateway accepted the requests.
     """
 
     session: int
@@ -95,7 +102,7 @@ def encode_batch(
     requests: Sequence[bytes],
     callers: Sequence[Caller] | None = None,
 ) -> bytes:
-    """Return the data of an entry. See Batch for the fields."""
+    """Encode a batch as the payload of a Raft entry. See Batch for the fields."""
     assert len(ops) == len(requests), f"{len(ops)} ops for {len(requests)} requests"
     fields: tuple[Any, ...] = session, mark, first_id, ops, requests
     if callers:  # store each caller once, plus an index into that list for each request
@@ -109,11 +116,13 @@ def encode_batch(
 
 
 def batch_name(data: bytes) -> bytes | None:
-    """Return a key that identifies a batch and its retransmissions; None for session 0.
+    """Return a key that is equal for an encoded batch and its retransmissions.
 
-    The key is the batch's first bytes, undecoded. They contain the session, the mark and the first
-    id, and a session never reuses an id. Batches that only open a session or advance the mark have
-    no ids, and count as duplicates if these bytes are equal.
+    Returns None for a batch with session 0, which is not deduplicated. The key is the batch's first
+    bytes, so nothing is decoded. These bytes hold the session id, the low-water mark and the first
+    request id, and they are unique because a session never reuses a request id. Batches that only
+    open a session or advance the mark use no request ids; two of them count as duplicates if their
+    first bytes are equal.
     """
     if len(data) < 2 or data[0] & 0xF0 != FIXARRAY or not data[1]:
         return None

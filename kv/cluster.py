@@ -1,12 +1,13 @@
 """The cluster's members as the state machine records them, and changes to the membership.
 
 Raft serializes membership changes: a leader accepts one only after it has applied all earlier ones.
-A change that `check_member_change` validates against the leader's members will therefore find the
-same members when it is applied.
+So if `check_member_change` has validated a change on the leader, the membership is still the same
+when the change is applied.
 
-A client's change carries its own request id and that of the preceding change. It is valid only for
-the membership it was checked against, so a retried request is not applied twice. The latest request
-ids are recorded, so that a waiting gateway can see that its change was applied.
+A change requested by a client carries two request ids: its own, and that of the last change applied
+when it was validated. The change is valid only directly after that earlier change, so a retried
+request is not applied twice. The ids of the most recently applied changes are stored, so that a
+waiting gateway can see that its change was applied.
 """
 
 from __future__ import annotations
@@ -105,9 +106,10 @@ def decode_member_change(context: bytes) -> MemberChange | None:
 def check_member_change(
     members: Mapping[int, Member], past: Past, change: MemberChange, learners_max: int
 ) -> None:
-    """Raise EtcdError if a change is invalid for these members (ValidateConfigurationChange).
+    """Raise EtcdError if a change is invalid, as etcd's ValidateConfigurationChange does.
 
-    The last voter can never be removed, regardless of flags, because no quorum would remain.
+    The last voter can never be removed, whatever the command-line flags, because no quorum would
+    remain.
     """
     member, known = change.member, members.get(change.member.id)
     if member.id in past.removed:

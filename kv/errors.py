@@ -45,7 +45,7 @@ class Status:
 
 
 class EtcdError(Exception):
-    """A request is refused with a status; nothing has changed."""
+    """Raised to refuse a request with an etcd error (`status`). Nothing has changed."""
 
     def __init__(self, status: Status) -> None:
         super().__init__(status.text)
@@ -63,7 +63,10 @@ def _error(number: int, code: Code, text: str) -> Status:
 
 
 def by_number(number: int) -> Status:
-    """Return the status with this number. KeyError means that a newer release wrote it."""
+    """Return the status with this error number.
+
+    Raises KeyError for an unknown number, which means that it comes from a newer release.
+    """
     return _TABLE[number]
 
 
@@ -251,7 +254,8 @@ DEADLINE_EXCEEDED: Final = _error(
     "etcdserver: context deadline exceeded",
 )
 
-# Internal, never sent to a client: the gateway opens a new session or drops the late duplicate.
+# The next two errors are never sent to a client. On SESSION_CLOSED the gateway opens a new session;
+# on ANSWERED_ALREADY it drops the duplicate request.
 SESSION_CLOSED: Final = _error(64, Code.UNAVAILABLE, "etcdserver: session closed")
 ANSWERED_ALREADY: Final = _error(65, Code.UNAVAILABLE, "etcdserver: request already answered")
 UNKNOWN_METHOD: Final = _error(66, Code.UNKNOWN, "etcdserver: unknown method")
@@ -304,4 +308,7 @@ TIMEOUTS: Final = frozenset(
 
 
 class RevisionOverflowError(Exception):
-    """The revision, or the number of changes in one revision, no longer fits in a row id."""
+    """The revision, or the number of changes in one revision, has exceeded its limit.
+
+    Both numbers must fit together into the 63-bit id of a history row (kv.store.row_id).
+    """

@@ -1,19 +1,26 @@
-"""The lessor's logic: tracks when leases expire. The caller passes the time in nanoseconds.
+"""Decides when leases expire. This is the I/O-free logic of the lessor actor.
+
+The state machine stores leases but has no clock. The lessor therefore keeps a timer (`Clock`) for
+each lease, and proposes a revocation through Raft when the timer runs out. It can also propose a
+*checkpoint*, which stores a lease's remaining TTL so that a new leader does not restart the full
+TTL. The caller passes the current time in nanoseconds.
 
 Rules, following etcd's lessor:
-1. Only the primary lessor, on the leader, runs timers (`Clock`). It is promoted once per term and
-   loads the leases from the database. Promotion gives each lease its full or checkpointed TTL plus
-   `extend`, and spreads out leases that would expire together. Demotion discards all timers.
-2. A lease never expires early. Its timer starts once its grant is known to be applied, and an
-   expiry only ever moves later, for example after a period in which no keep-alive could be
-   received. An expired lease is proposed for revocation, and exists until the state machine revokes
-   it.
-3. At most PENDING_MAX revocations are in flight, and at most REVOKE_RATE start per second. An
-   unanswered one is retried after RETRY_NS.
-4. If a lease has a stored checkpoint, a renewal first resets it through the Raft log.
 
-The heap holds, for each lease, a time no later than its expiry; a lease that surfaces too early is
-pushed again. A renewal, by far the most frequent operation, thus only sets a number.
+1. Only the leader's lessor, called the *primary*, runs timers. It is promoted once per term, and
+   then loads the leases from the database. Promotion gives each lease its full or checkpointed TTL
+   plus a grace period (`extend`), and spreads out leases that would expire together. Demotion
+   discards all timers.
+2. A lease never expires early. Its timer starts once its grant is known to be applied. Its expiry
+   only ever moves later, for example after a period in which no keep-alive could be received. An
+   expired lease continues to exist until the state machine applies its revocation.
+3. At most PENDING_MAX revocations are in flight, and at most REVOKE_RATE start per second. An
+   unanswered revocation is retried after RETRY_NS.
+4. If a lease has a stored checkpoint, a renewal first clears the checkpoint through the Raft log.
+
+Expiries are ordered in a min-heap. A renewal, by far the most frequent operation, only updates the
+timer and leaves the heap alone. A heap item may therefore be earlier than its lease's real expiry;
+when it is popped, it is pushed again with the current expiry.
 """
 
 from __future__ import annotations
@@ -43,10 +50,11 @@ HEAP_ITEMS_EXAMINED: Final = 255
 
 @slotted(eq=False)
 class Clock:
-    """The primary lessor's timer for one lease.
+    """The expiry timer for one lease, kept by the leader's lessor.
 
-    `expiry` and `checkpoint_at` (0 for none) are in nanoseconds. `slot` is reserved for the
-    `Keeper`.
+    `expiry` and `checkpoint_at` (0 for none) are times in nanoseconds. `pending` means that the
+    lease's revocation has been proposed. The `Keeper` uses `slot` to remember where it has stored
+    this timer.
     """
 
     id: int
@@ -111,11 +119,12 @@ class Lessor:
         extend: int,
         kept: dict[tuple[int, int], int] | None = None,
     ) -> None:
-        """Become the primary lessor for these leases.
+        """Become the primary (the leader's) lessor, and start a timer for each lease.
 
-        `extend` (in ns) is added to every TTL, to cover renewals that the previous lessor may have
-        granted. `kept` maps (id, granted index) to the expiry saved by an earlier lessor process in
-        the same term; those expiries are used unchanged.
+        `extend` (in ns) is added to every TTL, to cover renewals that the previous leader's lessor
+        may have granted. `kept` holds the expiries that this lessor saved before a restart in the
+        same term, keyed by (lease id, index of the granting entry). Those expiries are used
+        unchanged.
         """
         self.demote()
         self.primary = True
@@ -215,7 +224,7 @@ class Lessor:
             heapq.heapify(self._checkpoints)
 
     def _forget(self, clock: Clock) -> None:
-        """Drop a timer. Its heap items are skipped when they surface."""
+        """Drop a timer. Its items stay in the heaps and are ignored when they are popped."""
         del self.clocks[clock.id]
         self._pending.pop(clock.id, None)
         self._resets.pop(clock.id, None)
@@ -250,7 +259,10 @@ class Lessor:
     # --- what is due ------------------------------------------------------------------------------
 
     def due_revocations(self, now: int) -> list[Clock]:
-        """Return the leases whose revocation is to be proposed now (rule 3)."""
+        """Return the timers of expired leases whose revocation should be proposed now.
+
+        The result includes retries. New revocations are limited by PENDING_MAX and REVOKE_RATE.
+        """
         pending = self._pending
         found = [self.clocks[lease_id] for lease_id, again in pending.items() if again <= now]
         pending.update((clock.id, now + RETRY_NS) for clock in found)
@@ -275,17 +287,21 @@ class Lessor:
         return found
 
     def next_expiries(self, count: int) -> list[Clock]:
-        """Return the timers that expire first, soonest first. Read-only, so any thread may call it.
+        """Return up to `count` timers that expire next, soonest first.
 
-        Only the first HEAP_ITEMS_EXAMINED heap items are examined. The result is exact unless
-        very many leases were renewed since they were pushed.
+        This changes nothing, so any thread may call it. It examines only the first
+        HEAP_ITEMS_EXAMINED items of the expiry heap. Renewals do not reorder the heap, so the
+        result can be inexact if very many leases were renewed.
         """
         leases = {lease_id for _, lease_id in self._heap[:HEAP_ITEMS_EXAMINED]}
         found = [clock for each in leases if (clock := self.clocks.get(each)) is not None]
         return sorted(found, key=lambda clock: clock.expiry)[:count]
 
     def due_checkpoints(self, now: int) -> list[tuple[int, int, int]]:
-        """Return (id, granted index, remaining seconds) to be stored now; resets come first."""
+        """Return the checkpoints to propose now, as (lease id, granted index, seconds left).
+
+        Those that clear a stored checkpoint, with 0 seconds, come first.
+        """
         found: list[tuple[int, int, int]] = []
         for lease_id, again in self._resets.items():
             if again <= now:
@@ -305,7 +321,7 @@ class Lessor:
         return found
 
     def next_due(self, now: int) -> int | None:
-        """Return when the next revocation or checkpoint may be due; None if there is none."""
+        """Return the earliest time at which a revocation or checkpoint may be due, or None."""
         if not self.primary:
             return None
         times = list(self._pending.values())
@@ -335,10 +351,11 @@ def _span(clock: Clock) -> int:
 
 
 def spread(clocks: list[Clock], now: int, extend: int) -> None:
-    """Spread out clustered expiries after a promotion, so they do not exhaust the revoke rate.
+    """Delay some expiries after a promotion, so that they do not exceed the revocation rate.
 
-    At most three quarters of REVOKE_RATE expire in one second. The rest are delayed as far as
-    necessary, counting the time by which they were already later (etcd's Promote).
+    As in etcd's Promote, at most three quarters of REVOKE_RATE leases may expire in one second.
+    Each further lease is delayed only as much as needed, taking into account how late in that
+    second it was already due.
     """
     if len(clocks) < REVOKE_RATE:
         return

@@ -1,16 +1,18 @@
 """Applies the Raft entries that grant, revoke and checkpoint leases.
 
 Rules:
-1. A lease is one row: id, TTL, remaining TTL at the last checkpoint, and the index of the entry
-   that granted it. Its keys are those whose newest row names it, so there is no separate list to
-   maintain.
-2. Expiries and checkpoints, which the lessor proposes, are fenced. They name the leader's term and
-   the lease's granted index, and are ignored unless these match the entry's term and the stored
-   lease. So neither a deposed leader nor a late duplicate affects a lease that was granted again
-   with the same id.
+
+1. A lease is stored as one database row: its id, its TTL, its remaining TTL at the last checkpoint,
+   and its *granted index*, the index of the Raft entry that granted it. Each key records its own
+   lease, so there is no list of a lease's keys to maintain.
+2. The lessor proposes expiries and checkpoints, and these requests are fenced. Each carries the
+   leader's term and the lease's granted index. It is ignored unless the term is that of its Raft
+   entry and the granted index is that of the stored lease. So neither a deposed leader nor a late
+   duplicate can affect a lease that was granted again with the same id.
 3. A revocation deletes the lease's keys in one revision, in key order, as etcd's lessor does.
 
-Changes to leases are collected in `facts`, which the applier sends to the lessor after the commit.
+Each change to a lease is also recorded as an event in `Leases.facts`. The applier sends these
+events to the lessor after the database transaction has committed.
 """
 
 from __future__ import annotations
@@ -40,25 +42,28 @@ class LeaseEvent(IntEnum):
     """A change to a lease. The numbers are sent between actors, so never change them."""
 
     GRANTED = 1
-    """`seconds` is its TTL."""
+    """The lease was granted. The event's `seconds` is the lease's TTL."""
     REVOKED = 2
-    """Revoked by a client or on expiry; `seconds` is 0."""
+    """The lease was revoked, by a client or on expiry. The event's `seconds` is 0."""
     CHECKPOINTED = 3
-    """`seconds` is its remaining TTL; 0: none is stored."""
+    """A checkpoint was stored. The event's `seconds` is the remaining TTL; 0 clears it."""
 
 
 LeaseFact: TypeAlias = tuple[int, int, int, int]
-"""LeaseEvent, lease id, seconds, index of the entry that granted it."""
+"""An event for the lessor: (LeaseEvent, lease id, seconds, index of the granting entry)."""
 
 
 def encode_expiry(term: int, lease_id: int, granted_index: int) -> bytes:
-    """Return the request of LEASE_EXPIRE; `term` is the proposing leader's."""
+    """Encode a LEASE_EXPIRE request. `term` is the term of the leader that proposes it."""
     data: bytes = msgpack.packb((term, lease_id, granted_index))
     return data
 
 
 def encode_checkpoints(term: int, checkpoints: Sequence[tuple[int, int, int]]) -> bytes:
-    """Return the request of LEASE_CHECKPOINT: (lease id, granted index, remaining seconds)."""
+    """Encode a LEASE_CHECKPOINT request.
+
+    Each checkpoint is (lease id, index of the entry that granted the lease, remaining seconds).
+    """
     data: bytes = msgpack.packb((term, checkpoints))
     return data
 
@@ -101,7 +106,11 @@ class Leases:
     def _fenced(
         self, term: int, lease_id: int, granted_index: int, progress: Progress
     ) -> Lease | None:
-        """Return the lease if the proposal's term and granted index are current; else None."""
+        """Return the lease that a lessor's request refers to; None if the request is stale.
+
+        The request is stale if `term` is not the term of the entry being applied, or if the lease
+        no longer exists or was granted by an entry other than `granted_index`.
+        """
         if term != progress.applied_term:
             return None
         lease = self._store.lease(lease_id)

@@ -67,19 +67,21 @@ if TYPE_CHECKING:
 
 _KEY_OPS = frozenset((Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.COMPACT))
 V2_LARGE_BYTES = 64 << 20
-"""Once an entry's large results total this much, further large v2 results become errors.
+"""Limits the total size of the large results in one Raft entry.
 
-A gateway writes them as JSON in one event-loop iteration, and this much takes it a second.
+Once the total reaches this size, further large v2 results are replaced by errors. A gateway renders
+all of an entry's v2 results as JSON in one event-loop iteration, and this much data blocks it for a
+second.
 """
 
 
 @message
 class Applied:
-    """The outcome of applying one entry.
+    """The outcome of applying one Raft entry, which holds a batch of requests.
 
-    `results` has one element per request in the batch. None marks a request that was dropped
-    because it is below its session's low-water mark. The entry created the revisions in
-    (first_revision, last_revision].
+    `results` has one element per request. None marks a duplicate that was dropped because it had
+    already been answered (its id is below the session's low-water mark). The entry created the
+    revisions in (first_revision, last_revision].
     """
 
     session: int
@@ -115,10 +117,11 @@ class Machine:
         begins: Callable[[bytes], None] | None = None,
         report_progress: Callable[[], None] | None = None,
     ) -> None:
-        """`begins(ops)` is called with the opcodes of each batch before it is applied.
+        """Load the state from `store`. Both callbacks are optional.
 
-        `report_progress()` is called before each request that may take long, which is
-        any but a plain put, and before each range that a request reads.
+        `begins(ops)` is called with the opcodes of each batch before the batch is applied.
+        `report_progress()` signals that the process is not stuck. It is called before each request
+        other than a plain put, and before each key range that a request reads.
         """
         self._begins = begins
         self._report_progress = report_progress
@@ -197,11 +200,11 @@ class Machine:
 
     @property
     def v2_counts(self) -> list[int]:
-        """The v2 request counters, in the order of kv.v2.tree.COUNTED."""
+        """The v2 API's success, failure and expiry counts, ordered as kv.v2.tree.COUNTED says."""
         return self._v2.counts if self._v2 is not None else []
 
     def take_lease_facts(self) -> list[LeaseFact]:
-        """Return and clear the lease events, which the lessor must get only after the commit."""
+        """Return and clear the lease events. Send them to the lessor only after the commit."""
         return self._leases.take_facts()
 
     # --- entries ----------------------------------------------------------------------------------
@@ -298,7 +301,11 @@ class Machine:
         return recall(self._store, batch.ops[position], batch.requests[position], kept, compact)
 
     def _kept(self, results: list[Result]) -> list[Kept]:
-        """Return results in their stored form: a large one becomes (revision, start revision)."""
+        """Convert results to the form in which they are stored for retries.
+
+        A large result is replaced by (its revision, the revision at which its request started),
+        from which result_replay.py can recompute it.
+        """
         if not self._big:
             return list(results)
         kept: list[Kept] = list(results)
@@ -322,9 +329,9 @@ class Machine:
     ) -> list[Result]:
         """Apply the requests of a batch in order and return their results.
 
-        The general path is `_execute_one`. The two most common requests bypass it, and their fast
-        paths are inlined because they run once per request: a plain Put (which never reaches
-        `apply.apply_put`), and a v2 request that only replaces a small value.
+        Requests normally go through `_execute_one`. The two most common kinds are handled inline
+        for speed: a plain Put (which never reaches `apply.apply_put`), and a v2 request that only
+        replaces a small value.
         """
         progress = self._progress
         results: list[Result] = []
@@ -407,7 +414,7 @@ class Machine:
             return -error.status.number
 
     def _check_lease_op(self, op: int, data: bytes, caller: Caller) -> None:
-        """Check permissions for a client's lease request. The lessor's own need no check."""
+        """Check permissions for a client's lease request. The lessor's requests are exempt."""
         auth = self._auth.state
         if op == Op.LEASE_GRANT:
             auth.check_known(caller)
@@ -423,11 +430,15 @@ class Machine:
     def _lease_key(self, caller: Caller, lease_id: int, key: bytes) -> bytes | None:
         """Return the lease's first key at or after `key`, for checking the caller's permissions.
 
-        Flushing the pending changes for every lookup would defeat the batching of puts, so they are
-        flushed only when they can affect the check:
-        - Another user has attached keys to the lease. Keys that the caller attached are writable,
-          because permissions change only when nothing is pending.
-        - The key found would cause a refusal, and a pending change may have detached it.
+        The lookup reads the store, which lacks the changes still buffered in the writer. Flushing
+        that buffer for every lookup would defeat the batching of puts, so it is flushed only in the
+        two cases where it can affect the check:
+
+        - Another user has a buffered put that attaches a key to the lease. The caller's own
+          buffered puts do not matter: their keys were writable, and permissions change only when
+          the buffer is empty.
+        - The key found would cause a refusal, and a buffered change may have detached it from the
+          lease.
         """
         writer, store = self._writer, self._store
         if writer.attached.get(lease_id, set()) - {caller[0]}:
@@ -500,7 +511,7 @@ class Machine:
         raise AssertionError(f"op {op} is unknown: a newer member proposed it")
 
     def _execute_v2(self, data: bytes) -> Result:
-        """Apply a v2 request. Every member does, even if it does not serve the v2 API."""
+        """Apply a v2 request. All members apply it, even those that do not serve the v2 API."""
         if self._v2 is None:
             self._open_v2(self._store.v2_rows(make=True))
         assert self._v2 is not None

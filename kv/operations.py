@@ -1,7 +1,8 @@
-"""Summarizes the kinds of operations in a batch as 16 bits, for the flight recorder.
+"""Summarizes which kinds of requests a batch contains, as a 16-bit mask.
 
-The summary is cheap to record and contains no keys or values. Each bit is an operation as operators
-know it, so several opcodes (`Op`) may share one.
+The mask is stored in the flight recorder, an actor's ring buffer of recent messages. It is cheap to
+record and contains no keys or values. Each bit stands for an operation that an operator would
+recognize, so several opcodes (`Op`) may share one bit.
 """
 
 from __future__ import annotations
@@ -72,7 +73,10 @@ def operations_of(ops: bytes) -> int:
 
 
 def operation_names(operations: int) -> list[str]:
-    """Return the names of operations: `Put`, `DeleteRange`; at most NAMES_MAX, then `others`."""
+    """Return the names of the operations in a bit mask, such as `Put` and `DeleteRange`.
+
+    Names beyond the first NAMES_MAX are replaced by the single word `others`.
+    """
     names = [
         "".join(word.capitalize() for word in str(each.name).split("_"))
         for each in Operation

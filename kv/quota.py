@@ -23,10 +23,11 @@ def cost(op: int, request: bytes) -> int:
 
 
 def hides_puts(request: TxnRequest) -> bool:
-    """Return whether a txn has puts only in its nested txns.
+    """Return whether a txn has puts, but only inside its nested txns.
 
-    The state machine applies such a txn even under the NOSPACE alarm, because all releases must
-    behave alike. The gateway must therefore refuse it before it is proposed.
+    The state machine applies this kind of txn even under the NOSPACE alarm. That cannot be changed,
+    because members of all releases must apply an entry in the same way. The gateway must therefore
+    refuse the txn before proposing it.
     """
     return not takes_space(request) and _txn_cost(request) > 0
 

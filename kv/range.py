@@ -65,14 +65,20 @@ def has_filters(request: RangeRequest) -> bool:
 
 
 def is_in_key_order(request: RangeRequest) -> bool:
-    """Return whether keys can be read in key order; a sort target alone does not prevent it."""
+    """Return whether the request's limit can be applied while reading keys in key order.
+
+    That is also true for a request that has a sort target but no sort order.
+    """
     return request.sort_order == RangeRequest.NONE or (
         request.sort_order == RangeRequest.ASCEND and request.sort_target == RangeRequest.KEY
     )
 
 
 def fetch_limit(request: RangeRequest) -> int:
-    """Return how many keys to read (0 for all). One beyond the limit determines `more`."""
+    """Return how many keys to read, or 0 for all.
+
+    This is one more than the request's limit. The extra key shows whether to set `more`.
+    """
     if request.limit <= 0 or has_filters(request):
         return 0
     if is_in_key_order(request):
@@ -81,7 +87,7 @@ def fetch_limit(request: RangeRequest) -> int:
 
 
 def keeps(request: RangeRequest) -> Callable[[KV], bool] | None:
-    """Return the filter of a request, None if everything passes."""
+    """Return a predicate for the request's revision filters; None if it has no filters."""
     if not has_filters(request):
         return None
     no_end = 1 << 63
@@ -117,7 +123,7 @@ def arrange(request: RangeRequest, kvs: Sequence[KV]) -> tuple[Sequence[KV], boo
 
 
 def merged(request: RangeRequest, runs: Iterable[Sequence[KV]]) -> Iterator[KV]:
-    """Merge consecutive runs of a range, each already sorted, into the requested order."""
+    """Merge consecutive parts of a range, each already sorted, into the requested order."""
     order = sort_key(request)
     if order is None:
         return chain.from_iterable(runs)

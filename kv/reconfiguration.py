@@ -33,8 +33,8 @@ def check_quorum(
 ) -> None:
     """Raise EtcdError if a change would leave too few working members for a quorum.
 
-    `answering` are the members reachable now, and `connected` those that have been for long enough.
-    This member is in both.
+    `answering` holds the ids of the members that are reachable now. `connected` holds the ids of
+    those that have been reachable for at least HEALTH_SECONDS. The local member is in both sets.
     """
     member = members.get(change.member.id, change.member)
     present = voters(members)

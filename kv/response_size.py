@@ -1,11 +1,12 @@
 """Limits the size of responses, in the same way on every member.
 
-A protobuf message cannot exceed 2 GiB, and memory usually runs out before that. A request that all
-members apply must not fail on only some of them, so the limit is checked against the size of the
-rows read, which is the same everywhere.
+A protobuf message cannot exceed 2 GiB, and memory usually runs out before that. Every member
+applies each request, and the request must not fail on only some of them. The limit is therefore
+checked against the size of the key-value pairs read, which is the same on every member.
 
-The request's writes still take effect, as in etcd, where sending the response fails. machine.py
-applies the same limit to the total of an entry's large responses.
+If a response exceeds the limit, the client gets an error but the request's writes still take
+effect. The same happens in etcd, where sending the response fails. machine.py also applies the
+limit to the total size of the large responses in one Raft entry.
 """
 
 from __future__ import annotations

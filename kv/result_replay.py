@@ -1,8 +1,10 @@
 """Recomputes results that were too large to store, when their request is retried.
 
-Only two numbers are stored for such a result: its revision, and the revision at which the request
-started. Executing the request again on the state at that revision, without writing its changes,
-gives the same response. This works until that revision is compacted.
+The state machine stores the result of each request, so that a retry gets the same answer
+(session.py). For a result larger than BODY_BYTES_MAX it stores only two numbers: the store's
+revision after the request, and its revision before the request. Executing the request again at the
+earlier revision, without writing its changes, gives the same response. This works until the earlier
+revision is compacted.
 """
 
 from __future__ import annotations
@@ -24,12 +26,15 @@ LOST: Final = -ANSWERED_ALREADY.number
 
 
 def is_recalled(kept: Kept) -> bool:
-    """Return whether a stored result is only a reference, which must be recomputed."""
+    """Return whether a stored result holds only two revisions, and so must be recomputed."""
     return not isinstance(kept, int) and isinstance(kept[1], int)
 
 
 def recall(store: Store, op: int, data: bytes, kept: Kept, compact: int) -> Result:
-    """Return a request's original result; "already answered" if its history is compacted."""
+    """Return the original result of a retried request, recomputing it if it was not stored.
+
+    Returns the error "request already answered" if the history needed for that is compacted.
+    """
     if isinstance(kept, int):
         return kept
     revision, began = kept
@@ -55,7 +60,10 @@ def recall(store: Store, op: int, data: bytes, kept: Kept, compact: int) -> Resu
 
 
 class _ReplayWriter(HistoryWriter):
-    """A writer at an old revision. Its changes are visible to its own reads, but never stored."""
+    """A HistoryWriter for re-executing a request at an old revision.
+
+    The request can read its own changes, but they are never written to the store.
+    """
 
     __slots__ = ("_overlay", "_past", "_reads")
 

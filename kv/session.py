@@ -1,22 +1,29 @@
-"""Makes each request take effect exactly once, using sessions as in RIFL.
+"""Deduplicates retried requests, so that each request takes effect exactly once.
 
-A gateway actor opens a session and numbers its requests. Each batch carries the session's low-water
-*mark*: all requests with lower ids have been answered.
+A gateway actor that gets no answer proposes its requests again, so the same request can appear in
+the Raft log twice. To recognize the duplicate, the state machine uses sessions, as in RIFL (Lee et
+al., SOSP 2015). A *session* is one gateway's series of requests, numbered with ascending ids. The
+gateway first proposes an OPEN_SESSION request, and then proposes its clients' requests in batches,
+one batch per Raft entry. Each batch carries the session's low-water *mark*: the gateway has
+answered all requests with ids below the mark.
 
-These rules apply to every batch, because a retry may be ordered before the original:
-1. If the session is not open, every request fails with "session closed".
-2. A request below the mark is dropped, since it has been answered.
-3. A request above the highest id seen in the session is new. This is the hot path, with one
-   comparison for a whole batch.
-4. Any other request is looked up. It gets its original result if there is one, and is new
-   otherwise.
+A retry may reach the Raft log before the original, so every batch is checked against these rules:
 
-Results are stored in the transaction that produced them, and kept at least until the mark passes
-them. For a large result only a reference is stored (result_replay.py).
+1. If the batch's session is not open, every request in it fails with "session closed".
+2. A request whose id is below the mark is dropped, because it has already been answered.
+3. A request whose id is above the highest id applied in the session is new, and is applied. This is
+   the hot path, and it takes one comparison for a whole batch.
+4. For any other request, the state machine looks for a stored result. If there is one, the request
+   is a duplicate and gets that result. Otherwise the request is new, and is applied.
 
-Opening a session permanently closes earlier ones of the same member and gateway slot. Removing a
-member closes all of its sessions. The last few closed sessions are remembered, so that a late
-duplicate of an open request does not reopen one.
+A result is stored in the database transaction that produced it, and is kept at least until the mark
+passes its request. A large result is not stored but recomputed on a retry (result_replay.py).
+
+Each session records its member's id and its `slot`, the number of the gateway within that member (0
+for `gateway-0`). When a gateway opens a session, for example after a restart, all earlier sessions
+with the same member and slot are closed permanently. Removing a member closes all of its sessions.
+The last few closed sessions are remembered, so that a delayed duplicate of an OPEN_SESSION request
+cannot reopen a closed session.
 """
 
 from __future__ import annotations
@@ -32,7 +39,7 @@ CLOSED: Final = -SESSION_CLOSED.number
 
 
 class Sessions:
-    """The store's sessions, and their changes in the open transaction."""
+    """Tracks the gateways' sessions in memory, and buffers changes to them until `flush`."""
 
     __slots__ = ("_changed", "_sessions", "_store")
 
@@ -47,7 +54,11 @@ class Sessions:
         return None if session is None or session.closed else session
 
     def open(self, session_id: int, member_id: int, slot: int) -> bool:
-        """Open a session and close its predecessors; return False if it is already closed."""
+        """Open a session, and close all earlier sessions of the same gateway.
+
+        `slot` is the number of the gateway within its member. Returns False if a session with this
+        id has already been closed.
+        """
         known = self._sessions.get(session_id)
         if known is not None:
             return not known.closed
@@ -65,10 +76,10 @@ class Sessions:
         return True
 
     def close_member(self, member_id: int) -> None:
-        """Close the sessions of a removed member.
+        """Close all sessions of a member that was removed from the cluster.
 
-        They are remembered like other closed sessions, because duplicates of their requests may
-        still be in flight or follow the removal in the Raft log.
+        The sessions are marked as closed but not deleted, because duplicates of their requests may
+        still be in flight or may follow the removal in the Raft log.
         """
         for session in self._sessions.values():
             if session.member_id == member_id:
@@ -91,7 +102,10 @@ class Sessions:
             self._changed.setdefault(session.id, [])
 
     def seen(self, session: Session, batch: Batch) -> dict[int, Kept | None]:
-        """Return the results of a batch's duplicate requests, by id; None if below the mark."""
+        """Find the requests of a batch that are duplicates; return their results by id.
+
+        A request below the session's low-water mark maps to None. New requests are omitted.
+        """
         first, last = batch.first_id, batch.first_id + len(batch.requests) - 1
         answers: dict[int, Kept | None] = dict(
             self._store.results(session.id, first, min(last, session.highest))
@@ -105,7 +119,7 @@ class Sessions:
         return answers
 
     def keep(self, session: Session, first_id: int, results: list[Kept]) -> None:
-        """Record the results of requests that were just applied, for retries."""
+        """Record the results of newly applied requests, so that a retry gets the same result."""
         session.highest = max(session.highest, first_id + len(results) - 1)
         changed = self._changed.get(session.id)
         if changed is None:

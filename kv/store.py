@@ -1,8 +1,9 @@
 """The storage interface of the state machine, and the types that it stores.
 
-The history is append-only, with one row per change of a key. A row's *row id* combines the revision
-and the change's position within it. Each row points to the previous row of its key, so a read at an
-old revision walks backwards. The *key table* points to the newest row of each key.
+Keys are stored in two tables. The *history* is append-only and has one row per change of a key. Its
+primary key, the *row id*, combines the revision with the change's position within that revision.
+Each row points to the previous row of the same key, so a read at an old revision follows these
+links backwards. The *key table* points to the newest history row of each key.
 
 The store is transactional. Between `begin` and `commit`, writes are visible only to the store's own
 reads; `rollback` discards them.
@@ -36,17 +37,24 @@ HistoryRow: TypeAlias = tuple[int, bytes, int, int, int, int, bytes]
 """Row id, key, previous row id of the key (0: none), create revision, version, lease, value."""
 
 Result: TypeAlias = int | tuple[int, bytes]
-"""A request's result: its revision (empty body), (revision, body), or -Status.number."""
+"""A request's result, in one of three forms.
+
+A positive integer is the revision of a response with an empty body. A tuple is (revision,
+serialized response). A negative integer is an error: the negated `Status.number`.
+"""
 
 Kept: TypeAlias = Result | tuple[int, int]
-"""A result as stored for retries. A large one is only (revision, starting revision)."""
+"""A result as stored for retries.
+
+A large result is reduced to (revision after the request, revision before the request).
+"""
 
 KeptResults: TypeAlias = list[tuple[int, list[Kept]]]
-"""Runs of results of consecutive ids: (first id, results)."""
+"""Stored results, in groups with consecutive request ids: (first id, results)."""
 
 
 def row_id(revision: int, sub: int = 0) -> int:
-    """Return the row id of change number `sub` of a revision; it sorts by both."""
+    """Return the history row id of change `sub` in a revision. Ids sort by (revision, sub)."""
     return revision << SUB_BITS | sub
 
 
@@ -63,10 +71,11 @@ class Progress:
 
 @slotted
 class Session:
-    """A gateway actor's session, used to deduplicate its requests (RIFL, section 3).
+    """The state by which one gateway's retried requests are deduplicated (see session.py).
 
-    `mark` is the low-water mark of answered requests, and `highest` the highest request id applied.
-    Neither ever decreases, and a closed session is never reopened.
+    `slot` is the number of the gateway within its member. `mark` is the low-water mark: all
+    requests with lower ids have been answered. `highest` is the highest request id applied. Neither
+    `mark` nor `highest` ever decreases, and a closed session is never reopened.
     """
 
     id: int
@@ -135,11 +144,11 @@ class AuthRows(Protocol):
         ...
 
     def save_auth(self, name: str, value: bytes) -> None:
-        """Add a row or change it."""
+        """Insert or replace the stored user, role or token with this name."""
         ...
 
     def delete_auth(self, name: str) -> None:
-        """Remove a row."""
+        """Delete the stored user, role or token with this name."""
         ...
 
     def save_auth_state(self, packed: int) -> None:
@@ -167,11 +176,14 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def latest(self, keys: Collection[bytes]) -> dict[bytes, Latest]:
-        """Return the newest row of each key that has one, tombstones too."""
+        """Return the newest history row of each key that has one, including tombstones."""
         ...
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
-        """Append rows, ids ascending, and make `latest` the newest rows of their keys."""
+        """Append rows to the history, and update the key table with `latest`.
+
+        The row ids must ascend. `latest` describes the newest row of each changed key.
+        """
         ...
 
     def save_progress(self, progress: Progress) -> None:
@@ -248,7 +260,8 @@ class Store(Reads, AuthRows, Protocol):
     def keep_results(self, session: Session, results: KeptResults) -> None:
         """Store results for an already saved session, and update its mark and highest id.
 
-        Earlier results may be deleted once all their runs are below the session's low-water mark.
+        The results of an earlier call may be deleted once all of their request ids are below the
+        session's low-water mark.
         """
         ...
 

@@ -1,14 +1,16 @@
 """Txn requests: evaluate the compares, choose a branch, and apply it at one revision.
 
 Rules, following Txn in etcd 3.5's applierV3backend:
+
 1. All compares, including nested ones, see the state before the txn. They determine every branch in
    advance.
 2. The chosen operations are then checked: first all puts, then all ranges. One failure refuses the
-   txn, and nothing changes. All releases must use this order; the error reported to the client is
-   the one that etcd 3.7 would find first (`check_in_order`).
+   txn, and nothing changes. All releases must check in this order. etcd 3.7 uses a different order,
+   so the error that the client sees is determined separately, by `check_in_order`.
 3. The operations are applied in order, and each sees the effects of the earlier ones.
-4. Each response's header has a revision: the txn's for a put, and the one it saw for a range or a
-   delete. A nested txn has an empty header. The gateway adds the outermost header.
+4. Each operation's response has a header with a revision. A put reports the txn's new revision; a
+   range or a delete reports the revision that it saw. A nested txn has an empty header. The gateway
+   adds the outermost header.
 5. A response that is too large (response_size.py) becomes an error, after the txn has been applied.
 """
 
@@ -74,7 +76,10 @@ def _both_branches(request: TxnRequest) -> Iterator[RequestOp]:
 
 
 def choose(reads: Reads, request: TxnRequest) -> list[bool]:
-    """Return which branches are taken: this txn's, then those of its nested ones, depth first."""
+    """Evaluate the compares; return True for each txn that takes its success branch.
+
+    The list starts with this txn, followed by the nested txns that will run, depth first.
+    """
     path = [all(_holds_for_range(reads, compare) for compare in request.compare)]
     for op in _branch(request, path[0]):
         if op.HasField("request_txn"):
@@ -87,7 +92,10 @@ def _branch(request: TxnRequest, succeeded: bool) -> Any:
 
 
 def _holds_for_range(reads: Reads, compare: Compare) -> bool:
-    """Return whether a compare holds for every key in its range, or for a missing key."""
+    """Return whether a compare holds for every key in its range.
+
+    If the range has no keys, the compare is evaluated against a missing key.
+    """
     kvs: list[KV] = []
     if compare.range_end:
         kvs += reads.scan(compare.key, range_bounds(compare.range_end))
@@ -136,10 +144,10 @@ def _chosen(request: TxnRequest, path: Iterator[bool]) -> Iterator[RequestOp]:
 
 
 def _check_writes(writer: HistoryWriter, request: TxnRequest, path: list[bool]) -> None:
-    """Check the chosen puts, and that all changes fit into one revision.
+    """Validate the puts in the chosen branches, and check that all changes fit one revision.
 
-    The counts can be summed because no operation deletes a key that another puts
-    (api/v3/validate.py).
+    The operations' numbers of changes can simply be added, because api/v3/validate.py rejects a txn
+    in which one operation deletes a key that another puts.
     """
     changes = 0
     for op in _chosen(request, iter(path)):
@@ -165,7 +173,11 @@ def _check_ranges(request: TxnRequest, path: list[bool], current: int, compact: 
 
 
 def _check_range(request: RangeRequest, current: int, compact: int) -> None:
-    """Check a range's revision. Unlike in a standalone range, a negative one is not "newest"."""
+    """Raise EtcdError if a range in a txn asks for a future or compacted revision.
+
+    A negative revision is compared like any other, whereas a standalone Range treats it as the
+    newest.
+    """
     if request.revision > current:
         raise EtcdError(FUTURE_REV)
     if request.revision and request.revision < compact:
@@ -179,10 +191,11 @@ def check_in_order(
     current: int,
     compact: int,
 ) -> None:
-    """Check the operations as etcd 3.7 does: in order, and a put's lease before its key.
+    """Raise the EtcdError that etcd 3.7 would report for this txn, if there is one.
 
-    Raises the EtcdError of the first failure. A txn with a compare over a range is not checked,
-    because that could take too long.
+    etcd 3.7 checks the chosen operations in order, and a put's lease before its key. Nothing is
+    checked if any compare covers a range of keys, because evaluating that compare could take too
+    long.
     """
     if compares_ranges(request):
         return

@@ -49,11 +49,13 @@ def packed(version: str) -> int:
 def next_cluster_version(decided: str | None, lowest: int, target: str = "") -> str | None:
     """Return the cluster version that a leader should propose; None to leave it unchanged.
 
-    `lowest` is the lowest server version of all members, packed, or 0 while any is unknown.
+    `decided` is the current cluster version, or None if there is none yet. `lowest` is the lowest
+    server version of all members, as `packed` returns it, or 0 while any member's version is
+    unknown.
 
-    An undecided version becomes `lowest`, or MIN_CLUSTER_VERSION while that is unknown. A decided
-    version is only raised, within its major version, and only when all members are known (etcd's
-    decideClusterVersion). During a downgrade it becomes `target`.
+    The first cluster version is `lowest`, or MIN_CLUSTER_VERSION while `lowest` is unknown. After
+    that the version is only raised, within its major version, and only when all members' versions
+    are known (as in etcd's decideClusterVersion). During a downgrade it becomes `target`.
     """
     if not lowest:
         return MIN_CLUSTER_VERSION if decided is None else None

@@ -35,10 +35,11 @@ class EmptyRangeError(Exception):
 
 
 def watched_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
-    r"""Return the interval [begin, end) that a create request names; end None is unbounded.
+    """Convert a watch request's key and range end to an interval [begin, end).
 
-    No key is the smallest one, no range end is the key alone, b"\0" every key from there on.
-    Raises EmptyRangeError.
+    An empty key means the smallest possible key. An empty range end selects only the key itself. A
+    range end of one zero byte selects every key from `key` on, and gives an `end` of None. Raises
+    EmptyRangeError.
     """
     begin = key or b"\0"
     if not range_end:
@@ -51,9 +52,9 @@ def watched_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
 
 
 class Event:
-    """One change of one key. It is encoded once and shared by all its watchers.
+    """A watch event: one change of one key. It is encoded once and shared by all watchers.
 
-    `previous` is the row id of the key's preceding row, or 0 if there is none.
+    `previous` is the id of the key's preceding row in the history table, or 0 if there is none.
     """
 
     __slots__ = ("_kv", "_plain", "_previous_kv", "is_delete", "previous", "revision")
@@ -79,7 +80,7 @@ class Event:
         self._previous_kv = b""
 
     def follows(self, key: bytes, row: HistoryRow) -> None:
-        """Attach the key's previous row, for watchers that want `prev_kv`. Ignores a tombstone."""
+        """Set the event's `prev_kv` from the key's previous history row, unless it is a delete."""
         _, _, _, create_revision, version, lease, value = row
         if version:
             self._previous_kv = KeyValue(
@@ -106,8 +107,9 @@ class Sink(Protocol):
     """The destination of a watcher's events: a client's stream, or a consumer in the gateway."""
 
     def take(self, watcher: Watcher, revision: int, events: list[bytes], size: int) -> bool:
-        """Accept encoded events of `size` bytes, completing all revisions up to `revision`.
+        """Accept a watcher's encoded events, `size` bytes in total.
 
+        With these events, the watcher has received everything up to and including `revision`.
         Returns False and accepts nothing if the client has too much unread data. The watcher then
         resumes later (backpressure).
         """
@@ -116,7 +118,10 @@ class Sink(Protocol):
         """Handle the end of a round of event deliveries."""
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
-        """Cancel a watcher whose next revision has been compacted. This cannot be refused."""
+        """Cancel a watcher whose next revision has been compacted.
+
+        Unlike `take`, this call must succeed even if the client has too much unread data.
+        """
 
 
 class Watcher:
@@ -163,7 +168,11 @@ class Watcher:
 
 
 class Group:
-    """The watchers of one key interval, grouped by options so that they share encodings."""
+    """All watchers of one key interval.
+
+    `members` groups the watchers by their options (filters and `prev_kv`), because watchers with
+    equal options can share the same encoded events.
+    """
 
     __slots__ = ("begin", "end", "events", "members")
 
@@ -183,10 +192,12 @@ class Group:
 
 
 class WatcherIndex:
-    """Finds the groups that watch a key, whether as a single key, a range or an open range.
+    """Finds the watchers of a key. Watchers of the same key interval form one `Group`.
 
-    Bounded ranges are in a static interval tree: sorted by start, with each node storing the
-    highest end below it. New ranges wait in a short list until a rebuild is worthwhile.
+    Groups that watch a single key are in a dict, and those with an unbounded range are in a sorted
+    list. Groups with a bounded range are in a static interval tree: it is sorted by range start,
+    and each node stores the highest range end in its subtree. New ranges wait in a short list until
+    there are enough of them to justify rebuilding the tree.
     """
 
     __slots__ = ("_dead", "_highest", "_open", "_ranges", "_recent", "_singles", "_size", "_tree")
@@ -284,7 +295,7 @@ class WatcherIndex:
         fill(0, len(tree))
 
     def candidates(self, rows: list[HistoryRow]) -> list[HistoryRow]:
-        """Return the rows whose key may be watched, in order."""
+        """Filter history rows cheaply, dropping some or all of those that no watcher matches."""
         if self._open or self._ranges:
             return rows
         singles = self._singles

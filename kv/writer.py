@@ -1,14 +1,16 @@
-"""Buffers changes to keys and writes them to the history in bulk.
+"""Buffers changes to keys and writes them to the history table in bulk.
 
-A plain put is only appended to a list. Its result is its revision, so nothing has to be read. The
-previous state of all pending keys is looked up at once, before the next read or at the end of the
-transaction. This is what makes puts cheap.
+A plain put needs no read, because its result is just its revision. It is only appended to a list of
+pending changes. The list is written before the next read or at the end of the transaction, and the
+previous versions of all its keys are then looked up with one query. This is what makes puts cheap.
 
 Invariants:
+
 - The row ids of pending changes ascend.
 - All pending changes are written to the store before anything is read through the writer.
-- The hash covers each row except its link to the previous row, which depends on pruning. It rolls
-  from row to row, so it does not depend on how entries were grouped into transactions.
+- The writer keeps a running CRC of all history rows. The CRC omits each row's link to the key's
+  previous row, because that link depends on how far pruning has got. It is extended row by row, so
+  it does not depend on how entries were grouped into transactions.
 """
 
 from __future__ import annotations
@@ -45,10 +47,11 @@ class HistoryWriter:
         counts: Counts | None = None,
         note_progress: Callable[[], None] | None = None,
     ) -> None:
-        """`note_progress()` is called before each read of a range, to satisfy the watchdog.
+        """Create a writer whose running hash of the history continues from `rolling_hash`.
 
-        One nested txn can hold 100,000 ranges. An applier that is killed as stuck in the middle of
-        it would be killed again after every restart, on every member.
+        `note_progress()` is called before each read of a key range, to tell the watchdog that the
+        applier is not stuck. One nested txn can hold 100,000 ranges. If the watchdog killed the
+        applier during that txn, it would do so again after every restart, on every member.
         """
         self._note_progress = note_progress or (lambda: None)
         self.counts = counts or Counts()
@@ -64,7 +67,7 @@ class HistoryWriter:
     # --- one request that may change several keys -------------------------------------------------
 
     def start(self, revision: int, user: str = "") -> None:
-        """Start a user's request at store revision `revision`; its changes get the next one."""
+        """Begin a request of `user`. Its changes get the revision `revision + 1`."""
         if revision >= REVISION_MAX:
             raise RevisionOverflowError(f"revision {revision} is the last one")
         self._base = revision

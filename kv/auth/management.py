@@ -58,14 +58,15 @@ from trouped.kv.errors import (
 from trouped.kv.store import AuthRows, Progress, Result
 
 ROW_BYTES_MAX: Final = 1_000_000_000 - 16
-"""The largest user or role row, name included: SQLite's limit minus the record header.
+"""The maximum size of a stored user or role, including its name.
 
-A lower limit would refuse grants that members of release 0.2 apply.
+The value is SQLite's row size limit minus the record header. It must not be lowered: during a
+rolling upgrade, this member would then refuse grants that members running release 0.2 apply.
 """
 
 
 class AuthOp(IntEnum):
-    """The first byte of an AUTH request, before its message. Never renumber these."""
+    """The kind of an AUTH request, stored as its first byte. Never renumber these."""
 
     ENABLE = 1
     DISABLE = 2
@@ -79,9 +80,15 @@ class AuthOp(IntEnum):
     ROLE_GRANT_PERMISSION = 10
     ROLE_REVOKE_PERMISSION = 11
     TOKEN_ADD = 12
-    """msgpack (user, token's digest, auth revision the password was checked at, now, TTL)."""
+    """Registers a new token.
+
+    The body is msgpack: (user, the token's digest, the auth revision at which the password was
+    checked, current time, TTL).
+    """
     TOKENS_USED = 13
-    """msgpack (digests, now, TTL): a gateway reports the tokens in use, so that they do not expire.
+    """A gateway reports which tokens are in use, so that they do not expire.
+
+    The body is msgpack: (the tokens' digests, current time, TTL).
     """
 
 
@@ -91,7 +98,7 @@ def encode_token(user: str, digest: bytes, revision: int, now: int, ttl: int) ->
 
 
 def encode_tokens_used(digests: Iterable[bytes], now: int, ttl: int) -> bytes:
-    """Return the request that refreshes the tokens in use."""
+    """Encode an AUTH request that marks tokens as used at `now`, postponing their expiry."""
     return bytes((AuthOp.TOKENS_USED,)) + _packed((list(digests), now, ttl))
 
 
@@ -129,8 +136,9 @@ class AuthManager:
     def execute(self, data: bytes, caller: Caller, progress: Progress) -> Result:
         """Apply an AUTH request. Raises EtcdError, in which case nothing has changed.
 
-        The result of registering a token contains the entry's index. Another member that is shown
-        the token thus knows which index it must have applied.
+        When the request registers a token, the result contains the index of the Raft entry. If a
+        client later presents the token to another member, that member can tell from the index which
+        entry it must apply before it can validate the token.
         """
         kind, body = data[0], data[1:]
         if kind == AuthOp.TOKEN_ADD:
@@ -169,7 +177,10 @@ class AuthManager:
             self._commit()
 
     def _save_row(self, name: str, row: bytes) -> None:
-        """Save a user or a role. Each grant adds to one row, so it can outgrow the database."""
+        """Save a serialized user or role. Raises EtcdError if it is too large for SQLite.
+
+        A user or role is stored as a single row, which grows with every grant.
+        """
         if len(name.encode()) + len(row) > ROW_BYTES_MAX:
             raise EtcdError(REQUEST_TOO_LARGE)
         self._store.save_auth(name, row)
@@ -182,7 +193,7 @@ class AuthManager:
     # --- users ------------------------------------------------------------------------------------
 
     def _user(self, name: str) -> User:
-        """Return a copy, so that a change which is refused later leaves the user as it was."""
+        """Return a copy of a user, so that a refused change leaves the original intact."""
         user = self.state.users.get(name)
         if user is None:
             raise EtcdError(USER_NOT_FOUND)
@@ -244,7 +255,7 @@ class AuthManager:
     # --- roles ------------------------------------------------------------------------------------
 
     def _role(self, name: str) -> Role:
-        """Return a copy, as `_user` does."""
+        """Return a copy of a role, so that a refused change leaves the original intact."""
         role = self.state.roles.get(name)
         if role is None:
             raise EtcdError(ROLE_NOT_FOUND)
@@ -324,7 +335,7 @@ class AuthManager:
             name = TOKEN_ROW + digest.hex()
             for value in self._store.auth_rows(name).values():
                 user, used = decode_used(value)
-                # the clocks of members differ
+                # Members' clocks differ, so never move the time of last use backwards.
                 self._store.save_auth(name, _packed((user, max(used, now))))
         self._forget_tokens(lambda _, used: used + 2 * ttl < now, f"{now % 256:02x}")
 

@@ -21,7 +21,11 @@ def check_range(auth: AuthState, caller: Caller, request: RangeRequest) -> None:
 
 
 def check_put(auth: AuthState, caller: Caller, request: PutRequest, lease_key: LeaseKey) -> None:
-    """Raise EtcdError unless the caller may put the key, and revoke the lease it names."""
+    """Raise EtcdError unless the caller has all the permissions that a Put needs.
+
+    The caller must be allowed to write the key, and also to read it if `prev_kv` is set. If the Put
+    names a lease, the caller must be allowed to write every key attached to that lease.
+    """
     auth.check(caller, request.key, b"", writes=True)
     check_lease(auth, caller, request.lease, lease_key)
     if request.prev_kv:
@@ -61,7 +65,8 @@ def _check_ops(
 def check_lease(auth: AuthState, caller: Caller, lease_id: int, lease_key: LeaseKey) -> None:
     """Raise EtcdError unless the caller may write every key attached to a lease.
 
-    A lease may have very many keys, so this skips over each writable range with a single lookup.
+    A lease may have very many keys, so they are not checked one by one. Once a key is found to be
+    writable, the check skips to the end of the permitted range that contains the key.
     """
     if not lease_id or not auth.enabled or auth.is_root(caller[0]):
         return

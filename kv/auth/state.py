@@ -1,9 +1,11 @@
 """Users, roles and their permissions: etcd's auth store, without persistence or tokens.
 
-Invariants: a user's roles are sorted, and `revision` grows with every change except enabling.
+The *auth revision* (`revision`) counts changes to this state. It grows with every change except
+enabling authentication. A user's roles are always kept sorted.
 
-A caller is the user name and auth revision that the gateway determined when the request arrived. A
-caller with an older revision is refused, because its credentials may have been revoked since.
+A *caller* identifies the sender of a request. It is the pair (user name, auth revision) that the
+gateway determined when the request arrived. A caller whose auth revision is older than the current
+one is refused, because its credentials may have been revoked in the meantime.
 """
 
 from __future__ import annotations
@@ -30,7 +32,8 @@ NOBODY: Final[Caller] = ("", 0)
 UNASKED: Final[Caller] = ("", -1)
 """The caller of a request that the gateway accepted while authentication was disabled."""
 
-# Prefixes of row names in the store. The revision and enabled flag are stored as `packed`.
+# Name prefixes of the stored rows for users, roles and tokens. The auth revision and the enabled
+# flag are stored separately, as `AuthState.packed`.
 USER_ROW: Final = "auth/user/"
 ROLE_ROW: Final = "auth/role/"
 USERS_AND_ROLES: Final = "auth/"
@@ -45,7 +48,7 @@ class AuthState:
     __slots__ = ("_ranges", "enabled", "revision", "roles", "users")
 
     def __init__(self, packed: int = FRESH, rows: Mapping[str, bytes] | None = None) -> None:
-        """`rows` are the stored user and role rows."""
+        """Restore the state from a stored `packed` value and the stored users and roles."""
         self.revision = packed >> 1
         self.enabled = bool(packed & 1)
         self.users: dict[str, User] = {}

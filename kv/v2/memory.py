@@ -20,7 +20,7 @@ class TreeData:
     events: dict[int, tuple[bytes, int, bytes]] = field(default_factory=dict)
 
     def __deepcopy__(self, memo: object) -> TreeData:
-        """Copy it for a transaction; nodes and events never change."""
+        """Return a copy for a transaction. Nodes and events are immutable, so they are shared."""
         return TreeData(self.index, list(self.counts), dict(self.nodes), dict(self.events))
 
 

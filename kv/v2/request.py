@@ -33,9 +33,9 @@ class Verb(IntEnum):
 class V2Request:
     """A write request of the v2 API.
 
-    `now` and `expires` use the clock of the member that received the request. `prev_value` and
-    `prev_index` are preconditions, unless empty or 0. `unguarded` means that this member serves the
-    v2 API even while v3 authentication is enabled.
+    `now` and `expires` are times on the clock of the member that received the request. `prev_value`
+    and `prev_index` are preconditions, unless empty or 0. `unguarded` means that the receiving
+    member is configured to serve the v2 API even while v3 authentication is enabled.
     """
 
     verb: Verb
@@ -66,13 +66,16 @@ Fields: TypeAlias = list[Any]
 
 
 def encode_request(request: V2Request) -> bytes:
-    """Return the data of a request of kv.batch.Op.V2."""
+    """Encode a v2 request for a batch, in which it has the opcode kv.batch.Op.V2."""
     data: bytes = msgpack.packb(_values(request))
     return data
 
 
 def encode_set(path: bytes, now: int, value: bytes, *, unguarded: bool) -> bytes:
-    """Encode the most common request, setting a file without a TTL, faster than encode_request."""
+    """Encode the most common request, which sets a file without a TTL.
+
+    The result is the same as that of `encode_request`, but this function is faster.
+    """
     pack = _pack if len(value) <= SMALL_BYTES else msgpack.packb
     return pack((_SET, path, now, value, NEVER, False, False, False, b"", 0, unguarded))
 
@@ -118,6 +121,6 @@ def encode_small_result(index: int, event: bytes) -> bytes:
 
 
 def decode_result(data: bytes) -> tuple[int, int, bytes]:
-    """Return the store's index after a request, the code of its result, and its event or cause."""
+    """Decode a result into (v2 store index, result code, event or cause of the error)."""
     index, code, rest = msgpack.unpackb(data)[:3]
     return index, code, rest

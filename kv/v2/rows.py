@@ -8,11 +8,15 @@ from typing import Final, Protocol
 from trouped.kv.v2.node import Node
 
 FIRST_INDEX: Final = 3
-"""The index of an unchanged store. etcd's starts here too, and clients treat 0 as no index."""
+"""The index of a new v2 store. etcd starts at the same value; clients treat 0 as no index."""
 EVENTS_REQUESTABLE: Final = 1000
 """How many of the latest events a client can request, as etcd's documentation promises."""
 EVENTS_KEPT: Final = 4000
-"""How many events are retained, so that a briefly delayed gateway can serve open watches."""
+"""How many events are stored.
+
+This exceeds EVENTS_REQUESTABLE, so that a gateway that falls behind briefly can still deliver every
+event to its open watches.
+"""
 REFRESH: Final = 1
 REMOVED_DIRECTORY: Final = 2
 """The kinds of events that watches treat specially; all other events have kind 0."""
@@ -38,7 +42,7 @@ class Rows(Reads, Protocol):
         ...
 
     def counts(self) -> list[int]:
-        """Return the request counters that were last saved."""
+        """Return the counts of v2 requests by action and outcome, as last passed to `save`."""
         ...
 
     def save(self, index: int, counts: list[int]) -> None:
@@ -62,5 +66,5 @@ class Rows(Reads, Protocol):
         ...
 
     def add_event(self, index: int, path: bytes, kind: int, data: bytes) -> None:
-        """Store an encoded event, and discard the one that is EVENTS_KEPT older."""
+        """Store an encoded event, and discard the event with index `index - EVENTS_KEPT`."""
         ...

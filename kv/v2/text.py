@@ -43,7 +43,10 @@ _ESCAPES: Final = (
 )
 _PLAIN: Final = frozenset(range(32, 127)) - frozenset(b'"\\<>&')
 _CHANGED: Final = bytes(code if code in _PLAIN else code ^ 1 for code in range(256))
-"""A bytes.translate table that changes only bytes that need escaping: the fastest test for them."""
+"""A bytes.translate table that changes exactly the bytes that may need JSON escaping.
+
+Checking whether `translate` changed a string is the fastest way to detect those bytes.
+"""
 _REPLACED: Final = (
     b'{"action":"set","node":{"key":"%b","value":"%b","modifiedIndex":%d,"createdIndex":%d},'
     b'"prevNode":{"key":"%b","value":"%b","modifiedIndex":%d,"createdIndex":%d}}\n'
@@ -83,7 +86,10 @@ def kept_event(event: Event) -> bytes:
 
 
 def kept_replacement(node: Node, previous: Node) -> bytes:
-    """Return `kept_event`'s result, faster, for overwriting a small file that has no TTL."""
+    """Return the stored JSON of a "set" event that overwrites a small file without a TTL.
+
+    The result is the same as that of `kept_event`, but this function is faster.
+    """
     path, value, before = node.path, node.value, previous.value
     name = path
     if path.translate(_CHANGED) != path:

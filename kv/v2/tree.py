@@ -74,8 +74,8 @@ class Tree:
     def set_value(self, data: bytes) -> bytes | None:
         """Apply a request that only replaces a small file's value: the fast path of `execute`.
 
-        Most requests are of this kind. For any other, or one that `prefetch` has not seen, this
-        returns None and changes nothing.
+        Most requests are of this kind. Returns the encoded result. Returns None and changes nothing
+        if the request is of another kind or was not passed to `prefetch`.
         """
         fields = self._decoded.get(data)
         if fields is None or not sets_value_alone(fields) or not fields[1]:
@@ -169,7 +169,11 @@ class Tree:
         return self._change(Action.COMPARE_AND_SWAP, request, before)
 
     def _change(self, action: Action, request: V2Request, before: Node) -> bytes:
-        """Update a node's value and TTL. A directory keeps its old modified index in reads."""
+        """Update a node's value and TTL, and return the encoded event.
+
+        For a directory, only the event has the new modified index; the stored node keeps the old
+        one.
+        """
         path, is_dir, created, expires = before.path, before.is_dir, before.created, request.expires
         value = before.value if request.refresh else request.value
         after = Node(path, is_dir, value, created, self.index + 1, expires)
@@ -254,7 +258,11 @@ class Tree:
 
 
 def why_missing(reads: Reads, path: bytes) -> V2Error:
-    """Return the error for a missing node: its first missing component, or a file in its path."""
+    """Return the V2Error that explains why no node exists at `path`.
+
+    The error names the first path component that is missing, or that is a file where a directory is
+    needed.
+    """
     for parent in reversed(_parents(path)):
         node = reads.node(parent)
         if node is None:
