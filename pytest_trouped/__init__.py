@@ -1,4 +1,5 @@
 """A pytest plugin for injecting faults into trouped, or testing one of its actors in isolation.
 
-Fixtures: `isolated_actor`, `member`, `member_client`, `cluster` (see pytest_trouped.plugin).
+The plugin provides the fixtures `isolated_actor`, `member`, `member_client` and `cluster`, which
+are described in pytest_trouped.plugin.
 """

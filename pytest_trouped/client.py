@@ -127,7 +127,8 @@ class Client:
     ) -> Callable[[], Answer]:
         """Send a request, and return a function that waits for its answer.
 
-        With `wait`, the call waits for a connection instead of failing if there is none.
+        If the client is not connected, the call fails at once. With `wait=True`, it waits for a
+        connection instead.
         """
         call = self._stubs[type(request)].future(request, timeout=timeout, wait_for_ready=wait)
         return lambda: _answer_of(call)
@@ -146,7 +147,7 @@ class Client:
         return self.begin(request, timeout, wait=wait)()
 
     def call(self, request: Message, response: type[M], timeout: float = TIMEOUT_SECONDS) -> M:
-        """Send a request that must succeed. Raises CallError."""
+        """Send a request and return its response. Raises CallError if the call fails."""
         answer = self.answer(request, timeout)
         if not isinstance(answer.message, response):
             raise CallError(answer)
@@ -166,7 +167,7 @@ class Client:
         return response.kvs[0].value if response.kvs else None
 
     def range(self, request: pb.RangeRequest, timeout: float = TIMEOUT_SECONDS) -> pb.RangeResponse:
-        """Send a Range that must succeed. Raises CallError."""
+        """Send a Range request and return its response. Raises CallError if the call fails."""
         return self.call(request, pb.RangeResponse, timeout)
 
     def range_stream(self, request: pb.RangeRequest) -> Answer:
@@ -180,7 +181,11 @@ class Client:
         return Answer("OK", "", whole)
 
     def raw(self, path: str, payload: bytes, timeout: float = TIMEOUT_SECONDS) -> Answer:
-        """Send raw bytes to a unary method. A successful answer has an empty message."""
+        """Send `payload` unchanged as the request of the unary gRPC method at `path`.
+
+        The response is not decoded: if the call succeeds, the Answer holds an empty placeholder
+        message.
+        """
         stub: Any = self._channel.unary_unary(path)
         call = stub.future(payload, timeout=timeout)
         answer = _answer_of(call)
@@ -188,7 +193,10 @@ class Client:
 
 
 def paged(client: Client, key: bytes, range_end: bytes, page: int = 5000) -> Iterator[Any]:
-    """Yield all keys of a range as KeyValues, page by page, at one revision."""
+    """Yield every KeyValue in a key range, fetching `page` keys per request.
+
+    All pages are read at the revision of the first one, so the result is consistent.
+    """
     revision = 0
     while True:
         request = pb.RangeRequest(key=key, range_end=range_end, limit=page, revision=revision)

@@ -1,7 +1,8 @@
 """Runs clusters of real member processes for tests, and kills or freezes their members.
 
-The members are trouped or etcd, either on loopback or each in its own network namespace. As for a
-single member, `TROUPED_TEST_BINARY` names a program to run instead of trouped.
+The members run trouped or etcd, either all on loopback or each in its own network namespace. If the
+environment variable `TROUPED_TEST_BINARY` is set, the program that it names is run instead of
+trouped.
 """
 
 from __future__ import annotations
@@ -43,13 +44,16 @@ class ClusterError(Exception):
 
 
 class Network(Protocol):
-    """A network with one location per member, such as a namespace, numbered from 0."""
+    """A test network that gives each member its own location, such as a network namespace.
+
+    Locations are numbered from 0, and each has its own IP address.
+    """
 
     def address(self, number: int) -> str:
-        """Return the IP address of a location."""
+        """Return the IP address of the location (such as a network namespace) with this number."""
 
     def inside(self, number: int) -> list[str]:
-        """Return the command prefix that runs a program in a location."""
+        """Return the command prefix that runs a program in network location `number`."""
 
 
 class ClusterMember(Member):
@@ -75,7 +79,7 @@ class ClusterMember(Member):
 
     @property
     def endpoint(self) -> str:
-        """host:port for clients."""
+        """The host:port at which clients reach this member."""
         return f"{self.host}:{self.client_port}"
 
     @property
@@ -122,15 +126,21 @@ class ClusterMember(Member):
         freeze_all(self.pids())
 
     def thaw(self) -> None:
-        """Resume all processes, the supervisor last, so that it finds no child stuck."""
+        """Resume the member's processes after `freeze`, by sending them SIGCONT.
+
+        The supervisor is resumed last. Otherwise it could mistake a child that is still frozen for
+        a stuck one.
+        """
         signal_all(self.pids()[::-1], signal.SIGCONT)
 
 
 class Cluster(Running):
-    """A cluster of `size` members that start together. A context manager.
+    """A test cluster of `size` member processes that start together.
 
-    `kind` is "trouped" or "etcd" (3.5.1). With a `network`, member n runs in location n.
-    `environ(n)` returns extra environment variables for member n.
+    As a context manager, it starts the members on entry and kills them on exit. `kind` selects the
+    program: "trouped" or "etcd" (3.5.1). If `network` is given, member n runs in that network's
+    location n, such as a namespace; otherwise it runs on loopback. `environ(n)` returns extra
+    environment variables for member n.
     """
 
     def __init__(
@@ -235,7 +245,7 @@ class Cluster(Running):
                     raise ClusterError(f"{error}\n{self.log_ends(10)}") from None
 
     def close(self) -> None:
-        """Call `stop`."""
+        """Kill all remaining processes of all members. This is the same as `stop`."""
         self.stop()
 
     def stop(self) -> None:
@@ -279,7 +289,12 @@ class Cluster(Running):
         raise ClusterError(f"no leader in {timeout} s\n{self.log_ends()}")
 
     def leader_now(self, among: Sequence[ClusterMember] | None = None) -> ClusterMember | None:
-        """Return the leader a majority agrees on (asking only `among`), None without one."""
+        """Ask the members once who leads, and return the leader that a majority names.
+
+        Returns None if there is no majority for one leader, or if that leader did not answer. If
+        `among` is given, only those members are asked, but a majority of the whole cluster is still
+        required.
+        """
         by_id: dict[int, ClusterMember] = {}
         named: dict[tuple[int, int], int] = {}
         for member in self.members if among is None else among:
@@ -304,7 +319,7 @@ class Cluster(Running):
         return [member for member in self.members if member is not leader]
 
     def others(self, member: ClusterMember) -> list[ClusterMember]:
-        """Return all members but one."""
+        """Return all members except `member`."""
         return [other for other in self.members if other is not member]
 
     def kill_actor(self, member: ClusterMember, name: str) -> int:
@@ -341,7 +356,10 @@ class Cluster(Running):
         return time.monotonic() - begun
 
     def wait_applied(self, timeout: float = 60.0) -> float:
-        """Wait until all running members have applied the highest Raft index known now."""
+        """Wait until every running member has applied the cluster's current highest Raft index.
+
+        Returns the seconds that the wait took.
+        """
         goal = max(status.raftIndex for status in self.statuses())
 
         def reached() -> bool:
@@ -352,10 +370,11 @@ class Cluster(Running):
         return self.wait_for(reached, f"applied index {goal} everywhere", timeout)
 
     def hashes(self, revision: int = 0) -> set[tuple[int, int]]:
-        """Return the distinct (hash, compact revision) pairs of the members: one if they agree.
+        """Call HashKV on every member, and return the distinct (hash, compact revision) pairs.
 
-        The default revision is the newest that all members have, because a write with an unknown
-        outcome may still be in flight and reach the members at different times.
+        The set has one element if the members agree. By default, the hashes are taken at the newest
+        revision that all members have. The members' own latest revisions may differ, because a
+        write with an unknown outcome may still be in flight and reach them at different times.
         """
 
         def ask(revision: int) -> list[Any]:

@@ -1,7 +1,8 @@
-"""Injects faults into a running member from a test: `troupectl fault` as methods.
+"""Lets a test inject faults into a running member, with one method per `troupectl fault` verb.
 
-Every fault expires after `seconds`. An invalid fault, or a member started without --enable-faults,
-raises observe.member_view.ObserveError.
+Every fault expires after the time given in its `seconds` argument. The methods raise
+observe.member_view.ObserveError if the fault is invalid, or if the member was started without
+--enable-faults.
 """
 
 from __future__ import annotations
@@ -48,11 +49,14 @@ class Faults:
         self._inject("suspend", actor, seconds)
 
     def hang(self, actor: str, seconds: float = SECONDS, *, message: str = "") -> None:
-        """Make an actor get stuck in a handler: that of the next `message`, if given."""
+        """Make an actor get stuck in a message handler.
+
+        If `message` names a message type, the actor gets stuck on the next message of that type.
+        """
         self._inject("hang", actor, seconds, type=message)
 
     def resume(self, actor: str) -> None:
-        """End a freeze, a suspension, a hang or a flood."""
+        """End the effect of `freeze`, `suspend`, `hang` or `flood` on an actor."""
         self._inject("resume", actor)
 
     def slow(self, actor: str, ms: float, seconds: float = SECONDS) -> None:
@@ -139,9 +143,9 @@ class Faults:
         self._inject("fsync-fail", actor, seconds)
 
     def disk_full(self, seconds: float = SECONDS) -> None:
-        """Fail any growth of the Raft log or database with ENOSPC.
+        """Simulate a full disk: any growth of the Raft log or the database fails with ENOSPC.
 
-        Allocated space stays writable.
+        Writes to space that is already allocated still succeed.
         """
         self._inject("disk-full", "", seconds)
 
@@ -150,9 +154,10 @@ class Faults:
         self._inject("cut", peer, seconds)
 
     def heal(self) -> None:
-        """End every fault, including network cuts, freezes and hangs.
+        """End every injected fault, including network cuts, freezes and hangs.
 
-        An actor that does not answer is skipped, because it is dead or about to be replaced.
+        An actor that does not answer the request to end its faults is skipped, because it is dead
+        or about to be replaced.
         """
         self._inject("heal", "")
 
@@ -163,9 +168,9 @@ class Faults:
         return self._view.shm.get(actor, Cell.INCARNATION)
 
     def wait_restarted(self, actor: str, after: int, timeout: float = AGAIN_SECONDS) -> float:
-        """Wait until an incarnation later than `after` is running, and return the seconds it took.
+        """Wait until the actor is running with an incarnation number greater than `after`.
 
-        Raises TimeoutError.
+        Returns the seconds that the wait took. Raises TimeoutError.
         """
         began = time.monotonic()
         while True:

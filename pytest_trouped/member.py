@@ -54,7 +54,7 @@ def distro_binary(name: str) -> str | None:
 
 
 def trouped_binary() -> str:
-    """Return the program under test."""
+    """Return the path of the program under test: `TROUPED_TEST_BINARY`, or else trouped."""
     chosen = os.environ.get("TROUPED_TEST_BINARY")
     return chosen or str(Path(sys.executable).parent / "trouped")
 
@@ -62,8 +62,9 @@ def trouped_binary() -> str:
 def free_port(host: str = "127.0.0.1") -> int:
     """Return a port that is free now and that this process has not returned recently.
 
-    Each pytest-xdist worker uses its own ports, because a port looks free while its member
-    restarts. Raises OSError if `host` is not a local address.
+    Each pytest-xdist worker draws from its own set of ports. Otherwise one worker could take the
+    port of another worker's member, which looks free while that member restarts. Raises OSError if
+    `host` is not a local address.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     while True:
@@ -107,7 +108,10 @@ def alive(pid: int) -> bool:
 
 
 def _stat(pid: int) -> list[str] | None:
-    """Return the fields of /proc/PID/stat from the state on, or None if the process is gone."""
+    """Return the fields of /proc/PID/stat, starting with the process state (the third field).
+
+    Returns None if the process no longer exists.
+    """
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -149,9 +153,11 @@ def _threads(pid: int) -> list[int]:
 
 
 class Member(Running):
-    """One member process, with its data and log in `folder`. A context manager.
+    """A trouped or etcd member that a test runs as a subprocess.
 
-    `binary` is the program to run (default: trouped). `flags` are appended to the default flags.
+    As a context manager, it starts the member on entry and kills it on exit. The data directory and
+    the log file are in `folder`. `binary` is the program to run (default: trouped). `flags` are
+    appended to the default flags.
     """
 
     def __init__(
@@ -176,7 +182,7 @@ class Member(Running):
 
     @property
     def endpoint(self) -> str:
-        """host:port for clients."""
+        """The host:port at which clients reach this member."""
         return f"127.0.0.1:{self.client_port}"
 
     @property
@@ -193,7 +199,10 @@ class Member(Running):
 
     @property
     def view(self) -> MemberView:
-        """The member as troupectl sees it. Raises MemberError if it is not running."""
+        """The MemberView through which troupectl inspects this member.
+
+        Raises MemberError if the member is not running.
+        """
         try:
             return MemberView(find_run_directory(str(self.data_dir), {}))
         except (RunDirectoryError, ObserveError) as error:
@@ -261,7 +270,11 @@ class Member(Running):
         raise MemberError(f"no free ports for {self.name} in {STARTS_MAX} tries")
 
     def wait_ready(self, timeout: float = READY_SECONDS) -> None:
-        """Wait until a linearizable Range succeeds. Raises MemberError with the end of the log."""
+        """Wait until the member serves a linearizable Range request.
+
+        Raises MemberError if the member exits or the timeout passes. The error includes the last
+        lines of the member's log.
+        """
         deadline = time.monotonic() + timeout
         with Client(self.endpoint) as client:
             while time.monotonic() < deadline:
@@ -275,11 +288,17 @@ class Member(Running):
         raise MemberError(f"{self.name} not ready after {timeout} s:\n{self._log_end()}")
 
     def pids(self) -> list[int]:
-        """Return the pids of all its processes, the main one first; empty if it is not running."""
+        """Return the pids of all the member's processes, starting with its main process.
+
+        The list is empty if the member is not running.
+        """
         return process_tree(self.pid) if self.process and self.process.poll() is None else []
 
     def actors(self) -> dict[str, int]:
-        """Return name -> pid of trouped's child processes, by their titles; etcd has none."""
+        """Return the pid of each of the member's child processes, keyed by actor name.
+
+        The names are taken from the process titles. The result is empty for an etcd member.
+        """
         found: dict[str, int] = {}
         for pid in self.pids()[1:]:
             if match := _TITLE.match(_title(pid)):
@@ -289,8 +308,8 @@ class Member(Running):
     def kill(self) -> float:
         """SIGKILL every process of the member at once, and wait until all have exited.
 
-        Returns the time.monotonic() at which the signals were sent, since finding the processes
-        takes some milliseconds.
+        Returns the time.monotonic() at which the signals were sent. The caller cannot measure that
+        moment itself, because finding the processes first takes some milliseconds.
         """
         if self.process is None:
             return time.monotonic()
@@ -319,7 +338,7 @@ class Member(Running):
         return self.start()
 
     def close(self) -> None:
-        """Call `stop`."""
+        """Kill all remaining processes of the member. This is the same as `stop`."""
         self.stop()
 
     def stop(self) -> None:

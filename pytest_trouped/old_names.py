@@ -1,7 +1,8 @@
-"""Keeps the import names of release 0.1 working, from before the `trouped.` package prefix.
+"""Keeps the import names of release 0.1 working, which had no `trouped.` package prefix.
 
-Tests written for 0.1 use `from actors.messages import Applied`. The finder is last on
-sys.meta_path, so a user's own module of the same name always takes precedence.
+For example, tests written for 0.1 use `from actors.messages import Applied`. This module installs
+an import finder that maps such names to the current modules. The finder is last on sys.meta_path,
+so a user's own module of the same name always takes precedence.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ PACKAGES: Final = {
 
 
 class OldNames(MetaPathFinder, Loader):
-    """Resolves an old import name to the module under its new name, so it is loaded only once."""
+    """An import finder that resolves a name without the `trouped.` prefix to the real module.
+
+    The old and the new name refer to the same module object, so the module is loaded only once.
+    """
 
     def find_spec(
         self,
@@ -31,7 +35,7 @@ class OldNames(MetaPathFinder, Loader):
         path: Sequence[str] | None = None,
         target: ModuleType | None = None,
     ) -> ModuleSpec | None:
-        """Return a spec for an old package or module name, or None for any other name."""
+        """Return a spec if `fullname` is an import name of release 0.1, and None otherwise."""
         package, _, name = fullname.partition(".")
         if package not in PACKAGES:
             return None
@@ -44,7 +48,10 @@ class OldNames(MetaPathFinder, Loader):
         return None
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        """Return the real module, or None for a package, which becomes an empty module."""
+        """Return the `trouped.` module that an old import name stands for.
+
+        For an old package name, return None, so that Python creates an empty module as the package.
+        """
         if "." not in spec.name:
             return None
         module = importlib.import_module(f"trouped.{spec.name}")
@@ -52,12 +59,15 @@ class OldNames(MetaPathFinder, Loader):
         return module
 
     def exec_module(self, module: ModuleType) -> None:
-        """Restore the module's own spec, which the import system replaced with the old name's."""
+        """Restore the real module's `__spec__`.
+
+        The import system has overwritten it with the spec of the old import name.
+        """
         if module.__spec__ is not None and "." in module.__spec__.name:
             module.__spec__ = self._spec
 
 
 def install() -> None:
-    """Install the finder for the old names, after all other finders."""
+    """Install the finder for release 0.1's import names, after all other finders."""
     if not any(isinstance(finder, OldNames) for finder in sys.meta_path):
         sys.meta_path.append(OldNames())

@@ -53,7 +53,7 @@ class IsolatedActors(Protocol):
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marker."""
+    """Register the `trouped` marker with pytest."""
     config.addinivalue_line(
         "markers", "trouped(flags, size): extra member flags, and the cluster size"
     )
@@ -63,7 +63,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_runtest_makereport(
     item: pytest.Item,
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the logs to the report of a failed test."""
+    """Add the logs of a failed test's members and isolated actors to its report."""
     report = yield
     if report.failed:
         report.sections += [(title, log()) for title, log in item.stash.get(LOGS, [])]
@@ -72,7 +72,10 @@ def pytest_runtest_makereport(
 
 @pytest.fixture
 def isolated_actor(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IsolatedActors]:
-    """A function that starts one actor against stubs. All are killed after the test."""
+    """A function that starts one actor, with stubs in place of the other actors.
+
+    Every actor that it has started is killed after the test.
+    """
     from trouped.supervisor.isolate.isolated_actor import IsolatedActor
 
     started: list[IsolatedActor] = []

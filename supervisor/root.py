@@ -61,7 +61,10 @@ from trouped.transport.shm.table import Cell, SharedTable, State
 
 STOP_SECONDS: Final = 1.3
 STOP_SECONDS_MAX: Final = 8.0
-"""Hard limit for a shutdown, even if children lack CPU time: container runtimes allow 10 s."""
+"""The hard time limit for a shutdown, which applies even if the children get no CPU time.
+
+It is below the 10 s after which container runtimes kill a container that is being stopped.
+"""
 EVENTS_MAX: Final = 100
 TRACE_SECONDS: Final = 0.05
 """Delay between asking a stuck child to dump its stack and killing it."""
@@ -85,7 +88,7 @@ class Child:
     last_reason: str = ""
     control: ControlClient | None = None
     stopping: RunnableClock | None = None
-    """Counts the child's runnable time since it was asked to stop."""
+    """Measures the time since the child was asked to stop, excluding waits for a CPU."""
     killed: bool = False
     kill_at: float | None = None
     stuck_seconds: float = 0.0
@@ -105,7 +108,10 @@ class SupervisorEnvironment:
     log_write_fd: int = -1
     stuck_detection: bool = True
     zygote_within: float = 15.0
-    """The zygote is stuck if it forks no requested child within this much runnable time (s)."""
+    """The seconds within which the zygote must fork a requested child, or be killed as stuck.
+
+    Time that the zygote spends waiting for a CPU does not count.
+    """
     notify_socket: str = ""
     """The value of NOTIFY_SOCKET; see startup/sd_notify.py."""
     stopped_exit_code: int = 0
@@ -113,7 +119,11 @@ class SupervisorEnvironment:
 
 
 DIRECT_LINKS: Final = "trouped.actors.raft_node.peer_connections"
-"""Also preloaded in a cluster of several members, so that a killed raft node restarts quickly."""
+"""The module for the raft node's direct connections to its peers.
+
+In a cluster of several members, the zygote preloads it along with the actor modules, so that a
+killed raft node restarts quickly.
+"""
 
 
 class RootActor(pykka.ThreadingActor):
@@ -171,9 +181,10 @@ class RootActor(pykka.ThreadingActor):
         return RootInbox(self._zygote_client, self._environment.log_read_fd)
 
     def serve(self) -> None:
-        """Run on this thread until the member has stopped.
+        """Run the supervisor on the calling thread until the member has stopped.
 
-        Then `failure` and `exit_code` are set.
+        Afterwards, `exit_code` holds the member's exit code, and `failure` holds the exception that
+        crashed the supervisor, if there was one.
         """
         self._start_actor_loop()
 
@@ -350,10 +361,11 @@ class RootActor(pykka.ThreadingActor):
             self._report(ended, shm)
 
     def _failed_to_start(self, child: Child, status: int) -> bool:
-        """Return whether a gateway exited through its own fault before it accepted any clients.
+        """Return whether a child is a gateway that failed before it began to accept clients.
 
-        An external SIGKILL is not the gateway's fault, unless no gateway has ever started
-        accepting.
+        A gateway that was killed by a SIGKILL from outside the supervisor is not at fault, and does
+        not count as a failed start. The exception is a member in which no gateway has ever begun to
+        accept clients: there, that kill counts too.
         """
         accepted = {name: GatewayState(self._shm, name).accepted for name in self._children}
         if not child.spec.serves_clients or accepted[child.spec.name] == child.incarnation:
@@ -375,7 +387,11 @@ class RootActor(pykka.ThreadingActor):
         )
 
     def _report(self, ended: ExitRecord, shm: SharedTable) -> None:
-        """Start writing the crash report. Called after the restart, so as not to delay it."""
+        """Start writing a child's crash report in the background.
+
+        If the child is restarted at once, call this after the restart, so that the report does not
+        delay it.
+        """
         report = self._crashes.report(ended, shm)
         self._events[-1] |= {"decision": describe_decision(ended.decision), "report": report}
 
@@ -407,7 +423,9 @@ class RootActor(pykka.ThreadingActor):
         self._shm.set("root", Cell.LOOPS, self._shm.get("root", Cell.LOOPS) + 1)
         self._sink.flush()
         self._zygote_client.retry()
-        # No ChildForked can be queued either, because the inbox delivers a Tick last.
+        # An exit is kept in `_early_exits` until the ChildForked with its pid arrives. If the
+        # zygote owes no replies, none will arrive. None is still queued either, because the inbox
+        # delivers a Tick only after all other messages.
         if not self._zygote_client.awaits_answers:
             self._early_exits.clear()  # these were adopted orphans, e.g. in a container
         if self._stopping_since is not None:
@@ -429,7 +447,10 @@ class RootActor(pykka.ThreadingActor):
                 self._check_progress(child, now)
 
     def _check_zygote_progress(self, now: float) -> None:
-        """Kill a zygote that takes too long to fork. Its replacement gets the pending requests."""
+        """Kill the zygote if it takes too long to fork a requested child.
+
+        The pending start requests are then sent to the zygote that replaces it.
+        """
         wait = self._zygote_wait
         if not (self._zygote_client.awaits_answers and self._zygote_client.pid):
             self._zygote_wait = None
@@ -488,15 +509,18 @@ class RootActor(pykka.ThreadingActor):
     def _refuse_clients(self) -> None:
         """Stop listening for clients, so that new ones are refused instead of left waiting.
 
-        The peer sockets stay open: the raft node still has to transfer leadership, and libzmq
-        aborts when its listener fails.
+        The peer sockets stay open for two reasons. The raft node still has to transfer leadership,
+        and libzmq aborts the process if one of its listening sockets fails.
         """
         for purpose, descriptors in self._environment.sockets.items():
             for descriptor in descriptors if purpose != "peer" else ():
                 stop_listening(descriptor)
 
     def _stop_next(self) -> None:
-        """Ask the children of the current shutdown phase to stop, and kill overdue ones."""
+        """Advance the shutdown: ask the next group of children to stop, and kill overdue ones.
+
+        The gateways stop first, then the other actors, and the transport last.
+        """
         assert self._stopping_since is not None
         now = time.monotonic()
         running = [child for child in self._children.values() if child.pid]

@@ -39,7 +39,7 @@ class ChildForked:
 
 @message
 class LogWritten:
-    """Bytes from the children's log pipe."""
+    """The children have written log output. `data` holds the bytes read from their log pipe."""
 
     data: bytes
 
@@ -75,7 +75,7 @@ class RootInbox:
         return not self._local
 
     def wake_at(self, when: float) -> None:
-        """Deliver the next Tick at `when` (CLOCK_MONOTONIC), if that is earlier than scheduled."""
+        """Schedule the next Tick for the CLOCK_MONOTONIC time `when`, unless one is due earlier."""
         self._next_tick = min(self._next_tick, when)
 
     def get(self) -> Envelope[Any]:

@@ -1,9 +1,12 @@
 """Measures a process's runnable time: elapsed time minus the time it spent waiting for a CPU.
 
-When the machine is overloaded or a container's CPU quota is used up, wall-clock time says nothing
-about a process that is slow to start or respond. So time counts while the process runs, sleeps or
-is stopped, but not while it is ready to run and gets no CPU. A stuck process is then detected as
-quickly as with a wall clock, and no process is killed merely because the machine is slow.
+The supervisor uses this measure to decide whether a process is stuck. Wall-clock time would not do:
+when the machine is overloaded or a container's CPU quota is used up, a healthy process is also slow
+to start or respond.
+
+Time counts while the process runs, sleeps or is stopped, but not while it is ready to run and gets
+no CPU. A stuck process is thus detected as quickly as with a wall clock, and no process is killed
+merely because the machine is slow.
 """
 
 from __future__ import annotations
@@ -57,7 +60,10 @@ def _read(path: str) -> str:
 
 
 class RunnableClock:
-    """Accumulates the runnable time of one process. The caller supplies CLOCK_MONOTONIC times."""
+    """A stopwatch for one process that leaves out the time the process spends waiting for a CPU.
+
+    The caller supplies the current time, from CLOCK_MONOTONIC.
+    """
 
     def __init__(
         self, pid: int, now: float, read_threads: Callable[[int], Mapping[str, Thread]] = threads
@@ -68,7 +74,7 @@ class RunnableClock:
         self.updated_at = now
         self.seconds = 0.0
         self.ran_at = now
-        """The time of the last update that found the process had run."""
+        """The time of the last `update` call which found that the process had used CPU time."""
 
     @property
     def stopped(self) -> bool:
@@ -76,7 +82,11 @@ class RunnableClock:
         return bool(self._before) and all(one.state in "Tt" for one in self._before.values())
 
     def update(self, now: float) -> float:
-        """Sample the process again, and return its runnable seconds since the clock was created."""
+        """Sample the process's scheduler statistics, and return the clock's new reading.
+
+        The reading is the seconds since the clock was created, minus the time that the process
+        spent waiting for a CPU.
+        """
         passed, self.updated_at = now - self.updated_at, now
         before, self._before = self._before, self._read_threads(self.pid)
         ran = waited = 0.0

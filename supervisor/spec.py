@@ -13,20 +13,22 @@ from trouped.base.records import frozen
 class ChildSpec:
     """The supervision policy for one child. Times are in seconds.
 
-    Restarts: the first is immediate. Further restarts within `period` back off exponentially from
-    `backoff_min` to `backoff_max`. After more than `restarts` restarts within `period`, the member
-    exits with `exit_code`. A child that exits with one of `final_exit_codes` is not restarted, and
-    the member exits with that code.
+    Restarts: the first restart is immediate. Further restarts within `period` back off
+    exponentially from `backoff_min` to `backoff_max`. After more than `restarts` restarts within
+    `period`, the member exits with `exit_code`. A child that exits with one of `final_exit_codes`
+    is not restarted, and the member exits with that code.
 
     Clients may be able to crash a child that `serves_clients`, and that must not stop the member.
-    Such a child is therefore restarted even past the limit, after up to `backoff_past_limit`. It
-    stops the member only by failing to start more than `restarts` times in a row.
+    Such a child is therefore restarted even beyond the `restarts` limit, with a delay of up to
+    `backoff_past_limit`. It stops the member only by failing to start more than `restarts` times in
+    a row.
 
-    Watchdog: a child that makes no progress for `stuck_after` is killed. `allowances` (wire tag ->
-    seconds) grants more time to particular message types.
+    Watchdog: a child that makes no progress for `stuck_after` is killed. `allowances` grants more
+    time to particular message types. It maps a type's numeric wire tag to the seconds that handling
+    one message of that type may take.
 
-    Shutdown: children with `drains_first` are stopped before all others, and children with
-    `stops_last` after all others have exited.
+    Shutdown: children with `drains_first` are stopped before all others. Children with `stops_last`
+    are stopped after all others have exited.
     """
 
     name: str

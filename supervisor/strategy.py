@@ -1,7 +1,8 @@
-"""Decides what to do when a child exits, as a pure function of its spec and restart history.
+"""Decides whether and when the supervisor restarts a child that has exited.
 
-In OTP's terms, all children are permanent and the strategy is one-for-one: only the failed child is
-restarted.
+The decision is a pure function of the child's ChildSpec and its history of exits. In the terms of
+Erlang/OTP, all children are permanent (always restarted) and the strategy is one-for-one (only the
+failed child is restarted).
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from trouped.supervisor.spec import ChildSpec
 
 @frozen
 class Restart:
-    """Start the next incarnation `delay` seconds from now."""
+    """The decision to restart the child, `delay` seconds from now."""
 
     delay: float
 
 
 @frozen
 class Escalate:
-    """Give up on the child: stop the member and exit with this code."""
+    """The decision to give up on the child and stop the member, which exits with `exit_code`."""
 
     exit_code: int
 
@@ -36,7 +37,7 @@ class History:
     intensity: RestartIntensity = field(init=False)
     ended: list[float] = field(default_factory=list)
     failed_starts: int = 0
-    """Consecutive incarnations that could not start."""
+    """How many times in a row the child has failed to start."""
 
     def __post_init__(self) -> None:
         self.intensity = RestartIntensity(limit=self.spec.restarts, period=self.spec.period)
@@ -45,7 +46,10 @@ class History:
 def child_ended(
     history: History, now: float, chance: Callable[[], float], *, failed_to_start: bool = False
 ) -> Restart | Escalate:
-    """Record an exit and decide what to do. `chance` returns a number in [0, 1) for jitter."""
+    """Record a child's exit, and decide whether to restart the child or to stop the member.
+
+    `chance` returns a random number in [0, 1), which adds jitter to the restart delay.
+    """
     spec = history.spec
     history.ended = [when for when in history.ended if now - when <= spec.period]
     earlier = len(history.ended)

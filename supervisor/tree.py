@@ -1,13 +1,16 @@
 """The supervision tree as data: which actors run, how each is restarted, and why.
 
-Children start in list order, without waiting for each other: an actor that is up first repeats its
-Hello until the others answer. They stop in reverse order, in three phases. First the gateways drain
-their clients. Then the other actors stop, and the raft node transfers leadership. The transport
-stops last, because that transfer needs it.
+Children start in list order, without waiting for each other. An actor that is up first repeats its
+handshake message (Hello) until the others answer.
 
-The allowance tables list the messages that may take long without the actor being stuck, in seconds
-by wire tag. FLUSH_TAG is the end of a batch, where an actor waits for the disk. All other messages
-get the child's `stuck_after`.
+Children stop in reverse order, in three phases. First the gateways drain their clients. Then the
+other actors stop, and the raft node transfers leadership. The transport stops last, because the
+leadership transfer needs it.
+
+The supervisor kills an actor as stuck if handling one message takes longer than the child's
+`stuck_after`. The `*_ALLOWANCES` tables list the exceptions: they map the wire tag of a message
+type to the seconds that it may take. FLUSH_TAG stands for the flush after a batch of messages, in
+which an actor waits for the disk.
 """
 
 from __future__ import annotations
@@ -23,9 +26,9 @@ from trouped.storage.fs.failures import STORAGE_EXIT_CODE
 from trouped.supervisor.spec import ChildSpec
 
 _TAGS: Final = {cls: tag for tag, cls in WIRE.items()}
-# One request may delete a million keys (measured at 20 s) and would take as long again after a
-# restart, so killing the applier for it would loop forever. A process that is stopped by a signal
-# is still detected after `stuck_after`.
+# One request may delete a million keys, which was measured at 20 s. If the applier were killed for
+# that, it would apply the same request after its restart and be killed again, forever. An applier
+# that is stopped by a signal is still detected after `stuck_after`.
 APPLIER_ALLOWANCES: Final = {
     FLUSH_TAG: 300.0,
     TICK_TAG: 15.0,
@@ -36,8 +39,8 @@ APPLIER_ALLOWANCES: Final = {
 LESSOR_ALLOWANCES: Final = {FLUSH_TAG: 60.0}
 RAFT_NODE_ALLOWANCES: Final = {FLUSH_TAG: 10.0, TICK_TAG: 10.0, _TAGS[Durable]: 10.0}
 
-# The maximum backoff of actors on the request path. Clients wait while one is down, and peers elect
-# a new leader if that takes long.
+# The maximum restart delay for actors on the request path. It is short because clients wait while
+# such an actor is down, and peers elect a new leader if the outage is long.
 SHORT_BACKOFF_SECONDS: Final = 0.1
 STORAGE_FAILED: Final = frozenset({STORAGE_EXIT_CODE})
 REMOVED: Final = frozenset({REMOVED_EXIT_CODE})
@@ -109,7 +112,7 @@ STANDBY_REASON: Final = "standby: serves HTTP endpoints, and clients during fail
 
 
 def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
-    """Return the spec of one gateway."""
+    """Return the supervision policy for the gateway actor with the number `slot`."""
     return ChildSpec(
         name=f"gateway-{slot}",
         module="trouped.actors.gateway.actor",

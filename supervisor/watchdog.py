@@ -1,14 +1,19 @@
 """Distinguishes a stuck actor from a busy one, by the progress it records in shared memory.
 
-An actor is stuck if one message has been running longer than its type allows (`Cell.TAG` and
-`Cell.SINCE_NS`, against the spec's `allowances`). It is also stuck if it has neither completed an
-event-loop iteration nor handled a message for `stuck_after` seconds; even an idle actor iterates
-ten times a second. Pings would not work, because the control thread answers them even while the
-actor's own thread spins forever.
+An actor is stuck in either of two cases:
 
-Only runnable time counts (runnable_time.py), so an actor that waits for a CPU is not stuck. An
-allowance is time for doing work: a process that is stopped (SIGSTOP, a debugger) does none, and is
-detected after `stuck_after` whatever it was doing.
+- It has been handling one message for longer than the message's type allows. The actor records the
+  type in `Cell.TAG` and the start time in `Cell.SINCE_NS`. The time limits per type are the
+  `allowances` of its ChildSpec.
+- It has neither completed an event-loop iteration nor handled a message for `stuck_after` seconds.
+  Even an idle actor iterates ten times a second.
+
+Pinging the actor would not work, because its control thread answers even while its main thread
+spins forever.
+
+Time that an actor spends waiting for a CPU does not count (runnable_time.py). The longer limits in
+`allowances` apply only to an actor that can do work. A process that is stopped by SIGSTOP or a
+debugger is detected after `stuck_after`, whatever message it was handling.
 
 Suspending the machine must not get every actor killed, so all timers restart when the supervisor
 itself has not run for a while.
@@ -28,14 +33,21 @@ from trouped.transport.shm.table import SharedTable, State
 SUPERVISOR_PAUSE_SECONDS: Final = 1.0
 NANOSECONDS: Final = 1_000_000_000
 SUSPECT_FRACTION: Final = 1 / 4
-"""The fraction of `stuck_after` without progress after which runnable time is measured."""
+"""How long an actor may stall before it is watched closely, as a fraction of `stuck_after`.
+
+From then on, the watchdog measures the stall with a RunnableClock, which excludes waits for a CPU.
+"""
 SAMPLE_FRACTION: Final = 1 / 16
-"""The interval between samples of runnable time, as a fraction of `stuck_after`."""
+"""How often a stalled actor's RunnableClock is updated, as a fraction of `stuck_after`."""
 
 
 @frozen
 class Stuck:
-    """A stuck child: how long it has made no progress, and its current message's tag (0: none)."""
+    """The finding that a child is stuck.
+
+    `seconds` is how long the child has made no progress. `tag` is the wire tag of the message type
+    that it is handling, or 0 if it is handling no message.
+    """
 
     seconds: float
     tag: int
@@ -46,9 +58,9 @@ class _Watched:
     progress: int
     since: float
     stalled_since: float = 0.0
-    """When the stall that `clock` is measuring began."""
+    """The time at which the actor stopped making progress, for the stall that `clock` measures."""
     credit: float = 0.0
-    """The wall-clock length of that stall when the measurement started."""
+    """The wall-clock seconds for which the actor had already stalled when `clock` was started."""
     clock: RunnableClock | None = None
     tag: int = 0
     tag_after: float = 0.0  # the last poll that saw another tag
@@ -75,7 +87,7 @@ class StuckDetector:
         self._last_round = now
 
     def started(self, name: str, now: float) -> None:
-        """Reset a child's state when a new incarnation starts."""
+        """Reset the progress tracking of the child `name`, because it has been started anew."""
         self._watched[name] = _Watched(-1, now)
 
     def check(self, spec: ChildSpec, now: float) -> Stuck | None:
@@ -85,8 +97,9 @@ class StuckDetector:
         if progress != watched.progress:
             watched.progress, watched.since = progress, now
         tag = process.tag
-        # A new tag may become visible before its start time, and would then inherit the age of the
-        # previous message. That message cannot have ended before the poll that last saw it.
+        # The actor's new message tag may become visible before the new start time does. The new
+        # message would then seem as old as the previous one. To prevent that, a message is taken to
+        # have started no earlier than the last poll that saw the previous tag.
         if tag != watched.tag:
             watched.tag, watched.tag_after = tag, watched.polled
         watched.polled = now
@@ -114,7 +127,10 @@ class StuckDetector:
     def _stall_clock(
         self, watched: _Watched, spec: ChildSpec, since: float, now: float
     ) -> RunnableClock:
-        """Return the clock for the stall that began at `since`, starting it if necessary."""
+        """Return the clock that measures how long a child has made no progress since `since`.
+
+        A new clock is started if this stall is not being measured yet.
+        """
         clock = watched.clock
         if clock is None or since != watched.stalled_since:
             pid = ProcessState(self._shm, spec.name).pid

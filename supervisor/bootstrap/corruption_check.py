@@ -1,8 +1,9 @@
-"""The InitialCorruptCheck feature gate: compares a member's data with its peers' before serving.
+"""Compares a member's data with its peers' data at startup, before the member serves clients.
 
-As in etcd, the member exits if a peer has a different hash for the same history, regardless of
-which one is correct. A peer that does not answer is skipped, and so is a peer that is running this
-check itself.
+This implements the InitialCorruptCheck feature gate. The member hashes its key-value history and
+asks each peer for a hash at the same revision. As in etcd, the member exits if a peer has a
+different hash for the same history, regardless of whose data is correct. A peer is skipped if it
+does not answer, or if it is itself still running this startup check.
 """
 
 from __future__ import annotations
@@ -43,9 +44,10 @@ POLL_SECONDS: Final = 0.02
 
 
 def check_with_peers(config: Config, listeners: Sequence[BoundSocket], sink: LogSink) -> None:
-    """Compare this member's history hash with its peers', using the peer sockets `listeners`.
+    """Compare the hash of this member's key-value history with the hashes of its peers.
 
-    Raises ConfigError if they differ.
+    `listeners` are this member's listening sockets for peers. Raises ConfigError if the hashes
+    differ.
     """
     database = config.member_dir / "db"
     if not exists(database):

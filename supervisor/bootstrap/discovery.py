@@ -1,8 +1,8 @@
 """Finds the initial cluster through a v3 discovery service (`--discovery-endpoints`).
 
-The service is another trouped or etcd cluster. An operator stores the expected cluster size under
-/_etcd/registry/TOKEN. Each new member registers itself under the same prefix and waits until that
-many members have registered. The first ones form the cluster, and later ones are rejected.
+The service is another trouped or etcd cluster. An operator stores the expected cluster size N under
+/_etcd/registry/TOKEN. Each new member registers itself under the same prefix and waits until N
+members have registered. The first N members form the cluster, and any later ones are rejected.
 """
 
 from __future__ import annotations
@@ -43,7 +43,10 @@ T = TypeVar("T")
 
 
 class DiscoveryError(Exception):
-    """Discovery failed permanently, for example because the cluster is full. The text is etcd's."""
+    """Discovery failed permanently, for example because the cluster is full.
+
+    The error message is the one that etcd gives.
+    """
 
 
 class CallFailedError(Exception):
@@ -221,7 +224,10 @@ class Registration:
             return kind.FromString(await waiter.next_response())
 
     async def _wait_for_registration(self, revision: int) -> None:
-        """Wait until a member registers after `revision`, or until the watch fails."""
+        """Watch the discovery service until a member registers after `revision`.
+
+        Also returns if the watch fails.
+        """
         prefix = self._members_prefix
         create = pb.WatchCreateRequest(
             key=prefix,
@@ -240,7 +246,10 @@ class Registration:
 
 
 class Waiter:
-    """One gRPC call whose responses can be awaited one by one. A net.grpc.client.Receiver."""
+    """A gRPC call to the discovery service, whose responses can be awaited one by one.
+
+    It implements the net.grpc.client.Receiver callbacks by queueing what they deliver.
+    """
 
     def __init__(
         self, service: Upstream, path: bytes, request: Message, headers: tuple[Header, ...]
@@ -283,7 +292,10 @@ class Waiter:
 
 
 def _tls(config: Config) -> ssl.SSLContext | None:
-    """Return the TLS context for the service, or None for plaintext. Raises CertificateError."""
+    """Return the TLS context for connecting to the discovery service, or None for plaintext.
+
+    Raises CertificateError.
+    """
     cert, key = config.discovery_cert, config.discovery_key
     authority, trusting = config.discovery_cacert, config.discovery_insecure_skip_tls_verify
     if config.discovery_insecure_transport and not (cert or key or authority or trusting):

@@ -1,4 +1,7 @@
-"""Checks a joining member's flags against the existing cluster, with etcd's rules and texts."""
+"""Checks that the flags of a joining member match the cluster that it wants to join.
+
+The rules and the error messages are the same as etcd's.
+"""
 
 from __future__ import annotations
 
@@ -23,10 +26,10 @@ _NEWEST: Final = pack_version(VERSION) | 0xFF
 
 
 def identify(config: Config, heard: MemberListReply, resolve: Callable[[str], str]) -> PeerMember:
-    """Return this member's entry in the cluster's member list.
+    """Return this member's entry in the cluster's member list, which a peer sent in `heard`.
 
-    Raises ConfigError if the flags do not match that list. `resolve` returns the address of a host
-    name, or "" if it has none.
+    Raises ConfigError if this member's flags do not match that list. `resolve` returns the address
+    of a host name, or "" if the name has none.
     """
     members = sorted(heard.announcement.members, key=lambda member: member.id)
     try:
@@ -45,10 +48,11 @@ def identify(config: Config, heard: MemberListReply, resolve: Callable[[str], st
 def _match(
     config: Config, members: Iterable[PeerMember], resolve: Callable[[str], str]
 ) -> PeerMember:
-    """Match each member to an --initial-cluster entry by URL, and return this member.
+    """Match the cluster's `members` to the --initial-cluster entries by their peer URLs.
 
-    Host names are resolved only if the URLs do not match literally, because a member that is down
-    may have no address at the moment. Raises ValueError.
+    Returns the member that matches this member's own entry. Raises ValueError if the two lists do
+    not match. Host names are resolved only if the URLs do not match literally, because a member
+    that is down may have no address at the moment.
     """
     token, members = config.initial_cluster_token, list(members)
     named = sorted(config.initial_cluster.items(), key=lambda item: member_id(item[1], token))

@@ -1,16 +1,20 @@
-"""Before a member without data starts, it checks with its peers that it may, as etcd does.
+"""Asks the peers whether a member with an empty data directory may start, as etcd does.
 
-A joining member (`--initial-cluster-state=existing`) learns its ID and the member list from a peer,
-and saves them as its JoinInfo (actors/peering/joining.py).
+There are two cases:
 
-An initial member asks whether the cluster already exists and knows it as having started before. If
-so, the member has lost its data. Initial members wait only briefly for each other here; the raft
-node later queries the peers that did not answer in time (actors/peering/admission.py). Nothing is
-changed until all checks have passed.
+- A joining member (`--initial-cluster-state=existing`) learns its ID and the member list from a
+  peer, and saves them as its JoinInfo (actors/peering/joining.py).
+- An initial member of a new cluster asks whether the cluster is already running and has recorded an
+  earlier start of this member. If so, the member has lost its data. Initial members wait only
+  briefly for each other here. The raft node later queries the peers that did not answer in time
+  (actors/peering/admission.py).
 
-etcd lets a member that has lost its data rejoin under its old ID, which can lose writes that it had
-acknowledged. trouped rejects such a member in both cases. Removing the member and adding it again
-is safe.
+Nothing is changed until all checks have passed.
+
+etcd lets a member that has lost its data rejoin under its old ID, which can lose writes that the
+member had acknowledged. trouped rejects a member that has lost its data, whether it starts as a
+joining or as an initial member. The safe way to bring it back is to remove it from the cluster and
+add it again.
 """
 
 from __future__ import annotations
@@ -42,7 +46,10 @@ from trouped.transport.peers.zeromq.listener import PeerSettings
 ANSWER_SECONDS: Final = 10.0
 INITIAL_MEMBER_SECONDS: Final = 1.0
 ACCEPT_HEARTBEATS: Final = 2
-"""A running peer accepts a connection within this many heartbeats; a starting peer does not."""
+"""How many heartbeat intervals an initial member waits for a peer to accept a connection.
+
+A running peer accepts within this time. A peer that is itself still starting does not.
+"""
 
 
 def bootstrap(
@@ -51,9 +58,10 @@ def bootstrap(
     sink: LogSink,
     resolve: Callable[[str], str] | None = None,
 ) -> None:
-    """Check that a member without data may start. `listeners` are its peer sockets.
+    """Ask the peers whether this member, which has no data yet, may start.
 
-    Raises ConfigError with etcd's text if it may not.
+    Raises ConfigError with etcd's error message if it may not. `listeners` are this member's
+    listening sockets for peers.
     """
     others = {name: urls for name, urls in config.initial_cluster.items() if name != config.name}
     if config.is_new_cluster:
@@ -106,7 +114,11 @@ def _check_initial_member(
 
 
 def _reject_if_data_lost(known: PeerMember | None, sink: LogSink) -> None:
-    """Raise ConfigError if the cluster knows this member as one that has started before."""
+    """Raise ConfigError if the cluster has recorded an earlier start of this member.
+
+    `known` is this member's entry in the cluster's member list, if it has one. The member has no
+    data now, so an earlier start means that its data was lost.
+    """
     if known is not None and known.bootstrapped:
         sink.log(
             "warn",
@@ -137,7 +149,10 @@ def peer_settings(
     member_id: int = 0,
     cluster_id: int = 0,
 ) -> Iterator[PeerSettings]:
-    """Yield the settings with which the supervisor contacts peers. The IDs are 0 if not known."""
+    """Yield the settings with which the supervisor contacts peers, before any actor runs.
+
+    `member_id` and `cluster_id` are 0 if they are not known yet.
+    """
     secret, allowed = config.peer_curve_secret_file, config.peer_curve_allow_dir
     settings = PeerSettings(
         member_id=member_id,

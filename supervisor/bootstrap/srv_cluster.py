@@ -1,7 +1,7 @@
 """Finds the initial cluster in DNS SRV records (`--discovery-srv`).
 
-A member identifies its own record by its advertised peer URL. SRV records carry no member names, so
-the peers publish theirs once they are running.
+A member recognises its own record by its advertised peer URL. SRV records carry no member names, so
+the peers get placeholder names at first. Each peer publishes its real name once it is running.
 """
 
 from __future__ import annotations
@@ -62,7 +62,11 @@ def _members(
     resolve: Callable[[str], str],
     number: int,
 ) -> list[str]:
-    """Return name=url for each record. Peers get consecutive numbers as placeholder names."""
+    """Return an --initial-cluster entry (name=url) for each SRV record.
+
+    This member's own record gets its real name. The peers get consecutive numbers, starting at
+    `number`, as placeholder names.
+    """
     own = [str(url) for url in config.initial_advertise_peer_urls]
     found = []
     for record in records:

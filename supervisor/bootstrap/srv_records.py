@@ -11,7 +11,10 @@ from typing import Final, NamedTuple
 from trouped.supervisor.config.errors import StartError
 
 LOOKUP_TIMEOUT_SECONDS: Final = 10.0
-"""Total timeout across all name servers in /etc/resolv.conf; equal to two of Go's attempts."""
+"""The timeout of one lookup, in total for all name servers in /etc/resolv.conf.
+
+Go's resolver takes the same time for two attempts.
+"""
 
 
 class SrvRecord(NamedTuple):
@@ -29,7 +32,7 @@ class SrvRecord(NamedTuple):
 
 
 class LookupFailedError(Exception):
-    """The records do not exist, or no name server answered."""
+    """An SRV lookup failed: the records do not exist, or no name server answered."""
 
 
 Lookup = Callable[[str, str], Sequence[SrvRecord]]

@@ -30,7 +30,11 @@ CONFLICT: Final = (
 
 @slotted
 class Settings:
-    """Flag values from the command line, environment or file, and messages to log about them."""
+    """The flag values read from the command line, the environment or the configuration file.
+
+    It also collects the log messages that arise while reading them, because logging is not set up
+    yet.
+    """
 
     values: dict[str, Value] = field(
         default_factory=lambda: {name: flag.default_value() for name, flag in FLAGS.items()}
@@ -41,7 +45,7 @@ class Settings:
     """The positional arguments that follow the flags."""
     warnings: list[tuple[str, dict[str, object]]] = field(default_factory=list)
     notes: list[tuple[str, dict[str, object]]] = field(default_factory=list)
-    """Like `warnings`, but logged at level info."""
+    """Messages to log at level info, each as (message, fields)."""
 
     def set(self, flag: Flag, text: str) -> None:
         """Parse `text` and store it as the flag's value. Raises ValueError if it is invalid."""
@@ -56,7 +60,7 @@ class Settings:
 def read_arguments(argv: Sequence[str]) -> Settings:
     """Parse the arguments (without the program name) of a command that starts a member.
 
-    Raises HelpRequested or VersionRequested if that is all the user wants, and ConfigError if the
+    Raises HelpRequested for --help, VersionRequested for --version, and ConfigError if the
     arguments are malformed.
     """
     settings = read_command_line(argv)
@@ -111,7 +115,11 @@ def _read_flag(settings: Settings, argument: str, rest: list[str]) -> None:
 
 
 def _usage_error(text: str, name: str) -> ConfigError:
-    """Build a usage error: etcd's text, then help for this one flag instead of the full usage."""
+    """Build the error for a malformed or unknown flag `name`.
+
+    The message is etcd's `text`, followed by help for that one flag. etcd prints its full usage
+    there instead.
+    """
     from trouped.supervisor.config.hints import about_flag
 
     return ConfigError.plain(f"{text}\n\n{about_flag(name)}", 2)

@@ -53,7 +53,7 @@ class Config:
     raft_write_timeout_seconds: float
     memory_mlock: bool
     enable_grpc_gateway: bool
-    feature_gates: Mapping[str, bool]  # every gate, resolved
+    feature_gates: Mapping[str, bool]  # the value of every feature gate, with defaults applied
     # Clustering
     initial_advertise_peer_urls: tuple[Url, ...]
     advertise_client_urls: tuple[Url, ...]
@@ -204,7 +204,11 @@ class Config:
         return listens or bool(given) or self.peer_auto_tls
 
     def for_actors(self, speaks: Mapping[str, Sequence[str]] | None = None) -> ActorConfig:
-        """Return the configuration for actors. `speaks` lists each listening socket's protocols."""
+        """Return the configuration that is passed to the actors.
+
+        `speaks` maps a socket purpose, such as "client" or "peer", to the protocol that each
+        listening socket of that purpose accepts: "plaintext", "tls" or "both".
+        """
         derived = {
             "speaks": speaks or {},
             "speaks_peer_tls": self.speaks_peer_tls,

@@ -111,7 +111,10 @@ def _convert(flag: Flag, node: Node) -> Value:
 
 
 def _line(data: bytes, number: int) -> str:
-    """Return a line of the file for logging: truncated, and hidden if it may hold a secret."""
+    """Return line `number` of the configuration file, for an error message.
+
+    A long line is truncated, and a line that may hold a secret is replaced with "***".
+    """
     wide = data[:2] in (b"\xff\xfe", b"\xfe\xff")
     lines = data.decode("utf-16" if wide else "utf-8-sig", "replace").splitlines()
     text = lines[number - 1].strip() if number <= len(lines) else "the end of the file"

@@ -1,4 +1,8 @@
-"""Fills in derived settings: names, addresses, and the defaults that 0 and "" stand for."""
+"""Completes a Config with the settings that are derived from other settings.
+
+These include default names and addresses, and the actual defaults of flags whose value 0 or ""
+means "use the default".
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ GATES_WITH_EFFECT: Final = frozenset(
 
 
 def complete(config: Config) -> Config:
-    """Return a validated `config` with its derived settings filled in."""
+    """Return `config`, which must already be validated, with its derived settings filled in."""
     config = _with_default_host(config)
     text = config.initial_cluster_text
     if config.name != DEFAULT_NAME and text == DEFAULT_CLUSTER:
@@ -37,7 +41,8 @@ def complete(config: Config) -> Config:
     try:
         cluster = parse_initial_cluster(text, config.name)
     except ValueError:
-        cluster = {}  # only needed without data, and then `check_bootstrap` reports it
+        # Only a member without data needs the list; `check_bootstrap` reports the error then.
+        cluster = {}
     seconds, revisions = _retention(config.auto_compaction_mode, config.auto_compaction_retention)
     warnings = config.warnings + _warnings(config)
     data_dir = config.data_dir
@@ -74,22 +79,24 @@ def complete(config: Config) -> Config:
 
 
 def _gateways(given: int, cores: int) -> tuple[int, int]:
-    """Return the number of active gateway actors and the number of standbys.
+    """Return the number of active gateway actors and the number of standby gateways.
 
-    An explicit --gateways is used as is. By default, two or more gateways cover for each other, and
-    a single gateway gets a standby, so that HTTP endpoints and new clients are still served while
-    it is stuck.
+    `given` is the value of --gateways. If it is not 0, it is used as is, without a standby.
+    Otherwise the number depends on the available cores and memory. If that yields a single gateway,
+    one standby is added, so that HTTP endpoints and new clients are still served while that gateway
+    is stuck. Two or more gateways need no standby, because they cover for each other.
     """
     gateways = given or host_limits.default_gateways(cores, host_limits.usable_memory_bytes())
     return gateways, int(not given and gateways == 1)
 
 
 def _retention(mode: str, text: str) -> tuple[float, int]:
-    """Parse --auto-compaction-retention by etcd's rules into (seconds, revisions); one is 0.
+    """Parse --auto-compaction-retention by etcd's rules, and return (seconds, revisions).
 
-    A plain number means hours in periodic mode and revisions in revision mode. A duration in
-    revision mode is taken as its number of nanoseconds. That makes little sense, but etcd starts
-    with it, so trouped does too.
+    Periodic mode uses the seconds and revision mode the revisions; the unused value is 0. A plain
+    number means hours in periodic mode and revisions in revision mode. In revision mode, a duration
+    is converted to nanoseconds, and that number is taken as a count of revisions. This makes little
+    sense, but etcd accepts it, so trouped does too.
     """
     text = text or "0"
     try:
@@ -106,7 +113,10 @@ def _retention(mode: str, text: str) -> tuple[float, int]:
 
 
 def _with_default_host(config: Config) -> Config:
-    """Advertise the machine's address instead of the default localhost if listening on 0.0.0.0."""
+    """Replace localhost in the default advertised URLs with this machine's address.
+
+    This applies only to URLs whose listener is bound to 0.0.0.0.
+    """
     peers, clients = config.initial_advertise_peer_urls, config.advertise_client_urls
     found: list[str] = []
 

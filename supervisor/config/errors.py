@@ -6,10 +6,11 @@ from collections.abc import Mapping
 
 
 class ConfigError(Exception):
-    """An invalid configuration. `str(error)` and `exit_code` are the same as etcd's.
+    """The configuration is invalid. `str(error)` and `exit_code` are the same as in etcd.
 
-    If `msg` is set, the error is logged at `level` with `fields`. Otherwise its text is printed to
-    stderr as is, as Go does for a flag that cannot be parsed (exit code 2).
+    If `msg` is set, the error is logged with that message, at `level` and with `fields`. Otherwise
+    its text is printed directly to stderr, as Go does for a flag that cannot be parsed (exit code
+    2).
     """
 
     def __init__(
@@ -34,7 +35,10 @@ class ConfigError(Exception):
 
     @classmethod
     def at_start(cls, text: str) -> ConfigError:
-        """Create an error that etcd detects after flag validation, in StartEtcd: fatal, exit 1."""
+        """Create an error for a problem that etcd detects in StartEtcd, after flag validation.
+
+        As in etcd, the error is logged at level fatal and the exit code is 1.
+        """
         return cls(text, level="fatal", msg="discovery failed")
 
 
@@ -58,5 +62,5 @@ class StartError(Exception):
 
     @classmethod
     def as_etcd(cls, text: str) -> StartError:
-        """Create an error that is logged with the same message as in etcd."""
+        """Create an error that is logged as "discovery failed", as etcd logs startup errors."""
         return cls(text, "discovery failed")

@@ -55,7 +55,11 @@ def parse_gates(text: str) -> dict[str, bool]:
 
 
 def resolve_gates(chosen: Mapping[str, bool]) -> dict[str, bool]:
-    """Return the value of every gate: its own setting, else its stage's, else its default."""
+    """Return the value of every feature gate, given the gates that the user set in `chosen`.
+
+    A gate's own entry in `chosen` wins. Next comes `AllAlpha` or `AllBeta`, whichever covers the
+    gate, and last the gate's default.
+    """
     resolved: dict[str, bool] = {}
     for name, (default, stage) in GATES.items():
         value = default

@@ -1,4 +1,8 @@
-"""The schema of the configuration file: etcd's Go structs, derived from the flag table."""
+"""The schema of the configuration file: its keys, their nesting and their Go types.
+
+The schema mirrors the Go structs into which etcd decodes the file, and is derived from the table of
+flags in flags.py.
+"""
 
 from __future__ import annotations
 
@@ -70,15 +74,17 @@ _WITHOUT_FLAG: Final = {
     "discovery-config.client.secure.server-name": ("string", ""),
     "grpc-additional-server-options": ("[]grpc.ServerOption", ""),
 }
-"""Keys that etcd decodes but no flag sets, as key -> (Go type, the key to use instead).
+"""Keys that etcd accepts in its configuration file but that correspond to no flag.
 
-The names without dashes are Go field names that are not meant for files. Go matches keys
-case-insensitively, though, so a camelCase key hits them, usually with a value of the wrong type.
+Each maps to (its Go type, the key that the user should write instead). The keys without dashes are
+names of Go struct fields and are not meant for files. However, Go matches keys case-insensitively,
+so a camelCase key such as `listenClientUrls` matches one of those fields, usually with a value of
+the wrong type.
 """
 
 
 def _file_struct() -> tuple[Struct, dict[str, Flag]]:
-    """Return the struct that describes the whole file, and a map from file key to flag."""
+    """Return the Go struct that describes the configuration file, and a map from key to flag."""
     settings = (*SETTINGS, *(FLAGS[name] for name in DEPRECATED))
     flags = {flag.file_key: flag for flag in settings if flag.file_key}
     keys: dict[str, dict[str, str | Struct]] = {name: {} for name in ("", *_STRUCTS)}
@@ -99,4 +105,4 @@ def _file_struct() -> tuple[Struct, dict[str, Flag]]:
 
 FILE, FLAGS_BY_KEY = _file_struct()
 MEANT: Final = {key.casefold(): meant for key, (_, meant) in _WITHOUT_FLAG.items() if meant}
-"""Key in lower case -> the key that was probably meant."""
+"""Maps a mistaken configuration file key, in lower case, to the key that was probably meant."""

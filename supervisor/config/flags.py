@@ -87,7 +87,8 @@ class Flag:
     def read(self, text: str, present: Value) -> Value:
         """Parse `text` and return the flag's new value; `present` is its current value.
 
-        Raises ValueError with the reason that etcd prints after "invalid value ...: ".
+        Raises ValueError if `text` is invalid. The error's message is the reason that etcd prints
+        after "invalid value ...: ".
         """
         if self.kind is Kind.CHOICE and text not in self.choices:
             raise ValueError("invalid value")
@@ -747,4 +748,7 @@ WITHOUT_EFFECT: Final = {
     "raft-write-timeout",
     "unsafe-no-fsync",
 }
-"""Flags that are validated but have no effect: trouped lacks the feature or does it differently."""
+"""Flags that are validated but have no effect.
+
+trouped either lacks the feature that such a flag controls, or implements it differently.
+"""

@@ -1,11 +1,14 @@
-"""Decodes values into a Go struct with the rules and error texts of Go's encoding/json.
+"""Decodes parsed YAML or JSON as Go's encoding/json would decode it into a struct.
+
+This lets trouped accept the same configuration as etcd, and reject the rest with the same error
+messages. The rules are:
 
 1. A key matches a field exactly, or else case-insensitively. Keys are processed in byte order, and
    the last value for a field wins.
 2. null leaves a field unchanged. Unknown keys are ignored and listed in `Decoded.unknown`.
 3. A value must have its field's type: a string is not converted to a number, nor a boolean to a
-   string. There is one exception. Go rejects `name: 7`, but at the top level we accept an integer
-   in canonical form as a string, and list its key in `Decoded.unquoted`.
+   string. There is one exception. Go rejects `name: 7`, but at the top level trouped accepts a
+   plain decimal integer as a string, and lists its key in `Decoded.unquoted`.
 """
 
 from __future__ import annotations
@@ -42,7 +45,10 @@ class Struct:
     keys: Mapping[str, str | Struct]
     """Key -> Go type name or nested struct, in field order."""
     embedded: Mapping[str, str] = field(default_factory=dict)
-    """Key -> name of the embedded struct that declares it; Go's error texts include that name."""
+    """Maps a key to the name of the embedded Go struct that declares it.
+
+    Go's error messages include that name.
+    """
 
 
 @slotted
@@ -55,7 +61,10 @@ class Decoded:
 
 
 class MismatchError(ValueError):
-    """A value has the wrong type. The text is Go's; `key` and `node` identify the value."""
+    """A value does not have the type of its Go struct field.
+
+    The error message is the one that Go gives. `key` and `node` identify the offending value.
+    """
 
     def __init__(self, found: str, go_path: str, wanted: str, key: str, node: Node) -> None:
         super().__init__(f"json: cannot unmarshal {found} into Go {go_path} of type {wanted}")
@@ -87,7 +96,11 @@ def decode(node: Node, struct: Struct) -> Decoded:
 def _decode_struct(
     found: Mapping[str, Node], struct: Struct, prefix: str, go_path: str, decoded: Decoded
 ) -> None:
-    """Decode one struct into `decoded`. `prefix` is its key path; `go_path` is that in errors."""
+    """Decode the mapping `found` as the Go struct `struct`, and add the results to `decoded`.
+
+    `prefix` is the dotted path of keys that leads to this mapping. `go_path` is the same path as
+    Go's error messages spell it.
+    """
     folded: dict[str, str] = {}
     for name in struct.keys:
         folded.setdefault(name.casefold(), name)

@@ -51,7 +51,7 @@ class Node(NamedTuple):
 
 
 class YamlError(ValueError):
-    """The file is not valid YAML. The text is Go's, and `line` counts from 1."""
+    """The file is not valid YAML. The message is the one that Go gives; `line` counts from 1."""
 
     def __init__(self, text: str, line: int) -> None:
         super().__init__(text)
@@ -60,8 +60,8 @@ class YamlError(ValueError):
 
 def read_yaml(data: bytes) -> Node:
     """Parse the first YAML document in `data`. Raises YamlError."""
-    # Go's parser is a port of libyaml, so the C loader gives the same errors and accepts the same
-    # tabs.
+    # Go's parser is a port of libyaml. PyYAML's C loader uses libyaml too, so it gives the same
+    # errors and accepts tabs in the same places.
     parser = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     try:
         events = _first_document(yaml.parse(data, Loader=parser))
@@ -82,7 +82,11 @@ def _row(mark: Any) -> int:
 
 
 def _line_prefix(error: yaml.MarkedYAMLError) -> str:
-    """Return Go's "line N: " prefix: omitted on line 1, and one too low for parser errors."""
+    """Return the "line N: " prefix that Go's YAML parser puts on this error.
+
+    Go has two quirks, which are reproduced here: it omits the prefix on line 1, and for parser
+    errors (unlike scanner errors) its line number is one too low.
+    """
     line = _row(error.problem_mark)
     if line:
         line += isinstance(error, yaml.scanner.ScannerError)
@@ -159,7 +163,11 @@ class _Builder:
 
 
 def _merge(source: Node, target: dict[str, Node]) -> None:
-    """Apply a `<<:` merge. As in Go, and unlike the YAML spec, it overrides earlier keys."""
+    """Apply a YAML merge key (`<<:`) by copying the entries of `source` into `target`.
+
+    The merged entries override keys that `target` already has. That is what Go does, although the
+    YAML specification says otherwise.
+    """
     several = source.value if isinstance(source.value, list) else [source]
     for node in reversed(several):
         if not isinstance(node.value, dict):
@@ -195,7 +203,11 @@ def _go_syntax(node: Node) -> str:
 
 
 def _resolve(event: Any, line: int) -> Scalar:
-    """Return the value of a scalar, typed by its tag or, if it is a plain scalar, by its syntax."""
+    """Return the Python value of a YAML scalar.
+
+    An explicit tag such as `!!int` determines the type. Without a tag, the type of an unquoted
+    scalar is inferred from its text.
+    """
     text: str = event.value
     tag: str | None = event.tag
     if tag in (None, "!"):

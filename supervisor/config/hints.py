@@ -1,7 +1,7 @@
 """Hints on how to fix a configuration error.
 
-etcd's error texts, which trouped keeps unchanged, say only what is wrong. This module is imported
-only when an error occurs.
+trouped keeps etcd's error messages unchanged, but they say only what is wrong. The hints are shown
+next to them and say what to do. This module is imported only when an error occurs.
 """
 
 from __future__ import annotations

@@ -16,12 +16,16 @@ from typing import Final
 
 SLASH: Final = Path("/")
 GATEWAYS_MAX: Final = 8
-"""Upper limit for the default number of gateways.
+"""The upper limit for the default number of gateways.
 
-With more, the raft node and the applier, which are one process each, become the bottleneck.
+More gateways would not help, because the raft node and the applier, which are one process each,
+become the bottleneck.
 """
 GATEWAY_MEMORY_BYTES: Final = 128 << 20
-"""Memory budget per gateway, including a share for other actors. Small containers get fewer."""
+"""The memory that must be available per gateway when the default number of gateways is chosen.
+
+It includes a share for the other actors. A container with little memory thus gets fewer gateways.
+"""
 
 
 def usable_cores(root: Path = SLASH) -> int:
@@ -49,7 +53,10 @@ def usable_memory_bytes(root: Path = SLASH) -> int:
 
 
 def default_gateways(cores: int, memory_bytes: int) -> int:
-    """Return the default number of gateways for these resources (`memory_bytes` 0: unknown)."""
+    """Return the default number of gateway actors for the available cores and memory.
+
+    A `memory_bytes` of 0 means that the amount of memory is unknown.
+    """
     by_memory = memory_bytes // GATEWAY_MEMORY_BYTES if memory_bytes else GATEWAYS_MAX
     return max(1, min(cores - 1, by_memory, GATEWAYS_MAX))
 
@@ -92,7 +99,10 @@ def _cgroups(root: Path, controller: str) -> Iterator[Path]:
 
 
 def _paths(root: Path) -> Iterator[tuple[str, PurePosixPath]]:
-    """Yield this process's (controller, path) in each hierarchy. The controller is "" for v2."""
+    """Yield (controller, cgroup path) for each cgroup hierarchy that this process is in.
+
+    The controller is "" for cgroup v2.
+    """
     for line in _text(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         for controller in controllers.split(","):
@@ -105,7 +115,10 @@ def _unescaped(path: str) -> str:
 
 
 def _text(path: Path) -> str:
-    """Return a file's contents, or "" if it is unreadable, which is treated as no limit."""
+    """Return the contents of a /proc or cgroup file, or "" if the file is unreadable.
+
+    Callers treat "" as meaning that no limit is set.
+    """
     try:
         return path.read_text(errors="surrogateescape")
     except OSError:

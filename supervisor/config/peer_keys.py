@@ -1,4 +1,7 @@
-"""Checks the peer CURVE keys before startup, so that a wrong path does not crash actors later."""
+"""Checks at startup the ZeroMQ CURVE key files that encrypt peer traffic.
+
+Without this check, a wrong path would crash the actors later.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,11 @@ from trouped.transport.peers.zeromq.curve import Keys, PeerKeyError
 
 
 def check_peer_keys(config: Config) -> None:
-    """Raise StartError if the CURVE keys are unreadable or this member's two keys do not match."""
+    """Raise StartError if the CURVE key files for peer traffic are unreadable or inconsistent.
+
+    They are inconsistent if this member's secret key does not belong to its public key in
+    --peer-curve-allow-dir.
+    """
     if not config.peer_curve_secret_file:
         return
     try:

@@ -31,9 +31,10 @@ def retrying_resolver(
     clock: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Callable[[str], str]:
-    """Return a resolver that retries unknown names until one shared deadline has passed.
+    """Return a function that resolves a host name, and retries while the name is unknown.
 
-    Each failed attempt is logged with etcd's message.
+    All calls of that function share one deadline, RESOLVE_TIMEOUT_SECONDS from now. After the
+    deadline, an unknown name yields "". Each failed attempt is logged with etcd's message.
     """
     end = clock() + RESOLVE_TIMEOUT_SECONDS
 

@@ -1,7 +1,8 @@
-"""Rejects the configurations that etcd rejects, with the same texts and in the same order.
+"""Rejects the configurations that etcd rejects, with the same messages and in the same order.
 
-`validate` checks the settings by themselves. `check_bootstrap` applies to a member without data,
-which must be listed in the initial cluster that it bootstraps or joins.
+`validate` runs at every start and looks only at the settings. `check_bootstrap` runs only for a
+member that has no data yet. It checks that the member is listed in the initial cluster that it
+bootstraps or joins.
 """
 
 from __future__ import annotations
@@ -80,7 +81,10 @@ def validate(config: Config) -> None:
 
 
 def _check_utf8(flag: str, text: str) -> None:
-    """Reject text that is not valid UTF-8: MemberList could not return it in a protobuf string."""
+    """Raise ConfigError if a flag's value is not valid UTF-8.
+
+    MemberList returns the value in a protobuf string, which must be valid UTF-8.
+    """
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -261,7 +265,11 @@ def _check_tls(config: Config) -> None:
 
 
 def _check_token(text: str) -> None:
-    """Validate --auth-token: `simple`, or `jwt` with a sign-method, then name=value options."""
+    """Raise ConfigError if the value of --auth-token is invalid.
+
+    A valid value is `simple` or `jwt`, followed by comma-separated name=value options. `jwt`
+    requires the option `sign-method`.
+    """
     kind, *options = text.split(",")
     pairs = dict(option.partition("=")[::2] for option in options)
     if (
@@ -285,7 +293,11 @@ def _check_peer_keys(config: Config) -> None:
 
 
 def _check_listeners(config: Config) -> None:
-    """Reject TLS URLs without a certificate, and an address in both the gRPC and the HTTP list."""
+    """Raise ConfigError if the listen URLs cannot be served.
+
+    That is the case if a TLS URL has no certificate, or if an address appears in both
+    --listen-client-urls and --listen-client-http-urls.
+    """
     has_certificate = bool(config.cert_file or config.key_file or config.auto_tls)
     clients = config.listen_client_urls + config.listen_client_http_urls
     has_peer_certificate = bool(config.peer_cert_file or config.peer_key_file)

@@ -45,7 +45,11 @@ from trouped.supervisor.logs.sink import LogSink
 
 SECONDS_VARIABLE: Final = "TROUPED_FAILPOINT_SECONDS"
 POINT_SECONDS: Final = 60.0
-"""How long a failpoint stays active. Longer than other faults, since gofail's never expire."""
+"""How long a failpoint stays active by default.
+
+This is longer than for other injected faults, because tests written for gofail expect failpoints
+that never expire.
+"""
 NOT_ARMED: Final = "GOFAIL_HTTP and GOFAIL_FAILPOINTS are ignored: "
 BODY_BYTES_MAX: Final = 64 << 10
 TIMEOUT_SECONDS: Final = 10.0
@@ -56,7 +60,7 @@ _SLEEP: Final = re.compile(r'sleep\("([^"]*)"\)')
 
 
 class FailpointRefusedError(ValueError):
-    """A request that gofail would reject. The text is gofail's."""
+    """A failpoint request is invalid. The error message is the one that gofail gives."""
 
 
 class FailpointTable:
@@ -68,7 +72,11 @@ class FailpointTable:
         seconds: float = POINT_SECONDS,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Failpoints stay active for `seconds` on `clock`, which the actors must also use."""
+        """Create an empty table, with the files in `run_dir` from which the actors read it.
+
+        A failpoint expires `seconds` after it is enabled, as measured by `clock`. The actors check
+        the expiry time themselves, so they must use the same clock.
+        """
         self._path = run_dir / TERMS_FILE
         self._path.write_text("{}")
         self._counts = Counts(run_dir / FILE, create=True)
@@ -78,7 +86,10 @@ class FailpointTable:
         self._clock = clock
 
     def enable(self, wanted: Mapping[str, str]) -> None:
-        """Enable failpoints and reset their counts. Raises FailpointRefusedError."""
+        """Enable the failpoints in `wanted`, which maps names to gofail terms.
+
+        Their trigger counts are reset. Raises FailpointRefusedError.
+        """
         for name, text in wanted.items():
             with self._lock:
                 _require_known(name)
@@ -102,7 +113,10 @@ class FailpointTable:
             self._publish()
 
     def status(self, name: str) -> tuple[str, int]:
-        """Return a failpoint's terms and trigger count. Raises FailpointRefusedError."""
+        """Return a failpoint's gofail terms, and how often it has been triggered.
+
+        Raises FailpointRefusedError if the failpoint is unknown or disabled.
+        """
         with self._lock:
             _require_known(name)
             self._forget_expired()
@@ -118,14 +132,21 @@ class FailpointTable:
             return "".join(f"{name}={terms.get(name, '')}\n" for name in sorted(POINTS))
 
     def _forget_expired(self) -> None:
-        """Drop expired failpoints. Actors check the expiry time themselves and need no notice."""
+        """Remove expired failpoints from the table.
+
+        The actors need not be told, because they check the expiry times themselves.
+        """
         now = self._clock()
         self._active = {
             name: (text, end) for name, (text, end) in self._active.items() if now < end
         }
 
     def _publish(self) -> None:
-        """Write the terms file, then bump the version, so an actor that sees it finds the file."""
+        """Publish the active failpoints to the actors, through a file in the run directory.
+
+        The actors notice a change by a shared generation number. That number is incremented after
+        the file is written, so an actor that sees the new number also finds the new file.
+        """
         partial = self._path.with_suffix(".new")
         terms = {name: (_in_milliseconds(text), end) for name, (text, end) in self._active.items()}
         partial.write_text(json.dumps(terms))
@@ -139,7 +160,10 @@ def _require_known(name: str) -> None:
 
 
 def _in_milliseconds(text: str) -> str:
-    """Rewrite each `sleep("1.5s")` in the terms as the equivalent `sleep(1500)`."""
+    """Convert the sleep durations in a failpoint's gofail terms to milliseconds.
+
+    For example, `sleep("1.5s")` becomes `sleep(1500)`.
+    """
 
     def milliseconds(found: re.Match[str]) -> str:
         with suppress(ValueError):
@@ -235,7 +259,11 @@ class Gofail:
     def __init__(
         self, run_dir: Path, environ: Mapping[str, str], sink: LogSink, *, enabled: bool
     ) -> None:
-        """If `enabled`, arm the failpoints before the first child starts. Raises StartError."""
+        """Set up failpoints as requested by GOFAIL_FAILPOINTS and GOFAIL_HTTP in `environ`.
+
+        Call this before the first child starts. `enabled` is the value of --enable-faults; if it is
+        false, the variables are ignored. Raises StartError.
+        """
         self.table: FailpointTable | None = None
         self.address = ""
         self._server: ThreadingHTTPServer | None = None

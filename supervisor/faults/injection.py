@@ -26,13 +26,20 @@ from trouped.actors.runtime.faults import (
 )
 
 DISK_FILE: Final = "disk-faults"
-"""The file in the run directory that controls storage.fs.faults."""
+"""The file in the run directory that describes the current disk fault to storage.fs.faults."""
 SYNCING: Final = ("raft-node", "applier", "snapshotter")
-"""The actors that call fsync: for the Raft log, a SQLite WAL reset, and WAL checkpoints."""
+"""The actors that call fsync.
+
+The raft node syncs the Raft log, the applier syncs when the SQLite WAL is reset, and the
+snapshotter syncs at WAL checkpoints.
+"""
 
 
 class SupervisorFaults:
-    """Injects faults into one member. `pid_of` returns a child's pid, or 0 if it is not running."""
+    """Injects the faults that the supervisor carries out: signals to children, and disk faults.
+
+    `pid_of` takes a child's name and returns its pid, or 0 if the child is not running.
+    """
 
     def __init__(self, run_dir: Path, pid_of: Callable[[str], int], *, enabled: bool) -> None:
         self._disk = run_dir / DISK_FILE
@@ -45,9 +52,12 @@ class SupervisorFaults:
         """Guards `_frozen`, which timer threads also modify."""
 
     def order(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Handle the `fault` command: {verb, actor, for, ms, at_start} -> {pid} or {for}.
+        """Handle the `fault` control command: inject the fault that `request` describes.
 
-        The fsync faults may be limited to one actor; `disk-full` may not.
+        The request's keys are `verb` (the kind of fault), `actor`, `for` (the duration in seconds),
+        `ms` and `at_start`. The reply holds the `pid` that was signalled, the duration `for`, or an
+        `error`. The fsync faults may be limited to one actor, but `disk-full` always applies to the
+        whole member.
         """
         if not self._enabled:
             return {"error": REFUSED}
@@ -102,7 +112,7 @@ class SupervisorFaults:
         return time.monotonic() < self._crashing.get(actor, 0.0)
 
     def _crash_at_start(self, actor: str, seconds: float) -> dict[str, Any]:
-        """Kill the current incarnation, and make the following ones crash at startup."""
+        """Kill an actor, and make every restart of it crash at startup for the next `seconds`."""
         try:
             self._pid_of(actor)
         except KeyError:
@@ -140,7 +150,11 @@ class SupervisorFaults:
         timer.start()
 
     def _thaw(self, actor: str, only: int | None = None) -> None:
-        """Resume a frozen process. If `only` is given, do so only if it is that freeze's pidfd."""
+        """Resume an actor that a `freeze` fault has stopped.
+
+        If `only` is given, the actor is resumed only if its current freeze uses that pidfd. A
+        freeze's timer passes its own pidfd here, so that it does not end a later freeze.
+        """
         with self._lock:
             frozen = self._frozen.get(actor)
             if frozen is None or only not in (None, frozen[0]):

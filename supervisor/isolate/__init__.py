@@ -1,1 +1,1 @@
-"""Runs one actor alone, against stubs of the others."""
+"""Runs one actor by itself for testing and debugging, with stubs in place of the other actors."""

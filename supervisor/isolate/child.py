@@ -1,6 +1,7 @@
 """The entry point of an isolated actor's process. It imports only what the actor needs.
 
-Its one argument is a JSON start request, in the format that the zygote receives.
+The only command-line argument is a JSON object that says which actor to run and with which
+settings. It has the format of the start requests that the supervisor sends to the zygote.
 """
 
 from __future__ import annotations

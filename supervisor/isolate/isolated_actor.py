@@ -1,11 +1,11 @@
 """Runs one actor in its real process, with scripted stubs in place of the other actors.
 
-Like a member, an IsolatedActor has a data directory (new, or a copy) and a run directory, so
-`troupectl state|peek|tap|fault --data-dir ...` works on it. The calling process acts as the
-supervisor: when it exits, the actor exits too.
+Like a member, an IsolatedActor has a data directory and a run directory, so `troupectl
+state|peek|tap|fault --data-dir ...` works on it. The calling process acts as the supervisor: when
+the caller exits, the actor exits too.
 
-An existing data directory is never used in place. It is copied while holding its lock, so the copy
-is refused if a member is running on it.
+The data directory is either new or a copy of an existing one, which is never used in place. Copying
+takes the lock of the original directory, and therefore fails if a member is running on it.
 """
 
 from __future__ import annotations
@@ -59,11 +59,16 @@ class ExpectationError(AssertionError):
 
 
 class IsolatedActor(Running):
-    """One actor, such as "applier" or "gateway-0", running in isolation. A context manager.
+    """One actor, such as "applier" or "gateway-0", running with stubs in place of the others.
 
-    The data directory `data` and the file `log` are created in `folder`. `source` is a data
-    directory to copy. `flags` are trouped's usual flags. `have` and `info` set what the stub actors
-    report in their Hello and Welcome messages (see actors.runtime.stub_actors). Not thread-safe.
+    As a context manager, it starts the actor on entry and kills it on exit. It is not thread-safe.
+
+    The data directory `data` and the file `log` are created in `folder`. `source` is an existing
+    data directory to copy. `flags` are trouped's usual flags.
+
+    `have` and `info` set, by stub name, what each stub reports in its handshake with the actor.
+    `have` is the stream position in the stub's Hello message, and `info` is the contents of its
+    Welcome message (see actors.runtime.stub_actors).
     """
 
     def __init__(
@@ -163,7 +168,7 @@ class IsolatedActor(Running):
 
     @property
     def endpoint(self) -> str:
-        """host:port of a gateway's client socket, or of the transport's peer socket."""
+        """The host:port on which a gateway listens for clients, or the transport for peers."""
         for entries in self._bound.values():
             return entries[0].address
         raise IsolatedActorError(f"{self.name} listens nowhere")
@@ -171,9 +176,9 @@ class IsolatedActor(Running):
     # --- lifecycle --------------------------------------------------------------------------------
 
     def start(self) -> Self:
-        """Start the next incarnation and wait for its handshake with the stub actors.
+        """Start or restart the actor, and wait for its handshake with the stub actors.
 
-        Raises IsolatedActorError if it exits instead.
+        Raises IsolatedActorError if the actor exits or does not complete the handshake in time.
         """
         self.spawn()
         deadline = time.monotonic() + START_SECONDS
@@ -186,7 +191,7 @@ class IsolatedActor(Running):
         return self
 
     def spawn(self) -> None:
-        """Start the next incarnation without waiting for it."""
+        """Start or restart the actor's process, without waiting for it to be ready."""
         if self.process is not None:
             self.kill()
         self.incarnation += 1
@@ -243,7 +248,10 @@ class IsolatedActor(Running):
             self.process.wait()
 
     def wait_exit(self, timeout: float = EXPECT_SECONDS) -> str:
-        """Wait for the actor to exit by itself; return `exit_words()`. Raises ExpectationError."""
+        """Wait for the actor to exit by itself, and return a description like "exit code 70".
+
+        Raises ExpectationError if the actor is still running after `timeout` seconds.
+        """
         deadline = time.monotonic() + timeout
         while self.alive:
             if time.monotonic() > deadline:
@@ -283,9 +291,10 @@ class IsolatedActor(Running):
     def send(
         self, sender: str, message: object, items: int = 1, timeout: float = EXPECT_SECONDS
     ) -> None:
-        """Send the actor a message from the stub `sender`, once the two are connected.
+        """Send the actor a message from the stub actor named `sender`.
 
-        Raises ExpectationError if they do not connect, or if the actor's mailbox is full.
+        First waits until that stub and the actor are connected. Raises ExpectationError if they do
+        not connect, or if the actor's mailbox is full.
         """
         deadline = time.monotonic() + timeout
         while not self.neighbours.is_open(sender):
@@ -304,7 +313,10 @@ class IsolatedActor(Running):
         self._answers[message_type] = answer
 
     def hear(self, seconds: float = 0.0, descriptors: Iterable[int] = ()) -> list[Heard]:
-        """Run the stubs until the actor sends something or `seconds` pass; return new messages."""
+        """Run the stub actors until the actor sends a message or `seconds` have passed.
+
+        Returns the newly received messages, which are also appended to `heard`.
+        """
         new = self.neighbours.hear(seconds, descriptors)
         self.heard += new
         for one in new:
@@ -322,10 +334,11 @@ class IsolatedActor(Running):
         timeout: float = EXPECT_SECONDS,
         **fields: Any,
     ) -> Any:
-        """Wait for a message of this type whose fields match, and return it.
+        """Wait until the actor sends a matching message of type `message_type`, and return it.
 
-        Each keyword gives either the field's expected value or a predicate. The message is removed
-        from `heard`; earlier messages stay. Raises ExpectationError.
+        Each keyword in `fields` names a field of the message, and gives either its expected value
+        or a predicate. The matching message is removed from `heard`, the list of unconsumed
+        messages; earlier messages stay there. Raises ExpectationError if no match arrives in time.
         """
         deadline = time.monotonic() + timeout
         scanned = 0
@@ -401,12 +414,15 @@ class IsolatedActor(Running):
         return self.ask("fault", verb="heal") if self.alive else {}
 
     def set_metric(self, name: str, word: Slot | int, value: int) -> None:
-        """Write a shared-memory slot or counter of the stub `name`, for the actor to read."""
+        """Set a value in the shared memory of the stub actor `name`, for the real actor to read.
+
+        `word` identifies the slot or counter.
+        """
         self.neighbours.player(name)
         self.shm.set(name, cell_of(word), value)
 
     def metric(self, word: Slot | int) -> int:
-        """Return one of the actor's own shared-memory slots or counters."""
+        """Return the value of one of the actor's own shared-memory slots or counters."""
         return self.shm.get(self.name, cell_of(word))
 
     def log(self, lines: int = 20) -> str:

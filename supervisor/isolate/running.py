@@ -1,4 +1,4 @@
-"""A base class that makes test processes into context managers."""
+"""A base class that makes a test's member, cluster or isolated actor a context manager."""
 
 from __future__ import annotations
 

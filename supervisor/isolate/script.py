@@ -53,9 +53,12 @@ METRICS: Final[Mapping[str, Mapping[str, Slot | int]]] = {
     "lessor": layout.LessorMetric.__members__,
     "snapshotter": layout.SnapshotterMetric.__members__,
 }
-"""The coordination slots and counters that a script may set, by kind of actor."""
+"""The shared-memory slots and counters that a script may set, by kind of actor."""
 RETIRED: Final = {("applier", "ROLLBACKS")}
-"""Names that earlier releases accepted. Setting one has no effect."""
+"""The (actor, metric) names that earlier releases accepted in a script's `metrics` line.
+
+Setting one of them is still allowed, but has no effect.
+"""
 BEFORE_START: Final = ("have", "info", "metrics")
 
 
@@ -64,7 +67,10 @@ class ScriptError(ValueError):
 
 
 class Script:
-    """Executes script lines against an actor. `show` is called with each object to print."""
+    """Executes the lines of a `troupectl isolate` script against an isolated actor.
+
+    `show` is called with each JSON object that is to be printed.
+    """
 
     def __init__(self, actor: IsolatedActor, show: Callable[[dict[str, Any]], None]) -> None:
         self._actor = actor
@@ -110,9 +116,10 @@ class Script:
         self.listen(0.0)
 
     def tapped(self, text: str) -> None:
-        """Replay one line of `troupectl tap --values --json` output to the actor.
+        """Replay a recorded message to the actor.
 
-        Outgoing messages, and messages that were recorded without their values, are skipped.
+        `text` is one line of the output of `troupectl tap --values --json`. The line is skipped if
+        it records an outgoing message, or a message without its field values.
         """
         try:
             line = json.loads(text) if text.strip() else {}

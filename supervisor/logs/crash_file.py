@@ -1,4 +1,8 @@
-"""Builds a crash report from shared memory and the flight recorders, and writes it to disk."""
+"""Builds the crash report of a child that has exited, and writes it to disk.
+
+The report's data comes from the member's shared memory and from the flight recorders, which are
+ring buffers of each actor's recent messages.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,10 @@ from trouped.transport.shm.table import Cell, SharedTable
 def write(
     run_dir: Path, data_dir: Path, name: str, ended: ExitRecord, shm: SharedTable, now: float
 ) -> None:
-    """Write a crash report on a best-effort basis, and delete old reports beyond the limit."""
+    """Write a crash report, and delete old reports if there are more than REPORTS_MAX.
+
+    This is best effort: if the report cannot be written, no error is raised.
+    """
     try:
         found = build_report(MemberView(run_dir, shm), ended, now)
     except ObserveError:
@@ -28,7 +35,7 @@ def write(
     try:
         _store(crash_directory(data_dir), name, found)
     except OSError:
-        return  # if the disk is full or broken, a missing report is the least of the problems
+        return  # the disk is full or broken; the report is not worth another error
 
 
 def _store(directory: Path, name: str, found: dict[str, Any]) -> None:
@@ -43,10 +50,11 @@ def _store(directory: Path, name: str, found: dict[str, Any]) -> None:
 
 
 def surplus(reports: list[str]) -> list[str]:
-    """Return the reports to delete to stay within REPORTS_MAX. `reports` is sorted oldest first.
+    """Return the names of the crash reports to delete so that at most REPORTS_MAX remain.
 
-    The actor with the most reports loses its oldest, so a crash loop does not displace the only
-    report of another actor.
+    `reports` must be sorted oldest first. Each deletion takes the oldest report of the actor that
+    has the most reports. An actor in a crash loop therefore does not displace the only report of
+    another actor.
     """
     by_actor: dict[str, list[str]] = {}
     for report in reports:
@@ -56,7 +64,11 @@ def surplus(reports: list[str]) -> list[str]:
 
 
 def build_report(view: MemberView, ended: ExitRecord, now: float) -> dict[str, Any]:
-    """Build the report of an exited child. `view` must predate the reset of its shared memory."""
+    """Build the crash report of a child that has exited.
+
+    `view` must show the shared memory as it was at the exit, because a restart resets the child's
+    values there.
+    """
     name, shm = ended.spec.name, view.shm
     sample = view.sample(name)
     return {

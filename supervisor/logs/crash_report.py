@@ -1,9 +1,11 @@
 """Crash reports, which record in the data directory what a child was doing when it exited.
 
-The supervisor's own thread only copies the shared memory (about 300 KB), because a restart must not
-wait for a report and a hung disk must not hang the supervisor. A background thread imports
-crash_file.py and does the rest. A gateway may crash any number of times, so at most REPORTS_MAX
-reports are kept, and at most that many wait to be written.
+When a child exits, the supervisor's main thread only copies the shared memory (about 300 KB). A
+background thread then imports crash_file.py, builds the report from the copy and writes it. This
+way a restart never waits for a report, and a hung disk cannot hang the supervisor.
+
+A gateway is restarted without limit and may crash any number of times. Therefore at most
+REPORTS_MAX reports are kept on disk, and at most that many wait to be written.
 """
 
 from __future__ import annotations
@@ -31,9 +33,9 @@ class CrashReporter:
         self._pending_limit = threading.Semaphore(REPORTS_MAX)
 
     def report(self, ended: ExitRecord, shm: SharedTable) -> str:
-        """Start writing a report and return its name.
+        """Start writing a crash report in a background thread, and return the report's name.
 
-        `shm` is a copy taken when the child exited.
+        `shm` is a copy of the member's shared memory, taken when the child exited.
         """
         now = time.time()
         stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(now)) + f".{int(now % 1 * 1e3):03d}"

@@ -73,7 +73,8 @@ class RotatingOutlet(Outlet):
         if self._size + len(line) > self._rotate_at_bytes:
             self.flush()
             if not self._waiting:
-                # see rule 3; RuntimeError means that no thread could be started
+                # If rotation fails, the file keeps growing. RuntimeError means that the compression
+                # thread could not be started.
                 with suppress(OSError, RuntimeError):
                     self._rotate()
         self._size += len(line)
@@ -86,7 +87,7 @@ class RotatingOutlet(Outlet):
         backup = self._backup_name()
         try:
             self._path.rename(backup)
-        except OSError:  # no permission, or the file was removed: see rule 3
+        except OSError:  # no permission, or the file was removed: keep writing, retry later
             return
         try:
             descriptor = open_for_append(str(self._path))
@@ -108,7 +109,10 @@ class RotatingOutlet(Outlet):
             self._compressor.start()
 
     def _backup_name(self) -> Path:
-        """Return an unused backup name. Two rotations may happen in the same millisecond."""
+        """Return an unused, timestamped name for the rotated log file.
+
+        If a rotation in the same millisecond has taken the name, wait for the next millisecond.
+        """
         while True:
             now = datetime.now(None if self._rotation.local_time else UTC)
             path = self._path

@@ -1,9 +1,13 @@
-"""The member's log output: merges the children's log pipe with the supervisor's own lines.
+"""The member's log output, which merges the log lines of the supervisor and all its children.
 
-Only the supervisor writes to stderr. Lines that are not JSON, such as a fatal interpreter error,
-are wrapped in a log entry. A slow reader must not block the supervisor, so lines that do not fit in
-the buffer are dropped, and the next line that is written reports how many. Credentials in URLs are
-redacted here for every line, and control characters are escaped in both formats.
+The children write their lines to a pipe that the supervisor reads. Only the supervisor writes to
+stderr. A line that is not JSON, such as a fatal interpreter error, is wrapped in a log entry.
+
+A slow reader of the log must not block the supervisor. Each output therefore has a bounded buffer,
+and lines that do not fit are dropped. The next line that is written reports how many were dropped.
+
+Credentials in URLs are redacted here for every line. Control characters are escaped in both the
+JSON and the console format.
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ LEVELS: Final = {
     "fatal": 6,
 }
 DISCARD: Final = os.devnull
-"""If this is one of the outputs, all other outputs are disabled, as in etcd."""
+"""The null device. If --log-outputs includes it, all other outputs are disabled, as in etcd."""
 
 _STDERR: Final = ("default", "stderr", "systemd/journal")
 
@@ -135,7 +139,11 @@ def _outlet(output: str, rotation: str) -> Outlet:
 
 
 def _reopened(descriptor: int) -> int:
-    """Reopen stdout or stderr as non-blocking, without affecting other processes that share it."""
+    """Return a private, non-blocking descriptor for stdout or stderr.
+
+    The file is reopened because setting O_NONBLOCK on the original descriptor would affect other
+    processes that share it. If the file cannot be reopened, a plain duplicate is returned.
+    """
     try:
         flags = os.O_WRONLY | os.O_NONBLOCK | os.O_APPEND | os.O_CLOEXEC
         return os.open(f"/proc/self/fd/{descriptor}", flags)

@@ -34,7 +34,10 @@ def trace_path(run_dir: Path, name: str, incarnation: int) -> Path:
 
 
 class TraceFile:
-    """A child's open trace file. If it cannot be created, the child runs without one."""
+    """The file in which a child records its traceback when it crashes or is stuck.
+
+    If the file cannot be created, the child runs without one.
+    """
 
     def __init__(self, run_dir: Path, name: str, incarnation: int) -> None:
         self._descriptor = -1

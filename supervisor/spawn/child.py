@@ -64,10 +64,11 @@ def raise_descriptor_limit() -> None:
 
 
 def die_with(parent: int, between: int = 0) -> None:
-    """Have the kernel kill this process when `parent` exits. Exit now if it already has.
+    """Have the kernel kill this process when `parent` exits. Exit now if `parent` is gone.
 
-    `between` is the intermediate process of a double fork. `parent` adopts this process only once
-    `between` has exited, so wait for that without a timeout: it can take long on a busy machine.
+    If this process was created by a double fork, `between` is the pid of the intermediate process.
+    `parent` adopts this process only after the intermediate process has exited, so this function
+    first waits for that exit. The wait has no timeout, because it can take long on a busy machine.
     """
     while between and os.getppid() == between:
         time.sleep(0.0002)
@@ -94,7 +95,11 @@ def context_of(order: Mapping[str, Any]) -> ActorContext:
 
 
 def run_child(order: Mapping[str, Any], between: int = 0) -> None:
-    """Run the actor described by a start request. Never returns. For `between`, see `die_with`."""
+    """Run an actor in this newly started process, and then exit. This function never returns.
+
+    `order` is the supervisor's start request, which names the actor and holds its settings.
+    `between` is the pid of the intermediate process of the double fork, or 0 if there is none.
+    """
     context = context_of(order)
     die_with(context.root_pid, between)
     signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -1,6 +1,7 @@
 """Removes secrets from this process's command line, which `ps` shows to every user.
 
-They are visible until this runs, a moment after the start. Variables and files avoid that.
+The secrets are still visible for a moment after the process starts, until this code runs. To avoid
+that exposure, pass secrets in environment variables or files instead of flags.
 """
 
 from __future__ import annotations
@@ -19,4 +20,4 @@ def hide_secret_arguments() -> None:
 
     name = setproctitle.getthreadtitle()
     setproctitle.setproctitle(" ".join(shown).encode(errors="replace").decode())
-    setproctitle.setthreadtitle(name)  # pidof and killall match this name, which was overwritten
+    setproctitle.setthreadtitle(name)  # restore the name that pidof and killall match

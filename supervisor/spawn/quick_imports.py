@@ -77,7 +77,11 @@ class _Finder:
 
 
 def _listed(directory: str) -> frozenset[str] | None:
-    """List a directory, adding `name.` for each non-source module. None if it cannot be listed."""
+    """Return the file names in a directory, or None if the directory cannot be listed.
+
+    For each module that is stored as a .so or .pyc file, the result also holds the module's name
+    followed by a dot. The finder leaves modules with that mark to Python's own importer.
+    """
     try:
         names = os.listdir(directory)
     except FileNotFoundError:

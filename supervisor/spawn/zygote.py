@@ -1,12 +1,12 @@
 """The zygote: a process with all actor modules preloaded, from which every child is forked.
 
-It forks twice, so that the supervisor, a subreaper, becomes the child's parent. The supervisor
-sends start requests as JSON over a SEQPACKET socket. The intermediate process replies with the
-child's pid and exits.
+The supervisor sends the zygote start requests, as JSON over a SEQPACKET socket. The zygote forks an
+intermediate process, which forks the child, replies with the child's pid and exits. The supervisor
+is a subreaper, so it then adopts the orphaned child and becomes its parent.
 
 The zygote has no state. If it dies, the supervisor starts a new one and the children are
-unaffected. It is single-threaded and freezes its heap (`gc.freeze`), so all children share the
-memory of the loaded modules.
+unaffected. The zygote is single-threaded and freezes its heap (`gc.freeze`), so all children share
+the memory of the loaded modules.
 """
 
 from __future__ import annotations
@@ -33,7 +33,11 @@ NO_FORK_EXIT_CODE: Final = 73
 
 
 def main() -> None:
-    """Run the zygote. Arguments: socket descriptor, supervisor pid, member name, modules."""
+    """Run the zygote as a program of its own.
+
+    The command-line arguments are the descriptor of the socket to the supervisor, the supervisor's
+    pid, the member's name, and the modules to preload.
+    """
     descriptor, root_pid, member_name, *modules = sys.argv[1:]
     serve(socket.socket(fileno=int(descriptor)), int(root_pid), member_name, modules)
 
@@ -68,7 +72,7 @@ def serve_in_fork(
 def serve(
     channel: socket.socket, root_pid: int, member_name: str, modules: Sequence[str]
 ) -> NoReturn:
-    """Import the modules, then fork a child for each request until the supervisor exits."""
+    """Preload `modules`, then fork a child for each start request until the supervisor exits."""
     die_with(root_pid)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -88,10 +92,11 @@ def serve(
 
 
 def fork_twice(channel: socket.socket, orders: Sequence[dict[str, Any]]) -> None:
-    """Fork children that the supervisor will adopt, and send it their pids.
+    """Start a child for each start request in `orders`, and send the pids to the supervisor.
 
-    If a fork fails, the zygote exits, and the supervisor resends the remaining requests to the next
-    zygote.
+    The children are forked through an intermediate process, so that the supervisor adopts them when
+    that process exits. If a fork fails, the zygote exits, and the supervisor resends the remaining
+    requests to the next zygote.
     """
     between = os.fork()
     if between:
@@ -104,12 +109,18 @@ def fork_twice(channel: socket.socket, orders: Sequence[dict[str, Any]]) -> None
 
 
 def _fork_all(channel: socket.socket, orders: Sequence[dict[str, Any]], between: int) -> None:
-    """Fork the children. Runs in the intermediate process.
+    """Fork one child per start request. Runs in the intermediate process of the double fork.
 
-    Each child waits on a pipe for two events. A byte means that the supervisor has been sent its
-    pid; a child that started earlier could end up running twice. End-of-file means that this
-    process is exiting, after which the supervisor is the child's parent. As little as possible
-    happens between forks, because every page written then is copied.
+    Before it runs its actor, each child waits on a pipe for two events:
+
+    1. A byte, which means that the child's pid has been sent to the supervisor. The supervisor
+       repeats a request for which it got no pid, so an actor that started earlier could end up
+       running twice.
+    2. End-of-file, which means that the intermediate process is exiting. After that exit, the
+       supervisor is the child's parent.
+
+    As little as possible happens between the forks, because copy-on-write duplicates every memory
+    page that is written there.
     """
     pipes = [os.pipe() for _ in orders]
     pids = []

@@ -1,14 +1,18 @@
-"""The supervisor's side of the zygote: starts it, sends it start requests, and receives pids.
+"""The supervisor's interface to the zygote, the preloaded process that forks the actors.
 
-The first zygote is a fork of the supervisor, which has already imported half of the modules and has
-no second thread yet. Later zygotes are spawned as new programs, because the fork of a
-multi-threaded process may deadlock on a lock that another thread held. A thread counts until Linux
-has removed it, since its last step takes an OpenSSL lock.
+This module starts the zygote, sends it a start request for each child, and receives the pids.
+
+The first zygote is a fork of the supervisor, which at that point has already imported half of the
+modules and has only one thread. Later zygotes are spawned as new programs, because the fork of a
+multi-threaded process may deadlock on a lock that another thread held. An exiting thread is also
+such a hazard until Linux has removed it, because its last step takes an OpenSSL lock.
 
 Invariant: a request is outstanding until the child's pid is known. When the zygote dies, every
 process that could still reply exits soon after, and the socket reaches end-of-file. Only then are
-the outstanding requests sent to a new zygote, so no child is ever started twice. If no process can
-be created (a container's pids.max, or no memory), the actors keep running and `retry` tries again.
+the outstanding requests sent to a new zygote, so no child is ever started twice.
+
+If no process can be created, because of a container's pids.max or a lack of memory, the running
+actors are unaffected and `retry` tries again.
 """
 
 from __future__ import annotations
@@ -26,12 +30,18 @@ from trouped.supervisor.spawn import zygote
 from trouped.supervisor.spawn.zygote import ORDER_BYTES_MAX
 
 THREAD_POLLS_MAX: Final = 1000
-"""The number of polls, 1 ms apart, for exiting threads. A thread still there is not exiting."""
+"""How many times to check, 1 ms apart, whether exiting threads are gone before forking.
+
+A thread that still exists after the last check is assumed not to be exiting.
+"""
 BROKEN: Final = ["-c", "raise SystemExit('injected fault: crash at every start')"]
 
 
 class ZygoteClient:
-    """Starts children through the zygote. Never blocks, and forks only the zygote itself."""
+    """The supervisor's handle on the zygote, the preloaded process that forks its children.
+
+    The methods never block. The only process that this class creates directly is the zygote.
+    """
 
     def __init__(
         self,
@@ -72,7 +82,7 @@ class ZygoteClient:
 
     @property
     def awaits_answers(self) -> bool:
-        """Whether there are children whose pid is not known yet."""
+        """Whether the zygote has yet to report the pid of a child that it was asked to start."""
         return bool(self._outstanding)
 
     def order(self, order: dict[str, Any]) -> None:
@@ -83,7 +93,11 @@ class ZygoteClient:
         self.retry()
 
     def retry(self) -> None:
-        """Send the requests that were held back because the socket was full or no zygote ran."""
+        """Send the zygote any start requests that have not been sent yet.
+
+        A request stays unsent if the socket was full or no zygote was running. If there is still no
+        zygote, this method first tries to start one.
+        """
         if self._channel is None:
             self._start_again()
         channel = self._channel
@@ -99,9 +113,9 @@ class ZygoteClient:
             del self._unsent[name]
 
     def answers(self) -> list[tuple[str, int, int]]:
-        """Return (name, incarnation, pid) for each new child.
+        """Read the zygote's replies, and return (name, incarnation, pid) for each forked child.
 
-        Replaces the zygote if it has died.
+        If the zygote has died, a new one is started.
         """
         found: list[tuple[str, int, int]] = []
         while self._channel is not None:
@@ -110,7 +124,7 @@ class ZygoteClient:
             except BlockingIOError:
                 return found
             except ConnectionResetError:
-                continue  # it died with unread requests; its replies and end-of-file follow
+                continue  # the zygote died with unread requests; replies and EOF follow
             if not data:
                 self._channel.close()
                 self._channel = None

@@ -1,1 +1,1 @@
-"""The steps from a configuration to a running supervisor."""
+"""The startup of a member: every step between reading its flags and running its supervisor."""

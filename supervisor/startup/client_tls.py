@@ -1,7 +1,7 @@
 """Checks the client TLS files at startup, and generates the certificates for --auto-tls.
 
-etcd opens these files later, but fails with the same texts. As in etcd, the files are not checked
-if no listener uses TLS.
+etcd opens the certificate and key files later in its startup than trouped does, but the error
+messages are the same. As in etcd, the files are not checked if no listener uses TLS.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ HTTP2_CIPHERS: Final = {
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
 }
 YEARS_MAX: Final = 7900
-"""A certificate may not be valid beyond the year 9999."""
+"""The cap on --self-signed-cert-validity, because a certificate must expire by the year 9999."""
 
 
 def with_certificates(config: Config, sink: LogSink) -> Config:
-    """Check the client TLS files and return `config`, with generated ones if --auto-tls is set.
+    """Check the client TLS files, first generating them if --auto-tls asks for that.
 
-    Call this only if a listener uses TLS, because it loads modules that other members do not need.
-    Raises ConfigError.
+    Returns `config`, updated with the paths of any generated files. Raises ConfigError. Call this
+    only if a listener uses TLS, because it loads modules that a member without TLS does not need.
     """
     if config.auto_tls:
         if config.cert_file or config.key_file:

@@ -1,9 +1,10 @@
 """Creates the data directory with private permissions, checks it, and locks it.
 
 The lock is a flock on `<data-dir>/member/lock`, held through a descriptor that children can
-inherit. No other member can open the directory while any process that writes to it is alive. As in
-etcd, a second member waits for the lock: it may be replacing, from another machine, a member that
-is still shutting down.
+inherit. No other member can open the directory while any process that writes to it is alive.
+
+As in etcd, a member that finds the directory locked waits instead of failing. It may have been
+started on another machine to replace a member that is still shutting down.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _IN_USE: Final = (errno.EAGAIN, errno.EWOULDBLOCK, errno.EACCES)
 
 
 class InUseError(StartError):
-    """Another process holds the lock."""
+    """Another process holds the lock on the data directory or on --wal-dir."""
 
 
 def wait_for_lock(lock: Callable[[], int], waits: Callable[[float], None]) -> int:
@@ -152,9 +153,9 @@ def _reason(error: OSError) -> str:
 
 
 def is_initialized(wal_dir: str | Path) -> bool:
-    """Return whether a member has run here before: Raft log files exist (etcd's wal.Exist).
+    """Return whether the member has run before, that is, whether `wal_dir` has Raft log files.
 
-    Raises StartError if the directory cannot be read.
+    This is the same test as etcd's wal.Exist. Raises StartError if the directory cannot be read.
     """
     try:
         return Wal.exists(Path(wal_dir), OsFiles())
@@ -175,7 +176,10 @@ def repair_after_failed_sync(database: Path) -> bool:
 
 
 def check_wal_not_left_behind(wal_dir: str | Path, usual: Path) -> None:
-    """Refuse an empty --wal-dir if the Raft log is in its default location, `usual`."""
+    """Raise StartError if --wal-dir is empty but the default location, `usual`, has a Raft log.
+
+    Call this only after finding that `wal_dir` has no Raft log.
+    """
     if Path(wal_dir) != usual and is_initialized(usual):
         raise StartError(
             f'no Raft log in wal dir "{wal_dir}", but one in "{usual}": '

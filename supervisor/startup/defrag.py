@@ -15,7 +15,10 @@ from trouped.supervisor.startup.byte_sizes import format_bytes
 
 
 def defragment_at_start(database: Path, threshold_megabytes: int, sink: LogSink) -> None:
-    """Defragment the database if that frees at least the threshold. Raises StartError."""
+    """Defragment the database if that would free at least `threshold_megabytes`.
+
+    Raises StartError if the defragmentation fails.
+    """
     if not exists(database):
         return
     size, in_use = sizes(database)

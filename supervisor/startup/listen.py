@@ -76,10 +76,11 @@ def bind_urls(urls: Iterable[Url], *, reuse_port: bool = False) -> list[BoundSoc
 
 
 def stop_listening(descriptor: int) -> None:
-    """Shut a listening socket down for all processes that share it, and unlink a Unix socket.
+    """Shut a listening socket down for all processes that share it.
 
-    The path is removed first, because another process may take it over as soon as the socket stops
-    listening.
+    For a Unix socket, the socket file is deleted too. That is done first: once the socket stops
+    listening, another process may bind the same path, and a later deletion would remove that
+    process's socket.
     """
     listener = socket.socket(fileno=descriptor)
     with suppress(OSError):
@@ -139,9 +140,10 @@ def _port(text: str) -> int:
 
 
 def _bind_localhost(port: int, reuse_port: bool) -> list[socket.socket]:
-    """Bind 127.0.0.1 and, if IPv6 is available and the port is free, also ::1.
+    """Listen on localhost: bind 127.0.0.1, and also ::1 if that is possible.
 
-    Go binds only 127.0.0.1, which forces a client that resolves localhost to ::1 first to retry.
+    Binding ::1 is skipped if IPv6 is unavailable or the port is taken there. Go binds only
+    127.0.0.1, so a client that tries ::1 first has to retry with the IPv4 address.
     """
     first = _bind(socket.AF_INET, "127.0.0.1", port, reuse_port)
     port = first.getsockname()[1]
@@ -152,7 +154,7 @@ def _bind_localhost(port: int, reuse_port: bool) -> list[socket.socket]:
 
 
 def _bind_wildcard(host: str, port: int, reuse_port: bool) -> socket.socket:
-    """Bind all IPv4 and IPv6 addresses, whichever wildcard was given, as Go does."""
+    """Bind all IPv4 and IPv6 addresses, as Go does, whether `host` is 0.0.0.0 or "::"."""
     try:
         return _bind(socket.AF_INET6, "::", port, reuse_port)
     except OSError as error:

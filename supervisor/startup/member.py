@@ -1,4 +1,8 @@
-"""The last step of startup: creates the shared memory and info file, and runs the supervisor."""
+"""The last step of a member's startup, which ends in running the supervisor.
+
+It first creates the member's shared memory and its info file, which describes the member to
+troupectl.
+"""
 
 from __future__ import annotations
 
@@ -96,7 +100,7 @@ def _describe(
     bound: Mapping[str, list[BoundSocket]],
     run_dir: Path,
 ) -> str:
-    """Write the member's info file, and return the URL of its status page."""
+    """Write the file that describes the member to troupectl, and return the status page's URL."""
     urls = {
         purpose: [url for entry in entries for url in served_urls(entry)]
         for purpose, entries in bound.items()
@@ -133,7 +137,10 @@ def actor_config(config: Config, bound: Mapping[str, list[BoundSocket]]) -> Acto
 
 
 def own_certificate(config: Config) -> tuple[str, str] | None:
-    """Return the (certificate, key) paths for a local health check, if mTLS is required."""
+    """Return the (certificate, key) paths that a local health check presents to this member.
+
+    Returns None if the member does not require client certificates.
+    """
     if not config.requires_client_certificates:
         return None
     files = (config.cert_file, config.key_file)
@@ -143,8 +150,9 @@ def own_certificate(config: Config) -> tuple[str, str] | None:
 
 
 def make_key(run_dir: Path) -> None:
-    """Write the secret with which an HTTP fault request proves access to the run directory.
+    """Write a random secret to the run directory, to authenticate fault injection over HTTP.
 
+    A request to inject a fault uses the secret to prove that its sender can read the run directory.
     See observe.fault_client.
     """
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
@@ -184,10 +192,11 @@ def write_info(
     certificate: tuple[str, str] | None = None,
     page: str = "",
 ) -> None:
-    """Write the info file, which troupectl can read even if the supervisor does not answer.
+    """Write info.json, the file in the run directory that describes the member to troupectl.
 
-    `certificate` is the (certificate, key) paths that clients of this member can use. `page` is the
-    URL of its status page.
+    troupectl can read the file even if the supervisor does not answer. `certificate` holds the
+    (certificate, key) paths that clients of this member can use. `page` is the URL of the member's
+    status page.
     """
     specs = list(specs)
     info = {
@@ -234,7 +243,7 @@ def _peer_layout(actor: str, first: int, table: type[IntConstants]) -> dict[str,
 
 
 def summary(config: Config, initialized: bool) -> dict[str, Any]:
-    """Return the fields of `starting an etcd server`, under etcd's names."""
+    """Return the fields of the log entry "starting an etcd server", named as in etcd."""
     heartbeat_ms, election_ms = config.heartbeat_interval_ms, config.election_timeout_ms
     system, machine = operating_system()
     return {

@@ -1,4 +1,8 @@
-"""Checks the peer TLS files at startup, and records whether plaintext fallback is allowed."""
+"""Checks the peer TLS files at startup, and generates them for --peer-auto-tls.
+
+It also updates the marker files in the data directory that say whether the member may still fall
+back to plaintext with peers that do not support TLS.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +28,10 @@ if TYPE_CHECKING:
 
 
 def with_peer_certificates(config: Config, sink: LogSink, *, initialized: bool) -> Config:
-    """Check the peer TLS files and return `config`, with generated ones for --peer-auto-tls.
+    """Check the peer TLS files, first generating them if --peer-auto-tls asks for that.
 
-    Call this only if the member uses peer TLS. `initialized` means that it already has data. Raises
-    ConfigError.
+    Returns `config`, updated with the paths of any generated files. Raises ConfigError. Call this
+    only if the member uses peer TLS. `initialized` says whether the member already has data.
     """
     if config.peer_auto_tls:
         if config.peer_cert_file or config.peer_key_file:
@@ -75,7 +79,11 @@ def _check(config: Config) -> None:
 
 
 def _update_markers(config: Config, sink: LogSink, *, initialized: bool) -> None:
-    """Mark a new member with a TLS listener as TLS-only; --unsafe-peer-plaintext clears markers."""
+    """Update the marker files in the data directory that forbid plaintext with peers.
+
+    A new member that listens on an https peer URL is marked as TLS-only. With
+    --unsafe-peer-plaintext, the markers are deleted instead.
+    """
     data_dir = Path(config.data_dir)
     listens = any(url.scheme == "https" for url in config.listen_peer_urls)
     if config.unsafe_peer_plaintext:

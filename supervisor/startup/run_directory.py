@@ -33,10 +33,16 @@ from trouped.transport.local.run_directory import (
 __all__ = ["find_run_directory", "remove_run_directory", "run_directory"]
 
 FILE_BYTES_MAX: Final = 32
-"""Path bytes reserved after the run directory for "/", the longest actor name and incarnation."""
+"""The bytes of a socket path that are reserved for what follows the run directory's path.
+
+That part consists of "/", the longest actor name and an incarnation number.
+"""
 
 _held: dict[Path, int] = {}
-"""Run directory -> the descriptor whose lock shows that its supervisor is alive."""
+"""Maps each run directory that this process created to the descriptor of its lock.
+
+The lock shows other processes that the directory's supervisor is alive.
+"""
 
 
 def run_directory(config: Config, environ: Mapping[str, str]) -> Path:
@@ -65,9 +71,10 @@ def run_directory(config: Config, environ: Mapping[str, str]) -> Path:
 
 @contextmanager
 def temporary_socket_directory(run_dir: str, environ: Mapping[str, str]) -> Iterator[Path]:
-    """Yield a private temporary directory for sockets, next to the run directories.
+    """Yield a private temporary directory for sockets, and remove it afterwards.
 
-    It is for a member that has no run directory yet. Raises StartError.
+    A starting member uses it to contact its peers before it has a run directory. It is created in
+    the same base directory as run directories are. Raises StartError.
     """
     reasons = []
     for base in bases(environ, run_dir):

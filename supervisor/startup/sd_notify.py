@@ -20,7 +20,11 @@ class InitDaemon:
     """Sends READY=1 and STOPPING=1 to the init daemon, each at most once."""
 
     def __init__(self, address: str, shm: SharedTable, sink: LogSink) -> None:
-        """`address` is NOTIFY_SOCKET: a path, "@" and an abstract name, or "" to send nothing."""
+        """Prepare to send notifications to `address`, which is the value of NOTIFY_SOCKET.
+
+        The address is a socket path, or "@" followed by an abstract socket name. If it is empty,
+        nothing is sent.
+        """
         self._address = address
         self._sink = sink
         self._gateways = gateway_states(shm)
@@ -39,7 +43,10 @@ class InitDaemon:
 
 
 def notify_init_daemon(address: str, state: str, sink: LogSink) -> bool:
-    """Send a state to the notify socket. Return False if it is full and the caller should retry."""
+    """Send a state such as READY=1 to the init daemon's socket at `address`.
+
+    Returns False if the socket's buffer is full, in which case the caller should retry.
+    """
     path = "\0" + address[1:] if address.startswith("@") else address
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender:
         try:

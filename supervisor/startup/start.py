@@ -96,7 +96,7 @@ def start(config: Config, sink: LogSink) -> int:
     lock_fd = _lock(config, sink)
     if repair_after_failed_sync(config.member_dir / "db"):
         sink.log("warn", "a sync had failed: the SQLite WAL has been rewritten")
-    # check again: the previous lock holder may have initialized it
+    # Check for data again, because the process that held the lock before may have created it.
     initialized = is_initialized(config.wal_directory)
     config = _with_certificates(config, sink, initialized=initialized)
     for msg, found in data_dir_warnings(config.data_dir):
@@ -114,7 +114,11 @@ def start(config: Config, sink: LogSink) -> int:
 
 
 def _checked(config: Config, sink: LogSink) -> Config:
-    """Run the checks that need no ports or locks. Return `config`, with SRV discovery applied."""
+    """Run the startup checks that need no ports or locks, and return `config`.
+
+    If a member without data uses --discovery-srv, the returned `config` has the initial cluster
+    that was found in DNS.
+    """
     check_data_dir(config.data_dir)
     if not is_initialized(config.wal_directory):
         check_wal_not_left_behind(config.wal_directory, config.member_dir / "wal")
@@ -135,7 +139,11 @@ def _checked(config: Config, sink: LogSink) -> Config:
 
 
 def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> Config:
-    """Run discovery and the bootstrap checks for a member without data, if it needs them."""
+    """For a member without data, find its cluster and ask the peers whether it may start.
+
+    Returns `config`, with the initial cluster filled in if a discovery service is used. The only
+    member of a new cluster has no peers to ask.
+    """
     if config.discovery_endpoints:
         from trouped.supervisor.bootstrap.discovery import join
 
@@ -148,7 +156,11 @@ def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
 
 
 def _rule_out_fallback(config: Config) -> None:
-    """Record that release 0.1 did not create this member, in case it gets peer TLS later."""
+    """Write the marker file which records that this member was created after release 0.1.
+
+    Release 0.1 has no peer TLS, so a member that may have peers of that release can fall back to
+    plaintext. The marker rules out that fallback, in case this member is given peer TLS later.
+    """
     if config.unsafe_peer_plaintext:
         return
     try:
@@ -158,7 +170,10 @@ def _rule_out_fallback(config: Config) -> None:
 
 
 def _prepare_data(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> None:
-    """Apply --force-new-cluster, defragmentation and the corruption check, if requested."""
+    """Run the optional startup steps on a member's existing data, each only if it was requested.
+
+    The steps are --force-new-cluster, defragmentation and the initial corruption check.
+    """
     database = config.member_dir / "db"
     if config.force_new_cluster:
         from trouped.actors.raft_node.force_new_cluster import NotAMemberError, force_new_cluster
