@@ -1,7 +1,7 @@
 """The `trouped_actor_*` metrics, which cover everything that `troupectl top` shows.
 
-They are read from shared memory and /proc at scrape time. The rates and quantiles of `top` are
-counters and histograms here. Counters continue across actor restarts.
+The values are read from shared memory and /proc at scrape time. Where `top` shows a rate or a
+quantile, this module exports a counter or a histogram. Counters continue across actor restarts.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ def _oldest_seconds(shm: SharedTable, actor: str) -> float:
 
 
 def _in(*offsets: Edge) -> Callable[[SharedTable, str], float]:
-    """Return a function that sums these slots over an actor's incoming edges."""
+    """Return a function that sums the counters at `offsets` over an actor's incoming edges."""
     return lambda shm, actor: sum(
         shm.slots[shm.edge(peer, actor) + offset] for peer in shm.names for offset in offsets
     )
 
 
 def _out(*offsets: Edge) -> Callable[[SharedTable, str], float]:
-    """Return a function that sums these slots over an actor's outgoing edges."""
+    """Return a function that sums the counters at `offsets` over an actor's outgoing edges."""
     return lambda shm, actor: sum(
         shm.slots[shm.edge(actor, peer) + offset] for peer in shm.names for offset in offsets
     )
@@ -184,7 +184,10 @@ def _current_messages(shm: SharedTable, children: list[str]) -> Metric:
 
 
 def buckets(durations: Durations) -> list[tuple[str, float]]:
-    """Return cumulative histogram buckets. A duration of n bits is less than 2**n ns."""
+    """Convert `durations` into cumulative Prometheus buckets: (upper bound in seconds, count).
+
+    `durations` is counted by bit length, and a duration of n bits is less than 2**n ns.
+    """
     found = []
     for bits in BUCKET_BITS:
         found.append((str((1 << bits) / 1e9), float(sum(durations.counts[: bits + 1]))))

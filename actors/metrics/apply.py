@@ -52,12 +52,15 @@ class ApplyTimes:
         self._ops.append(ops)
 
     def took(self, nanoseconds: int, refused: bytes) -> None:
-        """Record the total time of the entries since the last call, and their failed ops."""
+        """Record how long the applier took for the entries begun since the previous call.
+
+        `refused` holds the operation code of each request in those entries that failed.
+        """
         self._done.append((self._ops, refused, nanoseconds))
         self._ops = []
 
     def forget(self) -> None:
-        """Discard the entries since the last `took`, because they were rolled back."""
+        """Discard the entries begun since the last `took`, because they were rolled back."""
         self._ops = []
 
     def count(self) -> None:

@@ -1,8 +1,10 @@
 """etcd_server_client_requests_total: request counts by client API version.
 
-As in grpc_counts.py, each gateway keeps (key, count) pairs in shared memory, and a restarted
-gateway continues them. The first two pairs count clients that send no version. They also count
-versions that are too long, or for which no pair is free.
+Each gateway keeps a fixed number of (key, count) pairs in shared memory, where a key encodes a
+version and whether the call is a stream. A restarted gateway continues from the stored counts.
+
+The first two pairs, one for unary calls and one for streams, count clients that send no version.
+They also count versions that are too long to store, or for which no pair is free.
 """
 
 from __future__ import annotations
@@ -78,13 +80,13 @@ class ClientRequests:
 
 
 def what(version: bytes | None, *, is_stream: bool) -> int:
-    """Pack a client version and a call kind into one slot value, which is never 0."""
+    """Pack a client version and the stream flag into one 64-bit key, which is never 0."""
     text = version if version and len(version) <= TEXT_BYTES else UNKNOWN
     return int.from_bytes(text) << 2 | 2 | is_stream
 
 
 def labels(found: int) -> tuple[str, str]:
-    """Unpack such a value into etcd's labels (type, client_api_version)."""
+    """Unpack a key made by `what` into etcd's labels (type, client_api_version)."""
     version = (found >> 2).to_bytes(TEXT_BYTES).lstrip(b"\0")
     return ("stream" if found & 1 else "unary"), version.decode("utf8", "replace")
 

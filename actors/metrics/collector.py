@@ -1,7 +1,8 @@
-"""Builds `/metrics` for the whole member from shared memory, so every gateway serves the same.
+"""Builds the `/metrics` response for the whole member.
 
-It exports etcd's metrics where trouped has an equivalent, and its own as `trouped_*`. Hot paths do
-no work for Prometheus: the counters exist anyway, and are read at scrape time.
+The values come from shared memory, so every gateway serves the same metrics. etcd's metrics are
+exported where trouped has an equivalent, and trouped's own are named `trouped_*`. Hot paths do no
+extra work for Prometheus: the actors keep their counters anyway, and those are read at scrape time.
 """
 
 from __future__ import annotations

@@ -24,9 +24,10 @@ PAIRS_MAX: Final = (GatewayMetric.REQUEST_TIMES - GatewayMetric.CALLS) // 2
 
 
 class CallCounts:
-    """Publishes one gateway's call counts and sums those of all.
+    """Publishes one gateway's gRPC call counts in shared memory, and sums those of all gateways.
 
-    Keys without a free pair are lost.
+    A gateway has room for PAIRS_MAX combinations of method and status code. Further combinations
+    are not counted.
     """
 
     def __init__(self, shm: SharedTable, name: str, router: Mapping[bytes, Method]) -> None:

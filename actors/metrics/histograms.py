@@ -25,7 +25,10 @@ MILLISECONDS: Final = 1000.0
 
 
 def histogram(name: str, text: str, *parts: Timing, unit: float = 1.0) -> Metric:
-    """Return one family that sums all `parts`. `unit` is the number of its units per second."""
+    """Return a Prometheus histogram that is the sum of the shared-memory histograms `parts`.
+
+    Durations in seconds are multiplied by `unit`; for example, 1000 exports milliseconds.
+    """
     from prometheus_client.core import HistogramMetricFamily
 
     read = [part.read() for part in parts]
@@ -46,7 +49,10 @@ def timings(
     label: Callable[[int], Sequence[str]],
     *parts: Timings,
 ) -> Metric:
-    """Return one labelled family that sums all `parts`. `label(key)` gives the label values."""
+    """Return a labelled Prometheus histogram that sums the histogram sets `parts`, key by key.
+
+    `label(key)` returns the label values for each key.
+    """
     from prometheus_client.core import HistogramMetricFamily
 
     counts: dict[int, list[int]] = {}

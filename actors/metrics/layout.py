@@ -1,10 +1,11 @@
 """The layout of each actor's counters in shared memory, and histograms stored there.
 
-Other processes read counters only for display. A value on which another process bases a decision is
-coordination state, and belongs in one of the `*_state.py` modules.
+Other processes read these counters only for display. A value on which another process bases a
+decision belongs in one of the `actors/shared/*_state.py` modules instead.
 
-Each slot has one writer. Any gateway can serve `/metrics` for the whole member, and a dead actor's
-counters stay readable. Counters are reset when the member restarts, not when an actor does.
+Each counter occupies a *slot*, a 64-bit value with a single writer. Because the counters are in
+shared memory, any gateway can serve `/metrics` for the whole member, and a dead actor's counters
+stay readable. Counters are reset when the member restarts, not when an actor does.
 """
 
 from __future__ import annotations
@@ -97,9 +98,10 @@ class GatewayMetric(IntConstants):
 
 
 class TransportMetric(IntConstants):
-    """The transport's counter slots.
+    """The offsets of the transport's counters in shared memory.
 
-    PEERS describes current links; the slots before it only grow.
+    The counters before PEERS are totals that only grow. PEERS starts a table that describes the
+    current link to each peer.
     """
 
     SENT_BYTES = 2
@@ -115,7 +117,11 @@ class TransportMetric(IntConstants):
 
 
 class PeerMetric(IntConstants):
-    """The slots of one peer's row in TransportMetric.PEERS. ID 0 marks an unused row."""
+    """The offsets of the counters that the transport keeps for each peer.
+
+    Each peer has one such group of counters in the table at TransportMetric.PEERS. A group with ID
+    0 is unused.
+    """
 
     ID = 0
     ACTIVE_SINCE_NS = 1  # CLOCK_MONOTONIC; 0 while the peer is not responding
@@ -130,7 +136,11 @@ class PeerMetric(IntConstants):
 
 
 class DirectMetric(IntConstants):
-    """The slots of one peer's row in RaftMetric.DIRECT. ID 0 marks an unused row."""
+    """The offsets of the counters that the raft node keeps for its direct connections to a peer.
+
+    Each peer has one such group of counters in the table at RaftMetric.DIRECT. A group with ID 0 is
+    unused.
+    """
 
     ID = 0
     OUTBOUND = 1  # established connections
@@ -255,7 +265,11 @@ class Timings:
     def __init__(
         self, shm: SharedTable, name: str, first: int, slots: int, bounds: Sequence[float]
     ) -> None:
-        """`first` is the first slot, `slots` the capacity; `bounds` are seconds, without +Inf."""
+        """Use the shared memory of actor `name`, starting at counter offset `first`.
+
+        `slots` is the largest number of histograms. `bounds` are the bucket bounds in seconds,
+        without +Inf.
+        """
         assert len(bounds) <= SLOT_WORDS - 3
         self.bounds = bounds
         self._shm_slots = shm.slots

@@ -1,8 +1,9 @@
 """Reads the actors' memory use for `/metrics` on a background thread, and caches it.
 
-To report a process's PSS the kernel walks its page tables, which takes a millisecond or more per
-actor. A scrape waits for the thread without blocking the event loop. After WAIT_SECONDS it uses the
-cached values. The thread can also run another slow measurement for the caller.
+Memory use is measured as PSS (proportional set size). To report it, the kernel walks a process's
+page tables, which takes a millisecond or more per actor. A scrape waits for the thread without
+blocking the event loop. After WAIT_SECONDS the scrape stops waiting and uses the cached values. The
+thread can also run another slow measurement for the caller.
 """
 
 from __future__ import annotations
@@ -32,12 +33,18 @@ class Loop(Protocol):
 
 
 class ActorMemory:
-    """A cache of the actors' PSS for the event loop, refreshed by at most one thread at a time."""
+    """Caches each actor's memory use (PSS), so that the event loop never blocks to measure it.
+
+    At most one background thread at a time refreshes the cache.
+    """
 
     def __init__(
         self, shm: SharedTable, loop: Loop, extra: Callable[[], None] | None = None
     ) -> None:
-        """`extra()` also runs on the thread for a scrape, at most every EXTRA_INTERVAL_SECONDS."""
+        """`extra` is an optional slow measurement to run on the background thread.
+
+        A scrape triggers it at most once every EXTRA_INTERVAL_SECONDS.
+        """
         self._extra_measurement = extra
         self._shm = shm
         self._loop = loop

@@ -53,7 +53,11 @@ HISTOGRAMS: Final = {
 
 @cache
 def placeholder_text(*, v2: bool = True) -> str:
-    """Return the constant text of these metrics. With `v2`, include those of an unused v2 store."""
+    """Return the Prometheus text of the etcd metrics that are always 0 in trouped.
+
+    With `v2`, the text includes zeros for the v2 store, for a member on which the v2 API has not
+    been used.
+    """
     families: list[Metric] = []
     for name, why in GAUGES.items():
         if why != _V2 or v2:

@@ -1,9 +1,13 @@
 """The standard process metrics (process_*, os_fd_*) for a member, which has several processes.
 
-Existing alerts assume one process, so the values are combined to keep those alerts meaningful. CPU
-time and memory are sums over all processes. CPU time includes exited ones, so a restart never
-lowers it. File descriptors are those of the process closest to its limit, because a sum would hide
-that one has run out. The start time is the supervisor's.
+Existing alerts for etcd assume one process, so the values are combined to keep those alerts
+meaningful:
+
+- CPU time and memory are sums over all processes. CPU time includes exited processes, so an actor's
+  restart never lowers it.
+- File descriptors are those of the process closest to its limit, because a sum would hide that one
+  process has run out.
+- The start time is the supervisor's.
 """
 
 from __future__ import annotations

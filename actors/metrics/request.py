@@ -1,12 +1,14 @@
 """Request latency histograms, estimated without reading a clock for each request.
 
-The flight recorder knows how long each batch took from the gateway to its response. Once a second,
-the calls that have completed are distributed over the batch latencies of that second. A call that
-needed no message is given the length of an event-loop iteration. Incremental scans report their own
-time.
+A gateway sends requests to other actors in batches. Its flight recorder, a buffer of its recent
+messages, shows how long each batch took to be answered. Once a second, the calls that have
+completed are distributed over the batch latencies of that second.
 
-Counts are exact; durations are those of the batches that carried the requests. Streams are not
-timed.
+A call that the gateway answered by itself is given the duration of an event-loop iteration. A large
+range read, which is scanned incrementally over several iterations, reports its own duration.
+
+So counts are exact, but durations are those of the batches that carried the requests. Streams are
+not timed.
 """
 
 from __future__ import annotations
@@ -50,7 +52,10 @@ _FAILURES: Final = frozenset(Code) - {Code.OK}
 
 @frozen
 class Type:
-    """A value of etcd's `type` label, with its gRPC method and its flight recorder operation."""
+    """One request type: a value of the `type` label of etcd_server_request_duration_seconds.
+
+    `path` is its gRPC method, and `operation` identifies it in the flight recorder.
+    """
 
     name: str
     path: bytes
@@ -87,7 +92,11 @@ Times = Sequence[tuple[float, int]]
 
 
 def spread(calls: int, times: Times) -> Iterator[tuple[float, int]]:
-    """Distribute `calls` over the durations by weight, preserving the exact total."""
+    """Divide a number of calls among the durations in `times`, in proportion to their weights.
+
+    `times` holds (seconds, weight) pairs. Yields (seconds, count) pairs whose counts add up to
+    exactly `calls`.
+    """
     total = sum(weight for _, weight in times)
     seen = given = 0
     for seconds, weight in times:
@@ -142,7 +151,7 @@ class RequestTimes:
         self._scans.setdefault(path, []).append(seconds)
 
     def count(self) -> None:
-        """Add the calls completed since the last call to the histograms. Call it once a second."""
+        """Add the newly completed gRPC calls to the histograms. Call this once a second."""
         answered, self._answered = self._answered, []
         scans, self._scans = self._scans, {}
         before, self._iterations = self._iterations, read(self._shm, self._name, Latency.FLUSH)
@@ -205,7 +214,11 @@ class RequestTimes:
                     self._requests.observe(2 * (1 + position) + success, seconds, share)
 
     def _count_ranges(self, own: Times, served: Times, ended: list[int]) -> None:
-        """Count Range times, excluding the ReadIndex wait. Failed Ranges may have scanned too."""
+        """Add completed Ranges to the histogram of read times, which excludes the ReadIndex wait.
+
+        `own` holds the measured durations of incremental scans, which may belong to failed Ranges
+        too. The remaining Ranges get the event-loop iteration times in `served`.
+        """
         good, bad = ended[Code.OK], ended[Code.OUT_OF_RANGE]
         for success, ranges, scans in ((2, good, own[:good]), (1, bad, own[good : good + bad])):
             for seconds, count in [*scans, *spread(ranges - len(scans), served)]:
@@ -232,9 +245,9 @@ def _type(what: int) -> tuple[str, str]:
 def request_families(
     shm: SharedTable, gateways: Sequence[str], calls: Sequence[tuple[str, str]], *, extensive: bool
 ) -> Iterator[Metric]:
-    """Yield the latency families, summed over all gateways.
+    """Yield the request latency metrics, summed over all gateways.
 
-    `calls` are all (path, kind), sorted.
+    `calls` is the sorted list of (path, kind) for every gRPC method.
     """
     types, ranges, handling = zip(*(gateway_timings(shm, name) for name in gateways), strict=True)
     yield timings(

@@ -1,8 +1,8 @@
 """Writes the Prometheus text format, with numbers formatted as Go formats them.
 
-prometheus_client's writer takes 12 µs for each of two thousand lines, during which the gateway's
-clients would wait. Numbers must match etcd's because bucket bounds are labels: "1" and "1.0" are
-different series.
+This module replaces prometheus_client's writer for two reasons. That writer takes 12 µs for each of
+a scrape's two thousand lines, during which the gateway's clients would wait. And numbers must be
+formatted exactly as in etcd, because bucket bounds are labels: "1" and "1.0" are different series.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The applier's coordination state: the progress of the database.
+"""Values that the applier publishes in shared memory, mostly the progress of the database.
 
-The slots that describe the database are stored after COMMIT and before any `Applied` message is
-sent. The database is the source of truth; no read is served and no write is acknowledged from a
-slot.
+Each value is a slot (slots.py). The slots that describe the database are stored after COMMIT and
+before any `Applied` message is sent. The database remains the source of truth: no read is served
+and no write is acknowledged from a slot.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class ApplierState(SharedState):
         ),
         why_shared="Changes with every commit; a message would wake each reader every time.",
     )
-    """The index of the last committed transaction."""
+    """The Raft log index up to which the database has applied and committed entries."""
 
     revision = Slot(
         Cell.SHARED + 1,
@@ -98,7 +98,7 @@ class ApplierState(SharedState):
         if_stale="A write waits instead of being refused, or is refused a moment longer.",
         why_shared="The applier may be blocked while it is set.",
     )
-    """1 while the database lacks disk space or the reserve is used up."""
+    """1 while the database lacks disk space, or the ballast (reserved disk space) is used up."""
 
     v2_index = Slot(
         Cell.SHARED + 8,

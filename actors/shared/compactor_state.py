@@ -32,7 +32,10 @@ class CompactorState(SharedState):
         if_stale="Defragment is answered one tick later.",
         why_shared="The result must survive a restart of the compactor.",
     )
-    """The count of finished runs and the last outcome, packed so that one load reads both."""
+    """The number of finished defragmentations and the outcome of the last one.
+
+    They are packed into one slot, so that a reader always sees a matching pair.
+    """
 
     @property
     def defrags_ended(self) -> int:
@@ -40,7 +43,10 @@ class CompactorState(SharedState):
         return self.defrag_result >> _OUTCOME_BITS
 
     def last_defrag(self) -> tuple[int, int]:
-        """Return `defrags_ended` and the last run's `Vacuuming` value, from a single load."""
+        """Return the number of finished defragmentations and the last one's outcome.
+
+        The outcome is a `Vacuuming` value. A single load reads the two, so they always match.
+        """
         return divmod(self.defrag_result, 1 << _OUTCOME_BITS)
 
 
@@ -48,5 +54,5 @@ class CompactorStateWriter(CompactorState, Writer):
     """Writable view, for the compactor only."""
 
     def end_defrag(self, outcome: Vacuuming) -> None:
-        """Publish the end of a run and its outcome with a single store."""
+        """Count a finished defragmentation and publish its outcome, in one atomic store."""
         self.defrag_result = (self.defrags_ended + 1) << _OUTCOME_BITS | outcome

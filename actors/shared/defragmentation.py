@@ -1,11 +1,12 @@
 """Paces online defragmentation in the compactor. Concurrent Defragment calls share one run.
 
-A gateway requests a run by storing, in shared memory, the number of the run that its clients wait
-for. So killing an actor loses nothing: a run continues if its clients are gone, and a restarted
-compactor starts any run that is still requested.
+Defragmentation runs are numbered. A gateway requests one by storing, in shared memory, the number
+of the run that its clients wait for. So killing an actor loses no request: a run continues if its
+clients are gone, and a restarted compactor starts any run that is still requested.
 
-Compacted history is pruned first, because that is what frees the space. The file is truncated in
-stages, so that a disk mounted with `discard` does not have to trim all of it at once.
+Compacted history is deleted (pruned) first, because that is what frees the space. The database file
+is then truncated in stages, so that a disk mounted with `discard` does not have to trim all the
+freed space at once.
 """
 
 from __future__ import annotations
@@ -30,9 +31,10 @@ STALLED_SECONDS_MAX: Final = 30.0
 
 
 class Defragmentation:
-    """Drives one run at a time, in steps that the applier executes between batches.
+    """Drives one defragmentation at a time, as a series of small steps.
 
-    All times are CLOCK_MONOTONIC.
+    The compactor sends each step to the applier, which executes it between batches of writes. All
+    times are CLOCK_MONOTONIC.
     """
 
     def __init__(
@@ -65,7 +67,11 @@ class Defragmentation:
         return self._running
 
     def poll(self, now: float, *, prunes: bool) -> None:
-        """Start a requested run, and send the next step unless history is being pruned."""
+        """Start a defragmentation if one is requested, and send its next step when due.
+
+        No step is sent while `prunes` is true, which means that compacted history is still being
+        deleted.
+        """
         if not self._running and self._is_requested():
             self._begin(now)
         if not self._running or self._in_flight:
@@ -76,7 +82,10 @@ class Defragmentation:
             self._in_flight = self._send(Vacuum(self._shorten))
 
     def lost(self) -> None:
-        """Resend the step in flight, because the applier restarted or a message was lost."""
+        """Forget the step in flight, so that `poll` sends it again.
+
+        Call this when the applier has restarted or a message was lost.
+        """
         self._in_flight = False
 
     def vacuumed(self, outcome: Vacuuming, now: float) -> float:

@@ -18,7 +18,7 @@ class GatewayState(SharedState):
         if_stale="Readiness is reported one poll later.",
         why_shared="Gateways have no streams to each other or to the supervisor.",
     )
-    """1 once the gateway's session is open and the member is published."""
+    """1 once the gateway can propose requests and the member's client URLs are published."""
 
     turns = Slot(
         Cell.SHARED + 1,
@@ -57,7 +57,10 @@ class GatewayState(SharedState):
         ),
         why_shared="Polled per commit, and needs no replay when the applier restarts.",
     )
-    """1 while this gateway has watchers or waiting reads, so the applier reports every commit."""
+    """1 while this gateway has watchers or waiting reads.
+
+    The applier then notifies the gateway of every commit.
+    """
 
     unread_revision = Slot(
         Cell.SHARED + 3,
@@ -69,7 +72,10 @@ class GatewayState(SharedState):
         ),
         why_shared="Changes with every revision, and must hold while the gateway is frozen.",
     )
-    """The first revision that watchers here have yet to read, or 0. Pruning waits for it."""
+    """The first revision that this gateway's watchers have yet to read, or 0 if there is none.
+
+    Deletion of compacted history waits until the watchers have read that revision.
+    """
 
     defrag_awaited = Slot(
         Cell.SHARED + 4,
@@ -87,7 +93,10 @@ class GatewayState(SharedState):
         if_stale="The supervisor applies its ordinary stop timeout.",
         why_shared="Gateways have no stream to the supervisor, which never waits for a child.",
     )
-    """The deadline (CLOCK_MONOTONIC, ns) of a graceful stop's wait for responses, or 0."""
+    """During a graceful stop, the time until which the gateway waits for pending responses.
+
+    The time is CLOCK_MONOTONIC in ns. The value is 0 at other times.
+    """
 
 
 class GatewayStateWriter(GatewayState, Writer):

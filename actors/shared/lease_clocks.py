@@ -1,17 +1,18 @@
 """Keeps lease deadlines in a memory-mapped file, so that they survive a restart of the lessor.
 
-Renewals are not stored anywhere else. A lessor that restarts on the same leader continues with
-these deadlines. They are valid for one term only, because another leader may have renewed the
-leases since; a promotion in a different term clears the file.
+Lease renewals are not stored anywhere else. A lessor that restarts on the same leader continues
+with these deadlines. They are valid for one Raft term only, because another leader may have renewed
+the leases since. So the file is cleared when the lessor takes charge of leases in a different term.
 
-The file consists of 8-byte values. The header is MAGIC, the term, the time at which a lessor last
-ran, and a reserved value. Each slot after it has a lease ID, its granted index and its expiry (0 if
-the slot is free). Times are CLOCK_BOOTTIME in ns.
+The file consists of 8-byte values. The header holds MAGIC, the term, the time at which a lessor
+last ran, and a reserved value. After the header, each lease has a slot of three values: its ID, the
+Raft log index at which it was granted, and its expiry (0 if the slot is free). Times are
+CLOCK_BOOTTIME in ns.
 
 The expiry is written last when a slot is allocated and first when it is freed, so a kill between
-two stores never leaves a half-written slot that looks valid. This needs no memory fence, because a
-successor reads the file only after the writer has exited. Gateways read it while it changes, but
-only to sort the list of leases, where a torn slot is harmless.
+two stores never leaves a half-written slot that looks valid. This needs no memory fence, because
+the next lessor reads the file only after the writer has exited. Gateways read the file while it
+changes, but only to sort the list of leases, where a torn slot is harmless.
 """
 
 from __future__ import annotations
@@ -47,7 +48,11 @@ class ClockFile:
             self._shm_slots[0] = MAGIC
 
     def _resize(self, slots: int) -> None:
-        """Allocate and map the file. Raises OSError on a full disk, avoiding a later SIGBUS."""
+        """Allocate disk space for `slots` leases, and map the file.
+
+        On a full disk this raises OSError now, whereas writing to a sparse file would raise SIGBUS
+        later.
+        """
         size = 8 * (HEADER_SLOTS + slots * SLOT_WORDS)
         os.posix_fallocate(self._descriptor, 0, size)
         if self._map is not None:
@@ -75,7 +80,7 @@ class ClockFile:
         return _expiries(values), values[2]
 
     def begin(self, term: int) -> None:
-        """Clear the file, because the lessor is being promoted in `term`."""
+        """Clear all deadlines, because the lessor is taking charge of leases in `term`."""
         self._shm_slots[1] = 0
         # Keep the initial size allocated: on a full disk, another process could take the space.
         os.ftruncate(self._descriptor, 8 * (HEADER_SLOTS + FIRST_SLOTS * SLOT_WORDS))

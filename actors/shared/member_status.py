@@ -18,7 +18,11 @@ STALL_NS: Final = 1_000_000_000
 
 
 class SharedMemberStatus:
-    """Implements api.backend.MemberStatus on shared memory, so it works while any actor is dead."""
+    """The member's status (leader, term, indexes, alarms) as a gateway reports it to clients.
+
+    Implements api.backend.MemberStatus. It sends no messages, so it keeps working while other
+    actors are dead.
+    """
 
     def __init__(self, shm: SharedTable, quota_bytes: int) -> None:
         self.raft = RaftState(shm)
@@ -37,7 +41,11 @@ class SharedMemberStatus:
         self.db_in_use_bytes = 0
 
     def verify_sole_voter(self, reader: Reader) -> None:
-        """Check the raft node's sole-voter claim against the database, in every loop iteration."""
+        """Check whether this gateway's database connection has reached the sole-voter index.
+
+        While the member is the only voter, the raft node publishes an index from which reads may
+        skip ReadIndex; see `is_sole_voter`. Call this in every event-loop iteration.
+        """
         if self.raft.sole_voter > self._verified_index:
             with reader.view() as view:
                 self._verified_index = view.applied_index
@@ -96,12 +104,15 @@ class SharedMemberStatus:
 
     @property
     def lowest_version(self) -> int:
-        """The lowest server version of all members, packed; 0 while one is unknown."""
+        """The lowest server version of all members, as major << 16 | minor << 8 | patch.
+
+        It is 0 while the version of any member is unknown.
+        """
         return self.transport.lowest_version
 
     @property
     def lowest_release(self) -> int:
-        """One more than the lowest release of all members; 0 while one is unknown."""
+        """1 + the lowest trouped release number among all members; 0 while one is unknown."""
         return self.transport.lowest_release
 
     @property
@@ -111,15 +122,16 @@ class SharedMemberStatus:
 
     @property
     def is_sole_voter(self) -> bool:
-        """Whether this member's database holds every write that the cluster has acknowledged.
+        """Whether this member is the only voter, so that reads can skip ReadIndex.
 
-        The raft node claims this while it leads as the only voter, without learners, and the
-        database has caught up with its term. No other member can acknowledge a write then, and this
-        one acknowledges only what it has committed. So a view opened now is linearizable without a
-        ReadIndex. The claim counts once `verify_sole_voter` has found that the gateway's own
-        connection has caught up too.
+        The raft node publishes this claim while it leads as the only voter, without learners, and
+        the database has caught up with its term. No other member can acknowledge a write then, and
+        this member acknowledges only what it has committed. So the database holds every
+        acknowledged write, and a read transaction opened now is linearizable.
 
-        The claim stays valid while the raft node is down, since no voter can be added without it.
+        The claim counts only after `verify_sole_voter` has found that the gateway's own database
+        connection has caught up too. It stays valid while the raft node is down, since no voter can
+        be added without the raft node.
         """
         return 0 < self.raft.sole_voter <= self._verified_index
 
@@ -137,5 +149,8 @@ class SharedMemberStatus:
 
     @property
     def no_space(self) -> bool:
-        """Whether the disk is full: an actor is waiting for space, or the reserve is used up."""
+        """Whether the disk is full.
+
+        It is if an actor is waiting for space, or if the ballast (reserved disk space) is used up.
+        """
         return bool(self.applier.no_space or self.raft.no_space)

@@ -15,9 +15,9 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 
 class PeerStatus:
-    """The peers' liveness and progress.
+    """Reads from shared memory which peers are responding, and how far they have applied.
 
-    Any process can read it, even while the transport is dead.
+    Any process can use it, even while the transport is dead.
     """
 
     def __init__(self, shm: SharedTable) -> None:
@@ -43,10 +43,11 @@ class PeerStatus:
 
 
 class DirectStatus:
-    """The counters of the raft node's direct peer connections, as the transport reads them.
+    """Reads the counters that the raft node keeps for its direct connections to peers.
 
-    The transport adds them to its own counters, for display only. Like its own, bytes and drops
-    count from the creation of this object.
+    The transport adds these counters to its own, for display only. The transport's own counters
+    start at zero when it starts. To match, bytes and drops are counted here from the creation of
+    this object.
     """
 
     def __init__(self, shm: SharedTable) -> None:

@@ -51,7 +51,7 @@ class ProcessState(SharedState):
         if_stale="See since_ns.",
         why_shared="It reveals that the writer is frozen.",
     )
-    """The wire tag of the message being handled, or 0 while idle."""
+    """The number that identifies the type of the message being handled, or 0 while idle."""
 
     since_ns = Slot(
         Cell.SINCE_NS,

@@ -60,7 +60,11 @@ class RaftState(SharedState):
         if_stale="Housekeeping is proposed late or twice; Raft orders the proposals.",
         why_shared="Must be readable while the writer is down or frozen.",
     )
-    """1 while this member is the leader. It grants no authority; a Grant message does."""
+    """1 while this member is the leader.
+
+    This is only a hint. An actor may act for the leader only under a leader lease (a `Grant`
+    message).
+    """
 
     committed_index = Slot(
         Cell.SHARED + 5,
@@ -87,9 +91,10 @@ class RaftState(SharedState):
         ),
         why_shared="Polled per read, and keeps reads available while the raft node is down.",
     )
-    """An applied index if this member is the leader and the only member; otherwise 0.
+    """If this member is the leader and the only member, an applied index; otherwise 0.
 
-    A database that has reached that index holds every acknowledged write, so reads skip ReadIndex.
+    A database connection that has reached that index sees every acknowledged write, so its reads
+    can skip ReadIndex.
     """
 
     no_space = Slot(
@@ -147,11 +152,12 @@ class RaftState(SharedState):
     """Where replay of the Raft log may start; see `Wal.resume_at`."""
 
     def heard_seconds(self, member: int) -> float:
-        """Return when a peer last sent on a direct connection (CLOCK_MONOTONIC); 0.0 if never.
+        """Return the time of a peer's last frame on a direct connection, or 0.0 if none.
 
-        Reader: the transport, as a sign that the peer is alive. No ordering is required: a stale
-        or mismatched row makes a peer look active or silent for one more timeout at most. It is not
-        a message because it changes with every frame.
+        The time is CLOCK_MONOTONIC. The transport reads it as a sign that the peer is alive. No
+        memory ordering is required: a stale value, or another peer's, makes a peer look active or
+        silent for one more timeout at most. The time is in shared memory rather than in a message
+        because it changes with every frame.
         """
         cells = self.cells
         return next((cells[row + 1] / 1e9 for row in HEARD_ROWS if cells[row] == member), 0.0)
@@ -161,7 +167,7 @@ class RaftStateWriter(RaftState, Writer):
     """Writable view, for the raft node only."""
 
     def set_heard(self, row: int, member: int, time_ns: int) -> None:
-        """Record when the peer in row number `row` was last heard."""
+        """Store a peer's ID and the time of its last frame in entry `row` of HEARD_ROWS."""
         first = HEARD_ROWS[row]
         self.cells[first] = member
         self.cells[first + 1] = time_ns

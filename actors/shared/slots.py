@@ -1,11 +1,11 @@
-"""Typed access to coordination state in shared memory.
+"""Typed access to coordination state: values in shared memory on which other actors act.
 
-A *slot* is one aligned 64-bit value in an actor's block of the shared table. It has a single
-writer, so it needs no lock, and a reader never sees half of a value. Slots start at zero with the
-member and keep their values when their writer restarts.
+A *slot* is one aligned 64-bit value in the part of a member's shared memory that belongs to one
+actor. It has a single writer, so it needs no lock, and a reader never sees half of a value. Slots
+are zero when the member starts, and keep their values when their writer restarts.
 
 Python has no memory fences, and a CPU such as ARM may make two stores, or two loads, visible out of
-order. So the value of one slot never says anything about another slot or about the database. Each
+order. So a reader must never infer from one slot how current another slot or the database is. Each
 slot names the `Ordering` that makes it safe to use.
 
 A state class, such as `RaftState`, is a read-only view of one actor's slots. Only that actor
@@ -21,7 +21,7 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 
 class Ordering(Enum):
-    """What a slot's readers rely on, instead of the order of plain loads and stores."""
+    """The reason why a shared-memory slot is safe to read without a memory fence."""
 
     NONE = "the value stands alone"
     MESSAGE = "stored before a message is sent, loaded after that message or its effect arrives"
@@ -30,12 +30,19 @@ class Ordering(Enum):
 
 
 class Slot(property):
-    """One value of a state class, with its documentation. Reads and writes like an attribute."""
+    """Declares one 64-bit value in shared memory as an attribute of a `SharedState` class.
+
+    It also documents who reads the value, and what happens if a reader sees a stale one.
+    """
 
     def __init__(
         self, cell: int, *, readers: str, ordering: Ordering, if_stale: str, why_shared: str
     ) -> None:
-        """`cell` is the position in the actor's block; `why_shared` why it is not a message."""
+        """`cell` is the slot's offset in its actor's block of shared memory.
+
+        The other arguments are documentation. `why_shared` says why the value is not sent in a
+        message instead.
+        """
         self.cell = cell = int(cell)
         self.readers = readers
         self.ordering = ordering

@@ -1,12 +1,13 @@
 """Resets the SQLite WAL when it has grown too large, pausing long reads to make that possible.
 
 SQLite can reuse its WAL from the start only when all of it is checkpointed and no reader uses it.
-Long reads release their transaction every two seconds, but rarely at the same moment. So when the
-WAL exceeds its limit, the applier asks all of them, through shared memory, to pause until the reset
-or for one second.
+Long reads release their transactions every two seconds, but rarely all at the same moment. So when
+the WAL exceeds its limit, the applier asks all long reads, through shared memory, to pause until
+the reset or for one second.
 
-A v2 listing cannot pause, because it must be read in one transaction. While a reset is overdue no
-new listing starts, so that those in progress finish and leave a gap.
+A directory listing in the v2 API cannot pause, because it must be read in one transaction. So no
+new listing starts while a reset is overdue. The listings in progress then finish, which leaves a
+moment without readers.
 """
 
 from __future__ import annotations
@@ -32,7 +33,11 @@ REST_NS: Final = 1_000_000_000
 REST_EVERY_SECONDS: Final = 4.0
 HOLD_SECONDS: Final = 15.0
 HOLD_EVERY_SECONDS: Final = 60.0
-"""Something else, such as a backup, may prevent the reset: listings wait only part of the time."""
+"""New v2 listings are held back for at most HOLD_SECONDS in each period of this length.
+
+Another reader, such as a backup, may be what prevents the reset, and listings must not wait for it
+indefinitely.
+"""
 
 
 class WalReset:
@@ -71,7 +76,10 @@ def long_reads_rest(shm: SharedTable) -> Callable[[], bool]:
 
 
 class ListingGate:
-    """Holds back new v2 listings while a reset of the SQLite WAL is overdue."""
+    """Delays new v2 directory listings while a reset of the SQLite WAL is overdue.
+
+    A listing holds one read transaction throughout, which would prevent the reset.
+    """
 
     def __init__(
         self, rest_until_ns: Callable[[], int], clock: Callable[[], float] = monotonic

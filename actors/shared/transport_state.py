@@ -11,7 +11,7 @@ from trouped.transport.shm.table import Cell
 
 
 class PeerStatus(NamedTuple):
-    """One row of the peer table."""
+    """One peer's liveness and progress, as the transport publishes them in shared memory."""
 
     id: int
     active_since_ns: int = 0
@@ -63,7 +63,7 @@ class TransportState(SharedState):
         if_stale="It lags no more than the peers' own reports, which arrive over the network.",
         why_shared="Polled per request.",
     )
-    """One more than the lowest release of all members; 0 if one is unknown."""
+    """1 + the lowest trouped release number among all members; 0 if any is unknown."""
 
     faults = Slot(
         Cell.SHARED + 4,
@@ -79,11 +79,13 @@ class TransportState(SharedState):
     def peers(self) -> list[PeerStatus]:
         """Return the status of each peer.
 
-        Readers: gateways and the raft node, for timeout messages, election timing and the health
-        checks before a membership change. No ordering is required. A row read while the membership
-        changes may mix two peers, which is as harmless as a peer that fails right after the check:
-        Raft's safety does not depend on it. It is not a message because it changes with every
-        probe, and must be readable while the transport is down.
+        Gateways and the raft node use it for timeout messages, election timing and the health
+        checks before a membership change. Raft's safety does not depend on it, so no memory
+        ordering is required. A status that is read while the membership changes may mix the values
+        of two peers. That is as harmless as a peer that fails right after a health check.
+
+        The status is in shared memory rather than in a message because it changes with every ping,
+        and must be readable while the transport is down.
         """
         rows = (PeerStatus(*self.cells[row : row + _ROW]) for row in PEER_ROWS)
         return [peer for peer in rows if peer.id]
