@@ -17,8 +17,16 @@ from benchmarks import pairs, results
 PAGE: Final = results.ROOT / "docs" / "benchmarks.md"
 NOT_KNOWN: Final = "n/a"
 TLS_WORDS: Final = (
-    " Clients and members speak TLS; a floor is 0.9 of the ratio without it, from the table above."
+    "Clients and peers use TLS in this benchmark. Each floor is 0.9 times the ratio that the "
+    "same workload reached without TLS, in [Three members](#three-members).\n"
 )
+COST_WORDS: Final = (
+    "The next table shows latency and resource use, as medians of the runs. The columns p50, p99 "
+    "and max are request latencies in ms. CPU is the server's CPU time per operation in µs, and "
+    "PSS is its memory in MB after a run. CPU and PSS cover all server processes, but not the "
+    "load generator."
+)
+SPREAD_WORDS: Final = "Each figure is the median of the rounds, with their range in parentheses."
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
@@ -54,26 +62,40 @@ def _met(workload: Mapping[str, Any]) -> bool | None:
 
 def bench_section(result: Mapping[str, Any]) -> str:
     """Return the section of `make bench`."""
-    subject, reference = result["labels"]
     parts = [
         "## Side by side\n",
         facts_line(result["facts"], "make bench"),
-        f"{result['pairs']} pairs of runs of {result['seconds']:g} s each; "
-        f"{result['keys']:,} keys, preloaded, taken at random; values of {result['value_bytes']} "
-        "bytes. Ratio: operations a second, "
-        f"{subject} / {reference}, pair by pair: median (least to greatest).\n",
+        "This benchmark compares single members. Each request uses a random one of "
+        f"{result['keys']:,} preloaded keys, with values of {result['value_bytes']} bytes. Each "
+        "row names an operation and the number of requests in flight; `range` is a linearizable "
+        "read, and `serializable` a serializable one.\n",
+        _method(result),
         _speed_table(result),
-        "Latencies in ms and server CPU (all processes, µs an operation, the generator's not "
-        "counted), median of the runs. PSS after the runs, all processes: MB.\n",
+        f"{COST_WORDS}\n",
         _cost_table(result),
-        f"Just started, nobody asking: {_idle(result)}.\n",
+        f"Just after startup and without clients, {_idle(result)}.\n",
         _noise(result),
         "### Puts for each fdatasync\n",
-        "By the servers' own counters (/metrics), median of the runs: log syncs alone. By strace, "
-        "in a run of its own: every fdatasync and fsync of every process.\n",
+        "The table shows how many puts share one disk sync, so a higher number means better "
+        "group commit. The `/metrics` rows use each server's own counter, which counts only "
+        "syncs of the Raft log, and are medians of the runs. The `strace` rows come from a "
+        "separate run that counts every fdatasync and fsync; the parentheses give its number of "
+        "puts and the syncs of each process.\n",
         _sync_table(result),
     ]
     return "\n".join(part for part in parts if part)
+
+
+def _method(result: Mapping[str, Any]) -> str:
+    """Return the paragraph that explains the pairs of runs and the ratio."""
+    subject, reference = result["labels"]
+    return (
+        f"Each workload was measured in {result['pairs']} pairs of runs. A pair is one run of "
+        f"{result['seconds']:g} s against each server, and its ratio is the operations per second "
+        f"(op/s) of {subject} divided by those of {reference}. The table shows the median ratio, "
+        f"with the lowest and highest in parentheses. A ratio above 1 means that {subject} is "
+        "faster.\n"
+    )
 
 
 def _speed_table(result: Mapping[str, Any]) -> str:
@@ -124,8 +146,8 @@ def _noise(result: Mapping[str, Any]) -> str:
     if not found:
         return ""
     return (
-        f"Noise: a run has {min(found):.2f} to {max(found):.2f} times the operations of the run "
-        "before it of the same server.\n"
+        f"Noise: with the same server and workload, a run had {min(found):.2f} to "
+        f"{max(found):.2f} times the throughput of the previous run.\n"
     )
 
 
@@ -158,8 +180,8 @@ def _spread(found: pairs.Spread) -> str:
 
 def _idle(result: Mapping[str, Any]) -> str:
     found = zip(result["labels"], result["idle_pss_bytes"], result["idle_cpu_percent"], strict=True)
-    return ", ".join(
-        f"{label} {size / 1e6:.0f} MB and {percent:.1f} % of a core"
+    return "; ".join(
+        f"{label} uses {size / 1e6:.0f} MB of memory and {percent:.1f} % of a core"
         for label, size, percent in found
     )
 
@@ -172,9 +194,9 @@ def facts_line(facts: Mapping[str, Any], command: str) -> str:
         if label != "trouped"
     )
     return (
-        f"`{command}`: {facts['cpu']}, {facts['cores']} cores, "
-        f"{facts['memory_bytes'] / 2**30:.0f} GiB, Linux, Python {facts['python']}, "
-        f"{', '.join(versions)}.\n"
+        f"Measured with `{command}` on {facts['cpu']} ({facts['cores']} cores, "
+        f"{facts['memory_bytes'] / 2**30:.0f} GiB) under Linux, using Python {facts['python']} "
+        f"and {', '.join(versions)}.\n"
     )
 
 
@@ -184,19 +206,23 @@ def cluster_section(result: Mapping[str, Any]) -> str:
     parts = [
         f"## Three members{' by TLS' if tls else ''}\n",
         facts_line(result["facts"], f"make bench-cluster{'-tls' if tls else ''}"),
-        f"Three members of each, all six on this machine all the time; {result['pairs']} pairs of "
-        f"runs of {result['seconds']:g} s each; {result['keys']:,} keys, preloaded, taken at "
-        f"random; values of {result['value_bytes']} bytes; connections go to "
-        f"{result['target']}. Ratio: operations a second, pair by pair: median (least to "
-        f"greatest).{TLS_WORDS if tls else ''}\n",
+        "This benchmark compares clusters of three members. All six members run on the same "
+        f"machine throughout, and clients connect to {result['target']}. Each request uses a "
+        f"random one of {result['keys']:,} preloaded keys, with values of {result['value_bytes']} "
+        "bytes. Each row names an operation and the number of requests in flight.\n",
+        TLS_WORDS if tls else "",
+        _method(result),
         _speed_table(result),
-        "Latencies in ms, CPU and PSS of all processes of all three members.\n",
+        f"{COST_WORDS} They are totals for the three members.\n",
         _cost_table(result),
         _noise(result),
     ]
     for label, lines in result["check_perf"].items():
         quoted = "\n".join(f"    {line}" for line in lines)
-        parts.append(f"`etcdctl check perf --load=m` on three members of {label}:\n\n{quoted}\n")
+        parts.append(
+            f"Against three members of {label}, `etcdctl check perf --load=m` printed:\n\n"
+            f"{quoted}\n"
+        )
     return "\n".join(part for part in parts if part)
 
 
@@ -205,13 +231,13 @@ def v2_section(result: Mapping[str, Any]) -> str:
     parts = [
         "## The v2 API\n",
         facts_line(result["facts"], "make bench-v2"),
-        f"Both with `--enable-v2`; {result['pairs']} pairs of runs of {result['seconds']:g} s "
-        f"each; {result['keys']:,} files in one directory, taken at random; values of "
-        f"{result['value_bytes']} bytes; gets without `quorum`; HTTP/1.1, a connection kept alive "
-        "for each request in flight. Ratio: operations a second, pair by pair: median (least to "
-        "greatest).\n",
+        "Both servers run with `--enable-v2`. Each request uses a random one of "
+        f"{result['keys']:,} keys in one v2 directory, with values of {result['value_bytes']} "
+        "bytes. Gets do not set `quorum`. Each request in flight has its own persistent HTTP/1.1 "
+        "connection. Each row names an operation and the number of requests in flight.\n",
+        _method(result),
         _speed_table(result),
-        "Latencies in ms, CPU in µs an operation and PSS in MB, of all processes.\n",
+        f"{COST_WORDS}\n",
         _cost_table(result),
         _noise(result),
     ]
@@ -243,11 +269,14 @@ def scale_section(result: Mapping[str, Any]) -> str:
         [
             "## A million keys\n",
             facts_line(result["facts"], "make bench-scale"),
-            f"{result['keys']:,} keys with values of {result['value_bytes']} bytes. A start counts "
-            "from the launch of the process to the first linearizable range answered, "
-            f"{result['rounds']} times each, in turn, page cache warm. PSS is the sum over all "
-            f"processes of the member, {result['idle_seconds']:g} s after the last request; the "
-            f"ranges are {result['ranges']:,} single keys at random, 100 in flight.\n",
+            "This benchmark measures the startup time and memory of one member, first empty and "
+            f"then filled with {result['keys']:,} keys with values of {result['value_bytes']} "
+            "bytes. Startup time runs from the launch of the process until it answers a "
+            "linearizable read, with a warm page cache. The servers take turns, and each kind of "
+            f"restart is measured {result['rounds']} times.\n",
+            "Memory is the PSS of all processes of the member, measured "
+            f"{result['idle_seconds']:g} s after the last request. The random ranges in the table "
+            f"are {result['ranges']:,} reads of one random key each, with 100 in flight.\n",
             table(["", *(server["label"] for server in result["servers"])], rows),
         ]
     )
@@ -278,13 +307,16 @@ def compaction_section(result: Mapping[str, Any]) -> str:
         [
             "## Puts while history is compacted\n",
             facts_line(result["facts"], "make bench-compaction"),
-            f"{result['revisions']:,} revisions over {result['keys']:,} keys, then puts on a "
-            f"schedule at half the measured saturation, at most {result['in_flight']} in flight, "
-            "each timed from the moment it was due. The slowest put of "
-            f"{result['window_seconds']:g} s before, and of {result['window_seconds']:g} s from "
-            "the call of Compact (physical, everything); "
-            f"{len(result['servers'][0]['rounds'])} rounds, and the one of them "
-            "with the least between the two.\n",
+            "This benchmark measures how much a compaction delays puts. Each round first writes "
+            f"{result['revisions']:,} revisions of {result['keys']:,} keys. It then sends puts at "
+            "a fixed rate, half of the server's maximum (saturation) throughput, with at most "
+            f"{result['in_flight']} in flight. A put's latency counts from the time at which it "
+            "was scheduled to be sent.\n",
+            "While the puts continue, a physical Compact call removes all history. For each of "
+            f"{len(result['servers'][0]['rounds'])} rounds, the table shows the slowest put in "
+            f"the {result['window_seconds']:g} s before that call, and in the "
+            f"{result['window_seconds']:g} s from the call on. The best round is the one in which "
+            "the slowest put worsened least.\n",
             table(head, rows),
         ]
     )
@@ -312,11 +344,14 @@ def maintenance_section(result: Mapping[str, Any]) -> str:
         [
             "## Backups and defragmentation\n",
             facts_line(result["facts"], "make bench-maintenance"),
-            f"{result['keys']:,} keys with values of {result['value_bytes']} bytes, then one in "
-            f"{result['left']} of them. Puts on a schedule at a quarter of the measured saturation "
-            f"({rates} a second), each timed from the "
-            f"moment it was due, {result['window_seconds']:g} s before the work and while it is "
-            "done.\n",
+            "This benchmark measures how much a backup and a defragmentation delay puts. It "
+            f"saves and restores a backup of {result['keys']:,} keys with values of "
+            f"{result['value_bytes']} bytes. It then deletes all but one in {result['left']} of "
+            "the keys, compacts the history, and defragments the database.\n",
+            "Puts are sent at a fixed rate, a quarter of each server's maximum throughput "
+            f"({rates} per second, in the order of the columns). A put's latency counts from the "
+            "time at which it was scheduled to be sent. The table compares the "
+            f"{result['window_seconds']:g} s before each task with the time during it.\n",
             table(["", *(server["label"] for server in servers)], rows),
         ]
     )
@@ -372,7 +407,7 @@ def watch_section(result: Mapping[str, Any]) -> str:
         if scene in scenes:
             rows.append([title, *_figures(scenes[scene], name, digits), floors.get(name, "")])
     if "idle" in scenes:  # etcd's idle watchers fit in the free space of its heap
-        next(row for row in rows if row[0].startswith("memory"))[2] = "not to be seen"
+        next(row for row in rows if row[0].startswith("memory"))[2] = "not measurable"
     incomplete = sum(
         not run.get("complete", True) for runs in scenes.values() for each in runs for run in each
     )
@@ -380,11 +415,13 @@ def watch_section(result: Mapping[str, Any]) -> str:
         [
             "## Watchers\n",
             facts_line(result["facts"], "make bench-watch"),
-            f"A fresh member for every scene, {result['rounds']} rounds in turn, "
-            f"{result['seconds']:g} s each; catching up begins {result['history']:,} revisions "
-            "back. Median (least to greatest).\n",
+            "This benchmark measures four scenarios: event latency, fan-out to many watchers, "
+            f"the cost of idle watchers, and watchers that catch up from {result['history']:,} "
+            f"revisions back. Each scenario runs on a fresh member, in {result['rounds']} rounds "
+            f"of {result['seconds']:g} s in which the servers take turns. {SPREAD_WORDS}\n",
             table(["", *result["labels"], "floor"], rows),
-            f"Runs in which a watcher was not told everything in time: {incomplete}.\n",
+            "The benchmark also checks that every watcher receives all its events before a "
+            f"timeout. Runs in which a watcher was not told everything in time: {incomplete}.\n",
         ]
     )
 
@@ -418,12 +455,16 @@ def leases_section(result: Mapping[str, Any]) -> str:
         [
             "## Leases\n",
             facts_line(result["facts"], "make bench-leases"),
-            f"{result['leases']:,} leases with a TTL of {result['kept_ttl']} s, each renewed three "
-            f"times in it ({per_second:,.0f} keep-alives/s) for {result['kept_seconds']:g} s; then "
-            f"{result['expiring']:,} leases with a key and a TTL of {result['expiring_ttl']} s, "
-            f"{result['expiring_per_second']:g} granted a second and left to expire under puts "
-            "with 1,000 in flight: late counts from the TTL after the answer to the grant until a "
-            "watcher sees the key go. A fresh member each time; median (least to greatest).\n",
+            f"The first scenario measures keep-alives. It grants {result['leases']:,} leases with "
+            f"a TTL of {result['kept_ttl']} s. For {result['kept_seconds']:g} s it renews each "
+            f"lease three times per TTL (a steady {per_second:,.0f} keep-alives/s), and then it "
+            "renews them as fast as possible.\n",
+            "The second scenario measures expiry under a load of 1,000 puts in flight. It grants "
+            f"{result['expiring']:,} leases, {result['expiring_per_second']:g} per second, each "
+            f"with one key and a TTL of {result['expiring_ttl']} s. A lease is due to expire one "
+            "TTL after the response to its grant. It is late by the time from then until a "
+            "watcher sees its key deleted.\n",
+            f"Every round of a scenario runs on a fresh member. {SPREAD_WORDS}\n",
             table(["", *result["labels"]], rows),
         ]
     )
