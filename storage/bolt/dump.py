@@ -3,9 +3,10 @@
 The database is read in one transaction, so the backup is a point-in-time copy. Rows are written as
 they are read.
 
-Members, Raft indexes and versions are left out. A restore sets them, and etcd would refuse a file
-whose version is newer than its own. The last compaction is marked as scheduled but not finished, so
-etcd removes any unpruned rows when it starts.
+The backup omits the members, the Raft indexes and the cluster and storage versions. A restore sets
+these anew, and etcd would refuse a file whose version is newer than its own. The last compaction is
+marked as scheduled but not finished. When etcd starts from the backup, it therefore deletes any
+compacted history that trouped had not yet pruned.
 """
 
 from __future__ import annotations

@@ -52,10 +52,11 @@ def check(file: BoltFile) -> None:
 
 
 def load(file: BoltFile, store: SqliteStore, bump: int = 0) -> Progress:
-    """Import a file that passed `check` into an empty store; return the resulting progress.
+    """Import a backup that passed `check` into an empty store. Raises BoltError.
 
-    A non-zero `bump` raises the revision by that amount and compacts all earlier history, so that
-    watchers from the old cluster notice that they have missed events. Raises BoltError.
+    Returns a Progress with the imported revision, compact revision and hash. A non-zero `bump`
+    raises the revision by that amount and compacts all earlier history, so that watchers from the
+    old cluster notice that they have missed events.
     """
     progress = Progress(compact_revision=compact_revision(file))
     progress.revision = max(1, progress.compact_revision)

@@ -1,8 +1,9 @@
-"""Reads bbolt files, treating their content as untrusted.
+"""Reads bbolt files (etcd's database and backup format), treating them as untrusted input.
 
-Trees are validated while they are read: each page has the expected number and is reached only once,
-each element lies within its page, and keys ascend. That detects about half of all corruption. The
-rest is inside keys and values, where only the SHA-256 reveals it (`check_sha`).
+The B+trees are validated while they are read: each page has the expected number and is reached only
+once, each element lies within its page, and keys ascend. These checks detect about half of all
+corruption. The other half is damage inside keys and values, which only the SHA-256 at the end of
+the file reveals (`check_sha`).
 """
 
 from __future__ import annotations

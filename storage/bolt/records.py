@@ -1,8 +1,9 @@
 """Converts between the records in etcd's bbolt buckets and the rows of trouped's tables.
 
-etcd's `key` bucket and our `history` table both hold one row per change since the last compaction,
-in revision order. A row without a value, called a *blank* here, changes no key. A restore that
-bumps the revision leaves one, and it stays permanently.
+etcd's `key` bucket and trouped's `history` table both hold one row per change since the last
+compaction, in revision order. The `key` bucket can also hold an entry with an empty value, which
+marks a revision that changes no key. This package calls that entry a *blank*. A restore that bumps
+the revision creates a blank, and the blank stays permanently.
 """
 
 from __future__ import annotations
@@ -109,7 +110,10 @@ def encode_lease(lease: Lease) -> Entry:
 
 
 def decode_leases(file: BoltFile) -> Iterator[Lease]:
-    """Yield all leases, with granted index 0 since no Raft entry made them. Raises BoltError."""
+    """Yield all leases in a backup file. Raises BoltError.
+
+    Their `granted_index` is 0, because no entry of the new cluster's Raft log granted them.
+    """
     for _, value in file.entries(LEASE):
         record = _parse(LeaseRecord, value)
         if max(abs(record.TTL), abs(record.RemainingTTL)) > TTL_MAX:
@@ -131,7 +135,10 @@ def decode_alarms(file: BoltFile) -> Iterator[tuple[int, int]]:
 
 
 def decode_auth(kind: type[User] | type[Role], entry: Entry) -> tuple[str, bytes]:
-    """Return name and row of a user or a role. Raises BoltError."""
+    """Validate a bucket entry for a user or role; return (name, serialized message).
+
+    Raises BoltError.
+    """
     name, row = entry
     _parse(kind, row)
     try:

@@ -1,8 +1,9 @@
 """Creates a member's data directory from a backup file.
 
-The member belongs to a new cluster that starts with the backup's data. Its Raft log starts with a
-snapshot that covers the entries that added the initial members. A member without the data can
-therefore not catch up from the Raft log alone; it receives a full snapshot.
+The restored member belongs to a new cluster that starts with the backup's data. That data is in the
+database only, not in the Raft log. The Raft log therefore starts with a snapshot record, which
+covers the entries that would have added the initial members. This forces the leader to send a full
+snapshot to any member that lacks the data, instead of only sending it the Raft log.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """The program that writes a backup of a running member: `save DIRECTORY PARENT > FILE`.
 
-A gateway actor runs it as a separate process, so that the gateway's other clients are not delayed.
-FILE must also be open for reading. The program exits if the gateway (process id PARENT) is gone. It
-also exits before it fills the disk, which would stop puts. An error is reported as one line on
-standard error.
+A gateway actor runs this program as a separate process, so that the gateway's other clients are not
+delayed. DIRECTORY is the database directory, and PARENT is the gateway's process id. FILE must be
+open for both reading and writing.
+
+The program exits if the gateway dies. It also exits when the disk is nearly full, because a full
+disk would block the member's writes. An error is reported as one line on standard error.
 """
 
 from __future__ import annotations
@@ -24,16 +26,22 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 NICE: Final = 8
-"""With all CPUs busy, this niceness still gets a fifth of one, so the read transaction finishes."""
+"""The niceness of the backup process.
+
+Even with all CPUs busy it still gets a fifth of a CPU, so its read transaction does finish.
+"""
 _AUTOGROUP: Final = Path("/proc/self/autogroup")
 _BUFFER_BYTES: Final = 1 << 20
 
 
 class WatchedFile(FileIO):
-    """The output file. Before each write (one per megabyte) it checks free space and the parent.
+    """The backup's output file, which aborts the backup if the disk fills or the parent dies.
 
-    Writeback starts immediately. Otherwise the data would pile up in the page cache until some
-    process syncs everything, and would then delay the Raft log, which puts wait for.
+    Both conditions are checked before each write, which is once per megabyte.
+
+    Each write also starts writeback at once. Otherwise dirty pages would pile up in the page cache
+    until some process syncs everything. That burst would delay the syncs of the Raft log, and with
+    them all puts.
     """
 
     def __init__(self, descriptor: int, parent: int) -> None:

@@ -61,7 +61,7 @@ def write(file: BinaryIO, buckets: Iterable[tuple[bytes, Iterable[Entry]]]) -> N
 
 
 class _Pages:
-    """Appends pages. `next` is the number of the first one that is not in use."""
+    """Appends pages to a bbolt file. `next` is the number of the first unused page."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -103,7 +103,10 @@ def _leaves(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 
 def _branches(children: list[Child]) -> list[list[Child]]:
-    """Split a tree level into pages of at least two children; etcd crashes on a single child."""
+    """Group the children of one tree level into branch pages.
+
+    Every page gets at least two children, because etcd crashes on a branch page with only one.
+    """
     groups: list[list[Child]] = [[]]
     size = HEADER.size
     for child in children:

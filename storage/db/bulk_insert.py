@@ -1,7 +1,7 @@
-"""Inserts many rows with few statements.
+"""Inserts many rows with a few multi-row INSERT statements, instead of `executemany`.
 
-`executemany` runs the statement once per row. Each run reopens its cursors and takes another slot
-in apsw's statement cache, so a large batch evicts all other prepared statements.
+`executemany` runs its statement once per row. Each run reopens the statement's cursors and takes
+another slot in apsw's statement cache, so inserting many rows evicts all other prepared statements.
 """
 
 from __future__ import annotations
@@ -11,7 +11,10 @@ from itertools import chain
 from typing import Any, Final
 
 ROWS: Final = (32, 8, 1)
-"""Rows per statement. There are few sizes because each one is prepared and cached."""
+"""The numbers of rows that one statement can insert.
+
+There are only a few sizes, because each size needs its own prepared and cached statement.
+"""
 
 
 class BulkInsert:
@@ -20,7 +23,7 @@ class BulkInsert:
     __slots__ = ("_single", "_statements")
 
     def __init__(self, statement: str, columns: int) -> None:
-        """`statement` has `{}` where the rows of its VALUES belong."""
+        """`statement` is an INSERT with `{}` in place of the rows after VALUES."""
         row = f"({','.join('?' * columns)})"
         self._single = statement.format(row)
         self._statements = [
@@ -28,7 +31,10 @@ class BulkInsert:
         ]
 
     def run(self, execute: Callable[..., Any], rows: Sequence[Sequence[Any]]) -> None:
-        """Insert rows in order. After an error some may have been inserted, so roll back."""
+        """Insert rows in order.
+
+        After an error some rows may have been inserted, so the caller must roll back.
+        """
         if len(rows) == 1:
             execute(self._single, rows[0])
             return

@@ -1,15 +1,18 @@
 """Names, creates and opens the SQLite database files.
 
 Rules:
-1. The file `CURRENT` in the database directory names the database file in use. A database file is
-   never renamed, and it and its -wal file are never unlinked while a process may have them open.
-   Installing a snapshot creates a new file, `db.<term>-<index>`, and then a new CURRENT.
-2. There is one writer connection and one checkpointer; readers are read-only. This module sets the
-   standard pragmas of each. read/events.py, maintenance/snapshot.py, bolt/dump.py and
-   bolt/restore.py override the cache size or journaling on connections of their own.
-3. Only the SQLite bundled with apsw opens the database, and never a version with the WAL-reset bug.
-   Before 3.51.3 that bug strikes when one process checkpoints while another resets the SQLite WAL,
-   which is exactly what trouped does.
+
+1. The file `CURRENT` in the database directory holds the name of the database file in use. A
+   database file is never renamed. Neither the database file nor its -wal file is unlinked while a
+   process may have it open. Installing a snapshot creates a new file, `db.<term>-<index>`, and then
+   a new CURRENT.
+2. One connection writes and one checkpoints; all others are read-only. This module sets the
+   standard pragmas for each kind of connection. read/events.py, maintenance/snapshot.py,
+   bolt/dump.py and bolt/restore.py override the cache size or journaling on connections of their
+   own.
+3. The database is opened only by the SQLite bundled with apsw, which must be 3.51.3 or later.
+   Earlier versions have the WAL-reset bug, which can corrupt the database when one process
+   checkpoints while another resets the SQLite WAL. trouped does exactly that.
 """
 
 from __future__ import annotations
@@ -31,19 +34,19 @@ SQLITE_VERSION_MIN: Final = (3, 51, 3)
 CURRENT: Final = "CURRENT"
 FIRST_FILE: Final = "db.0-0"
 PAGE_BYTES: Final = 2048
-"""The page size of a new database; an existing one keeps its own.
+"""The page size of a new database; an existing database keeps its page size.
 
-A put writes each page that it changes in full, twice. Pages smaller than this would cost more in
-tree depth than they save.
+Small pages make puts cheaper, because each changed page is written in full twice: to the SQLite WAL
+and to the database file. Even smaller pages would cost more in B-tree depth than they save.
 """
 CACHE_KIB: Final = 32 * 1024
 BUSY_MILLISECONDS: Final = 5000
 STATEMENTS_KEPT: Final = 100
 STATEMENTS_KEPT_WRITING: Final = 200
-"""The size of a connection's prepared-statement cache.
+"""The size of the prepared-statement cache, for read-only and for writable connections.
 
-apsw uses a new cache slot after each row of `executemany`. In a smaller cache, the statements for a
-batch of about 90 v2 puts would evict each other; a larger one is slow to search.
+apsw uses a new cache slot after each row of `executemany`. If the writer's cache were smaller, the
+statements for a batch of about 90 v2 puts would evict each other. A larger cache is slow to search.
 """
 
 _NAME: Final = re.compile(r"db\.(\d+)-(\d+)")
@@ -102,10 +105,11 @@ def exists(directory: Path) -> bool:
 
 
 def create(directory: Path, files: Files | None = None) -> None:
-    """Create an empty database. It counts as existing once CURRENT has been written.
+    """Create an empty database in a directory.
 
-    Leftovers of an interrupted creation are removed first. Without CURRENT, no process can have
-    them open.
+    The database counts as existing only once the file CURRENT, which is written last, names it.
+    Leftovers of an interrupted creation are removed first. That is safe because no process opens a
+    database before CURRENT exists.
     """
     check_sqlite(apsw.sqlite_lib_version())
     files = files or default_files()
@@ -139,10 +143,11 @@ def open_writer(directory: Path) -> apsw.Connection:
 
 
 def open_installed(directory: Path, term: int, index: int) -> apsw.Connection:
-    """Open the writer's connection to a received snapshot that CURRENT does not name yet.
+    """Open the writer's connection to a snapshot that was received but is not yet in use.
 
-    This switches the file to WAL mode, so that readers can open it as soon as CURRENT names it.
-    Raises DatabaseError if the file is missing or does not hold the state after `index`.
+    This switches the file to WAL mode, so that readers can open it as soon as the file CURRENT
+    names it. Raises DatabaseError if the file is missing or does not hold the state after entry
+    `index`.
     """
     path = directory / snapshot_name(term, index)
     if not path.exists():
@@ -194,9 +199,10 @@ def no_descriptor_left() -> bool:
 
 
 def open_current(directory: Path) -> tuple[str, apsw.Connection]:
-    """Return the name of the file in use and a read-only connection to it. Raises DatabaseError.
+    """Open the database file in use, read-only; return (file name, connection).
 
-    Retries if a snapshot replaces the file, which may then be purged, while it is being opened.
+    A snapshot may replace the file, and the old file may be deleted, while it is being opened. In
+    that case this function retries with the new file. Raises DatabaseError.
     """
     while True:
         name = generation(directory)

@@ -1,8 +1,9 @@
-"""Stores leases and finds the keys attached to them.
+"""Stores leases in SQLite and finds the keys attached to them.
 
-A lease's keys are found through a partial index on the key table. Keys without a lease are not in
-the index, and a put that detaches a key from its lease removes it. The index has no measurable cost
-for puts without a lease (2.5 microseconds per row either way).
+A lease's keys are found through a partial index on the `lease` column of the key table. Keys
+without a lease are not in the index, so a put that detaches a key from its lease also removes the
+key from the index. The index adds no measurable cost to puts without a lease: they take 2.5
+microseconds per row with or without it.
 """
 
 from __future__ import annotations

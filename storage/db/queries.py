@@ -1,8 +1,9 @@
 """SQL reads of keys, shared by the writer and all readers.
 
-A key's newest version is found through the key table. An older version is found by following the
-`prev` links from there, with one recursive statement per `WALK_ROWS` rows. Every statement is
-exhausted before its method returns, because an open cursor would keep its read transaction open.
+The `history` table has one row per change of a key, and the `key` table points to each key's newest
+history row. An older version is found by following the rows' `prev` links backwards, with one
+recursive statement per `WALK_ROWS` rows. Every method fetches all rows of its statements before it
+returns, because an open cursor would keep its read transaction open.
 """
 
 from __future__ import annotations
@@ -112,14 +113,17 @@ class Queries:
     # --- old revisions ----------------------------------------------------------------------------
 
     def slice(self, key: bytes, end: bytes | None, keys: int) -> list[tuple[bytes, int]]:
-        """Return up to `keys` keys of a range with their newest row ids, deleted ones too."""
+        """Return (key, id of its newest history row) for up to `keys` keys of a range.
+
+        Deleted keys are included.
+        """
         bound = "" if end is None else "AND key < ?"
         statement = f"SELECT key, id FROM key WHERE key >= ? {bound} ORDER BY key LIMIT ?"
         part: list[tuple[bytes, int]] = self.execute(statement, bindings(key, end, keys)).fetchall()
         return part
 
     def rows(self, key: bytes, end: bytes | None) -> Iterator[tuple[bytes, int]]:
-        """Yield all keys of a range with their newest row ids, reading in slices."""
+        """Yield (key, id of its newest history row) for a whole range, a few keys per query."""
         part = self.slice(key, end, SLICE_KEYS)
         while part:
             yield from part
@@ -128,10 +132,10 @@ class Queries:
             part = self.slice(part[-1][0] + b"\0", end, SLICE_KEYS)
 
     def walk(self, row: int, revision: int, rows: int = WALK_ROWS) -> tuple[int, bool]:
-        """Follow a key's history back from `row` towards `revision`, for at most `rows` rows.
+        """Follow a key's history back from row id `row`, for at most `rows` rows.
 
-        Returns (row id, done). When done, the id is the key's row at `revision`, or 0 if it has
-        none.
+        Returns (row id, done). If done, the id is that of the key's row at `revision`, or 0 if the
+        key has none. Otherwise the id is where the next call should continue.
         """
         bound = row_id(revision + 1)
         if row < bound:
@@ -141,7 +145,10 @@ class Queries:
         return reached, reached < bound
 
     def walk_all(self, row: int, revision: int) -> int:
-        """Return a key's row id at `revision` (0 if none), however long the walk from `row` is."""
+        """Return the id of a key's history row at `revision`, or 0 if there is none.
+
+        The search starts at row id `row` and, unlike `walk`, has no limit on its length.
+        """
         done = False
         while not done:
             row, done = self.walk(row, revision)
@@ -168,7 +175,7 @@ class Queries:
     # --- for the writer ---------------------------------------------------------------------------
 
     def latest(self, keys: Collection[bytes]) -> dict[bytes, Latest]:
-        """Return the newest row of each key that has one, tombstones too."""
+        """Return the newest history row of each key that has one, including tombstones."""
         if len(keys) == 1:
             (only,) = keys
             rows = self.execute(_LATEST_ONE, (only,)).fetchall()

@@ -88,7 +88,7 @@ INSERT INTO progress VALUES (1, 0, 0, 1, -1, 0);
 """
 
 V2_EXISTS: Final = "SELECT 1 FROM sqlite_schema WHERE name = 'v2_state'"
-"""Returns a row if the v2 API has ever been used, which creates the tables in v2_tree.py."""
+"""A query that returns a row if the v2 API's tables exist. They are created on first use."""
 
 
 def signed(value: int) -> int:

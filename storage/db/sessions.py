@@ -1,9 +1,10 @@
-"""Stores sessions and the results kept to answer their retries (see kv/session.py).
+"""Stores gateway sessions, and the results that answer retried requests (see kv/session.py).
 
-A transaction writes one row for each session that has new results. The row holds the results and
-the session's low-water mark. Once all of a row's requests have been answered, the session's next
-row overwrites it, so the table stays at a few rows on one page under any load. Rows are deleted
-only when they are large or numerous.
+For each session with new results, a transaction writes one row to the table `session_results`. The
+row holds the results and the session's low-water mark, the id below which all requests have been
+answered. Once all requests in a row have been answered, the session's next results overwrite that
+row. The table therefore stays at a few rows on one page under any load. Answered rows are deleted
+only if they are large or a session has many of them.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from trouped.storage.db.queries import Queries
 from trouped.storage.db.schema import signed, unsigned
 
 ROWS_KEPT: Final = 8
-"""How many rows a session may keep for reuse; beyond this, answered rows are deleted."""
+"""How many result rows a session may keep for reuse; beyond this, answered rows are deleted."""
 ROW_BYTES_KEPT: Final = 4096
 
 _UPSERT: Final = (
@@ -35,7 +36,9 @@ _KEEP: Final = "INSERT OR REPLACE INTO session_results VALUES (?, ?, ?, ?, ?, ?)
 class SessionTable(LeaseTable):
     """Implements the session methods of kv.store.Store.
 
-    Invariants:
+    The class also tracks the rows of the table `session_results` in memory, so that it can reuse
+    them. Invariants:
+
     - `_rows` maps each session to (highest request id, row number, bytes) for each of its rows, in
       the order they were written.
     - Every row number up to `_numbers` is either in `_rows` or in `_free`.
@@ -52,7 +55,8 @@ class SessionTable(LeaseTable):
     def load_sessions(self) -> dict[int, Session]:
         """Return all sessions in the order they were opened. Raises DatabaseError.
 
-        Also rebuilds the in-memory row list, which discards changes that were rolled back.
+        This also reloads the in-memory list of `session_results` rows, so that the list is correct
+        again after a rollback.
         """
         sessions = {
             unsigned(row): Session(

@@ -133,7 +133,10 @@ class SqliteStore(SessionTable):
         return True
 
     def is_file_shrunk(self) -> bool:
-        """Return whether the file has shrunk to the database's size. Call between transactions."""
+        """Return whether the database file has no unused tail left to truncate.
+
+        Call this between transactions.
+        """
         pages: int = self.execute("PRAGMA page_count").get
         return os.stat(self._path()).st_size <= pages * self.page_bytes
 
@@ -146,8 +149,9 @@ class SqliteStore(SessionTable):
     def preallocate_wal(self, size: int) -> bool:
         """Preallocate `size` bytes after the last page of the SQLite WAL; return True on success.
 
-        SQLite ignores the zeros, as it ignores stale pages from before a reset. It holds no locks
-        on this file, so closing a second descriptor cannot drop any.
+        SQLite ignores the added zeros, as it ignores stale pages from before a WAL reset. Closing a
+        second descriptor for a file drops the process's POSIX locks on that file. That is harmless
+        here, because SQLite holds no locks on the -wal file.
         """
         end = self.wal_bytes() + size
         path = self._path() + b"-wal"
@@ -202,7 +206,8 @@ class SqliteStore(SessionTable):
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
         """Append history rows and update the key table.
 
-        Keys are written first and in order, because `latest` has just read the same pages.
+        The key table is updated first and in key order, because the preceding call of
+        `Store.latest` has just read the same pages.
         """
         _UPSERT_KEY.run(self.execute, [(key, *latest[key]) for key in sorted(latest)])
         _INSERT_HISTORY.run(self.execute, history)
@@ -296,7 +301,7 @@ class SqliteStore(SessionTable):
 
 
 def meta(queries: Queries, name: str, default: int) -> int:
-    """Return an integer of the meta table."""
+    """Return the integer stored under `name` in the `meta` table, or `default`."""
     for (value,) in queries.execute("SELECT value FROM meta WHERE name = ?", (name,)).fetchall():
         number: int = value
         return number

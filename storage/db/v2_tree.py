@@ -77,12 +77,12 @@ _CHANGE: Final = (
     "UPDATE v2_node SET is_dir = ?, created = ?, modified = ?, expires = ?, value = ? WHERE id = ?"
 )
 EVENTS_ROW_BYTES: Final = 1 << 20
-"""The size at which a new row of events starts. Reading one event loads its whole row."""
+"""The size at which a row of `v2_events` is full. Reading one event loads its whole row."""
 BUFFER_BYTES_MAX: Final = 16 << 20
 """The limit on the paths, values and events that the writer buffers in memory.
 
-A request of a few bytes can produce megabytes of them, and running out of memory would stop every
-member.
+A request of a few bytes can produce megabytes of this data. Every member applies the same request,
+so running out of memory would stop them all.
 """
 _DUE: Final = (
     "SELECT expires, parent, name FROM v2_node WHERE expires != 0 "
@@ -98,13 +98,14 @@ class SqlWriter(Protocol):
 
 
 class TreeReads:
-    """Reads the tree within the caller's transaction; implements kv.v2.rows.Reads.
+    """Reads the v2 tree within the caller's transaction; implements kv.v2.rows.Reads.
 
     Invariants:
-    - `_known` caches nodes as they are in this transaction, with None for a missing node.
-    - `_ids` holds the row ids of nodes that are in the table.
-    - `_places` holds (row, offset, length) for the events that `events` last returned. `_row` and
-      `_data` cache one of those rows.
+
+    - `_known` caches nodes by path, as they are in this transaction, with None for a missing node.
+    - `_ids` holds the SQLite row ids of nodes that are in the table `v2_node`.
+    - Several events share one row of the table `v2_events`. `_places` holds (row, offset, length)
+      for each event that `events` last returned. `_row` and `_data` cache one of those rows.
     """
 
     __slots__ = (
@@ -278,7 +279,7 @@ class TreeRows(TreeReads):
             self._heads, self._events, self._event_bytes = [], [], 0
 
     def _event_rows(self, index: int) -> Iterator[tuple[int, int, bytes, bytes]]:
-        """Return the rows of the buffered events, the last of which has this index."""
+        """Yield `v2_events` rows for the buffered events; `index` is the last event's index."""
         heads, events = self._heads, self._events
         first, begin, size = index - len(events) + 1, 0, 0
         for end, (_, _, length) in enumerate(heads, 1):

@@ -60,8 +60,9 @@ def is_failed_sync(error: BaseException) -> bool:
 def is_disk_full(error: Exception, system_errno: int = 0) -> bool:
     """Return whether an error means that the disk is full, so that a retry may succeed.
 
-    `system_errno` is the errno of the SQLite connection's last system call. A failed sync never
-    counts, even on a full disk: a retry would report success without writing the lost data.
+    `system_errno` is the errno of the SQLite connection's last system call. The result is always
+    False for a failed fsync, even on a full disk. The kernel reports that failure only once, so a
+    retried fsync would succeed although the data was never written.
     """
     if is_failed_sync(error):
         return False

@@ -38,7 +38,7 @@ BLOCK_BYTES: Final = 512
 
 
 class FaultyDisk:
-    """One process's view of the faults in a control file. Any thread may use it."""
+    """Applies the disk faults listed in a control file to one process. Thread-safe."""
 
     def __init__(self, control: Path, actor: str = "") -> None:
         """`actor` names this process; faults addressed to another actor are ignored."""

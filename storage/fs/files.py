@@ -197,10 +197,10 @@ def write_durably(path: Path, data: bytes, files: Files) -> None:
 
 
 def sync_ancestors(path: Path, files: Files) -> None:
-    """Sync all directories above a path, so that its name is durable.
+    """Sync all directories above a path, so that the whole path survives a power loss.
 
-    Used for files that a member creates only once, when any of the directories may be new. Stops at
-    the mount point and skips directories that cannot be read.
+    This is for files that a member creates only once, at a time when any of the parent directories
+    may be new too. It stops at the mount point and skips directories that cannot be read.
     """
     device = path.stat().st_dev
     for directory in path.absolute().parents:
@@ -211,9 +211,10 @@ def sync_ancestors(path: Path, files: Files) -> None:
 
 
 def scaled(size: int) -> int:
-    """Divide a size threshold (for segments, checkpoints or WAL resets) by TROUPED_DISK_SCALE.
+    """Divide a size threshold by the environment variable TROUPED_DISK_SCALE, if it is set.
 
-    The power-loss tests set this variable to see within seconds and kilobytes what normally takes
-    hours and gigabytes.
+    The thresholds are those for Raft log segments, checkpoints and SQLite WAL resets. The
+    power-loss tests lower them, so that events that normally need hours and gigabytes of writes
+    happen within seconds and kilobytes.
     """
     return max(1, size // int(os.environ.get(SCALE_VARIABLE) or 1))

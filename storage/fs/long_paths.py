@@ -1,11 +1,12 @@
-"""Lets SQLite open a database whose path is longer than the 512 bytes that it allows.
+"""Lets SQLite open a database whose path exceeds SQLite's limit of 512 bytes.
 
-Such a file is opened as `/proc/self/fd/<descriptor of its directory>/<name>`. SQLite would resolve
-that link to the long path again, so from then on it is kept from resolving links in this process.
-That changes nothing for other databases, because `sqlite_path` resolves their links itself.
+The file is opened by the short path `/proc/self/fd/<descriptor of its directory>/<name>`. SQLite
+would normally resolve that symbolic link back to the long path, so this module turns off SQLite's
+link resolution for the rest of the process's life. Other databases are unaffected, because
+`sqlite_path` resolves their links before SQLite sees them.
 
-A VFS written in Python could keep the name too, but it would slow down every read and write and
-raise errors that SQLite means to ignore.
+A custom VFS written in Python could also preserve the short path. However, it would slow down every
+read and write, and it would raise errors that SQLite normally ignores.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ import apsw
 
 PATH_BYTES_MAX: Final = 512 - len("-journal")
 
-# By process, device and inode. They stay open: SQLite opens -wal and -shm by name at any time.
+# Open directory descriptors, by (process id, device, inode). They are never closed, because SQLite
+# may open the -wal and -shm files by name at any time.
 _descriptors: dict[tuple[int, int, int], int] = {}
 
 
@@ -54,7 +56,10 @@ def _descriptor(directory: Path) -> int:
 
 @cache
 def _stop_resolving_links() -> bool:
-    """Replace SQLite's `lstat`, which only looks for links, by `stat`; False if it cannot be."""
+    """Stop SQLite from resolving symbolic links in this process; return True on success.
+
+    SQLite uses `lstat` only to detect links, so this replaces that system call with `stat`.
+    """
     unix = apsw.VFS("system-calls", "unix")
     try:
         stat = unix.xGetSystemCall("stat")

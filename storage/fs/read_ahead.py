@@ -1,8 +1,9 @@
 """Prefetches the pages that the Raft log or the SQLite WAL is about to overwrite.
 
-Both reuse their files, and their records can end in the middle of a page. To change part of a page
-that is not in the page cache, the kernel first reads it, 4 KiB at a time, while the writer waits.
-Under memory pressure these long-unused pages are the first to be evicted.
+The Raft log and the SQLite WAL both overwrite existing files, and a write can end in the middle of
+a page. To change part of a page that is not in the page cache, the kernel first reads it from disk,
+4 KiB at a time, while the writer waits. The pages about to be overwritten have been unused for the
+longest, so under memory pressure they are the first to be evicted.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ class ReadAhead:
         self._offset = self._asked = 0
 
     def follow(self, offset: int) -> None:
-        """Prefetch from `offset`, the next write position, enough for two writes like the last."""
+        """Prefetch ahead of `offset`, the position of the next write.
+
+        The prefetched range grows with the size of the previous write, to cover two more like it.
+        """
         written, self._offset = offset - self._offset, offset
         if written < 0 or not self._asked:
             written, self._asked = 0, offset
@@ -48,9 +52,10 @@ def begin_reading(descriptor: int, start: int, end: int) -> None:
 
 
 def begin_reading_at(path: bytes, start: int, end: int) -> None:
-    """Prefetch a byte range by path, if the file can be opened.
+    """Prefetch a byte range of the file at `path`, if the file can be opened.
 
-    Closing the temporary descriptor drops this process's POSIX locks on the file.
+    Do not use this on a file that this process has locked: closing the temporary descriptor drops
+    all of the process's POSIX locks on the file.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)

@@ -85,9 +85,9 @@ class Journal:
 
     @contextmanager
     def syncing(self, handle: int) -> Iterator[None]:
-        """Record the start and end of a file sync in the block.
+        """Record the start and end of the file sync that the `with` block performs.
 
-        If it raises, no end is recorded.
+        If the block raises an exception, no end is recorded.
         """
         number = self.number()
         self.record(Kind.SYNC_BEGIN, handle, number)
@@ -96,7 +96,7 @@ class Journal:
 
     @contextmanager
     def syncing_directory(self, path: Path | str) -> Iterator[None]:
-        """Record the start and end of a directory sync in the block."""
+        """Record the start and end of the directory sync that the `with` block performs."""
         number, name = self.number(), os.path.abspath(path)
         self.record(Kind.DIRECTORY_BEGIN, name, number)
         yield
@@ -110,7 +110,7 @@ def open_journal(directory: Path) -> Journal:
 
 
 def read_journal(path: Path) -> list[list[Any]]:
-    """Return the events of a journal. What a killed process left half-written is skipped."""
+    """Return the events in a journal, skipping any that a killed process left half-written."""
     data, events, offset = memoryview(path.read_bytes()), [], 0
     while offset + FRAME.size <= len(data):
         length, crc = FRAME.unpack_from(data, offset)

@@ -43,10 +43,10 @@ def begin_writing_at(path: Path, start: int, end: int) -> bool:
 
 
 def write_in_pieces(descriptor: int) -> None:
-    """Write back a whole file in pieces, leaving gaps for syncs of other files.
+    """Write a file's dirty pages to disk in pieces, leaving gaps for syncs of other files.
 
-    Waits for each piece and then sleeps for the same time. After a second, the rest is submitted at
-    once.
+    After each piece is written, this sleeps for as long as the piece took. After one second in
+    total, writeback of the rest of the file is started all at once.
     """
     size = os.fstat(descriptor).st_size
     end = time.monotonic() + _SECONDS_MAX
@@ -70,7 +70,8 @@ def _sync_file_range(descriptor: int, start: int, end: int, flags: int) -> bool:
 def descriptor_of(path: Path) -> int:
     """Return a descriptor that this process already has open for a file. Raises LookupError.
 
-    Opening and closing a database file a second time would drop SQLite's locks on it.
+    This avoids opening a database file a second time. Closing that second descriptor would drop
+    SQLite's POSIX locks on the file.
     """
     wanted = path.stat()
     for name in os.listdir("/proc/self/fd"):

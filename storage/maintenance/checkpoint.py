@@ -1,8 +1,10 @@
-"""Checkpoints the SQLite WAL, which makes applied entries durable in the database.
+"""Checkpoints the SQLite WAL, which makes applied Raft entries durable in the database.
 
-A commit does not sync the SQLite WAL. An applied index is known to be durable only if it was read
-first, and *then* a checkpoint copied and synced the whole WAL or found nothing left to copy. A
-checkpoint's success alone proves nothing, because it may have done no work.
+A database commit does not sync the SQLite WAL, so recently applied entries can be lost in a power
+failure. To find an index that is durable, the checkpointer first reads the applied index and *then*
+runs a checkpoint. That index is durable if the checkpoint copied and synced the whole SQLite WAL,
+or found nothing left to copy. It is not enough that the checkpoint returned no error, because it
+may have skipped pages.
 """
 
 from __future__ import annotations
@@ -70,12 +72,12 @@ class Checkpointer:
     def run(self) -> Checkpoint:
         """Run a passive checkpoint: copy the WAL pages that no reader blocks to the database file.
 
-        It waits for no other connection, and a busy database is a normal outcome. Raises
-        DiskFullError, also for an exceeded quota.
+        The checkpoint waits for no other connection, and a busy database is a normal outcome.
+        Raises DiskFullError, also for an exceeded quota.
 
-        SQLite syncs the database file only if nothing was committed meanwhile. Under load that
-        happens only when the applier resets the SQLite WAL, while puts wait. The copied pages are
-        therefore written back here, which keeps that sync short.
+        SQLite syncs the database file only if nothing was committed during the checkpoint. Under
+        load, the sync is therefore left until the applier resets the SQLite WAL, and puts must wait
+        for it. To keep that sync short, this method writes the copied pages back to disk itself.
         """
         ((index, term),) = self._execute(
             "SELECT applied_index, applied_term FROM progress"
@@ -97,7 +99,7 @@ class Checkpointer:
         return Checkpoint(index, term, 0)
 
     def reopen(self) -> bool:
-        """Switch to the file that CURRENT names; return True if it has changed."""
+        """Reconnect if a snapshot has replaced the database file; return whether it has."""
         if generation(self._directory) == self._generation:
             return False
         # The replaced file's WAL is no longer needed, so skip the checkpoint on close.

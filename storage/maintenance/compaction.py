@@ -1,8 +1,9 @@
-"""Prunes compacted history from the database, one slice at a time.
+"""Deletes compacted history from the database (*pruning*), a few rows per transaction.
 
-Pruning is one ascending pass over the history up to the compact revision C:
-1. A row that has a predecessor for the same key makes that predecessor obsolete, so the predecessor
-   is deleted.
+A compaction only advances the compact revision, called C here. Pruning then makes one ascending
+pass over the history rows up to C, in short transactions called *slices*:
+
+1. Each row makes the previous row of the same key obsolete, so that previous row is deleted.
 2. A tombstone below C is deleted, along with its key if the key has no later row. A tombstone *at*
    C stays until the next compaction, because a watch that starts at C must see the delete.
 3. The pass saves its position in the same transaction as the deletions. A pass for a later C starts
@@ -20,7 +21,11 @@ from trouped.storage.db.store import SqliteStore, meta
 
 @frozen
 class PruneProgress:
-    """The work of one slice: `rows` examined, `keys` (rows) deleted, and whether the pass ended."""
+    """The outcome of one call of `prune_slice`.
+
+    `rows` counts the history rows examined, and `keys` the history rows deleted. `finished` means
+    that all compacted history has now been pruned.
+    """
 
     rows: int
     keys: int
@@ -28,11 +33,11 @@ class PruneProgress:
 
 
 def prune_slice(store: SqliteStore, rows: int, revision: int = REVISION_MAX) -> PruneProgress:
-    """Examine up to `rows` history rows and delete those that they make obsolete.
+    """Prune part of the compacted history, examining at most `rows` history rows.
 
-    History above `revision` is left for later, even if it is compacted. Runs in its own
-    transaction, at about 4 microseconds per row. Raises DiskFullError, in which case nothing has
-    changed.
+    History above `revision` is left for later, even if it is compacted. The work runs in its own
+    transaction and takes about 4 microseconds per row. Raises DiskFullError, in which case nothing
+    has changed.
     """
     compact: int = store.execute("SELECT compact_revision FROM progress").get
     allowed = min(compact, revision)

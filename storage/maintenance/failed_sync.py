@@ -1,10 +1,11 @@
-"""Recovers from a failed sync by rewriting the SQLite WAL at the next start.
+"""Recovers from a failed fsync of the database by rewriting the SQLite WAL at the next start.
 
 The kernel reports a failed sync only once. Afterwards the page cache holds data that the disk may
-lack, and the next sync succeeds. A checkpoint would then be considered durable, and Raft log
-entries that are still needed would be released. So a member that exits on such an error leaves a
-marker file, as the Raft log does (wal/replay.py). The next start copies the whole -wal file to a
-new file and syncs that.
+lack, and the next sync succeeds without writing that data. The member would then wrongly consider a
+checkpoint durable, and would delete Raft log entries that it still needs.
+
+To prevent this, a member that exits because of a failed sync leaves a marker file, as the Raft log
+does (wal/replay.py). The next start copies the whole -wal file to a new file and syncs the copy.
 
 The database file needs no repair. Whatever a checkpoint failed to copy is still in the -wal file,
 and SQLite copies all of it again after every start.
@@ -19,23 +20,25 @@ from typing import Final
 from trouped.storage.fs.files import Files
 
 MARKER: Final = "sync-failed"
-"""The marker file.
+"""The name of the marker file, whose presence means that a sync has failed.
 
-It is not synced, since it need not outlive the page cache that it warns about.
+The file is not synced. It warns that the page cache differs from the disk, and a power loss that
+loses the marker also clears the page cache.
 """
 PIECE_BYTES: Final = 1 << 20
 
 
 def note_failed_sync(directory: Path, files: Files) -> None:
-    """Create the marker in the database directory, ignoring errors."""
+    """Create the marker file that tells the next start that a sync failed; ignore errors."""
     with suppress(OSError):
         files.close(files.create(directory / MARKER))
 
 
 def rewrite_sqlite_wal(directory: Path, files: Files) -> bool:
-    """Rewrite the SQLite WAL if the marker exists; return whether it did. Raises OSError.
+    """Rewrite the SQLite WAL if an earlier run left the marker file for a failed sync.
 
-    No process may have the database open, because its -wal file is replaced.
+    Returns whether the marker existed. No process may have the database open, because its -wal file
+    is replaced. Raises OSError.
     """
     if not (directory / MARKER).exists():
         return False

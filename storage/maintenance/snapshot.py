@@ -110,9 +110,9 @@ class Announced:
 def make(directory: Path, files: Files) -> Generator[None, None, SnapshotFile]:
     """Copy the current database to a new snapshot file.
 
-    The file is not synced. It exists only until it has been sent, and its checksum reveals damage
-    from a power loss. Raises DiskFullError, before writing if the lack of space is predictable. A
-    partial file is removed.
+    The file is not synced: it is needed only until it has been sent, and its checksum reveals any
+    damage from a power loss. Raises DiskFullError, before anything is written if the disk clearly
+    has too little space. After an error, the partial file is removed.
     """
     path = directory / MAKING
     _remove(path, files)
@@ -136,8 +136,8 @@ def _copy(directory: Path, path: Path, files: Files) -> Generator[None, None, No
         if files.free_bytes(directory) < size + SPARE_BYTES:
             raise DiskFullError(f"no room for {size} bytes")
         source.execute("BEGIN")
-        # The transaction starts with its first read. Without it, every commit would restart the
-        # copy.
+        # Start the read transaction now, which takes a first read. Without an open transaction,
+        # every commit by the writer would restart the copy.
         source.execute("SELECT applied_index FROM progress").fetchall()
         copy = open_copy(path)
         try:
@@ -173,7 +173,10 @@ def read_metadata(path: Path) -> tuple[int, int, ConfState]:
 
 
 def checksum_of(path: Path, files: Files) -> Generator[None, None, tuple[bytes, int]]:
-    """Return (SHA-256, size in bytes) of a file that SQLite does not have open here."""
+    """Return (SHA-256, size in bytes) of a file.
+
+    This process must not have the file open through SQLite, whose locks would be dropped.
+    """
     digest = hashlib.sha256()
     descriptor = files.open(path)
     try:
@@ -205,11 +208,12 @@ def verify(
     files: Files,
     report_progress: Callable[[], None] = lambda: None,
 ) -> Generator[None, None, None]:
-    """Verify a received file against its announcement. Raises SnapshotError.
+    """Verify a received snapshot against the sender's description. Raises SnapshotError.
 
-    Checks the SHA-256, the format, the structure of all tables (quick_check), and that the index,
-    term and configuration are those given to Raft. The structure check is a single step for any
-    file size, so it calls `report_progress()` periodically to report progress.
+    This checks the SHA-256, the format, the structure of all tables (quick_check), and that the
+    index, term and configuration are those given to Raft. The structure check cannot yield, however
+    large the file is. It calls `report_progress()` periodically instead, to show that the process
+    is not stuck.
     """
     checksum, size = yield from checksum_of(path, files)
     if size != announced.size:
@@ -264,7 +268,7 @@ def publish(directory: Path, announced: Announced, files: Files) -> Path:
 
 @frozen
 class Leftovers:
-    """Files left by an earlier process: the newest outgoing and the newest partly received one."""
+    """Snapshot files that an earlier process left: the newest outgoing and incoming ones."""
 
     outgoing: Path | None
     incoming: Announced | None

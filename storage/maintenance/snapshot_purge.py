@@ -1,8 +1,9 @@
 """Removes database files that snapshots have replaced, once no process has them open.
 
-A file is obsolete if CURRENT does not name it and its index is at or below the applied index,
-because installing it would have no effect. A file with a higher index may still be waiting for the
-raft node's snapshot record or for the applier.
+Each received snapshot becomes a database file named `db.<term>-<index>`, and the file CURRENT names
+the one in use. Any other database file is obsolete if its index is at or below the applied index,
+because installing it would have no effect. A file with a higher index is kept: the raft node may
+still record it in the Raft log, and the applier may still install it.
 
 Locks show whether a file is in use: in WAL mode, every connection holds a shared lock on the
 database file for as long as it is open.
@@ -27,7 +28,7 @@ _DATABASE: Final = re.compile(r"(db\.\d+-\d+)(-wal|-shm|-journal)?")
 
 
 def waiting(directory: Path, applied_index: int, files: Files) -> list[str]:
-    """Return the complete received files that may still be installed."""
+    """Return the names of received snapshot files that may still be installed."""
     return [
         name
         for name in _databases(directory, files)
@@ -46,9 +47,10 @@ def replaced(directory: Path, applied_index: int, files: Files) -> list[str]:
 
 
 def purge(directory: Path, applied_index: int, files: Files, own: str) -> list[str]:
-    """Remove the obsolete files that no process has open; return their names.
+    """Remove the obsolete database files that no process has open; return their names.
 
-    `own` is the file that this process has open through SQLite. It is skipped, to keep its locks.
+    `own` is the file that this process has open through SQLite. It is skipped, because opening and
+    closing it here would drop SQLite's locks on it.
     """
     removed = [
         name

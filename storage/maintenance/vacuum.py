@@ -1,8 +1,9 @@
-"""Defragments the database: in slices on a running member, or at once on a stopped one.
+"""Defragments the database with SQLite's incremental vacuum.
 
-Ordinary transactions move pages from the end of the file into free pages. The file itself shrinks
-only when a checkpoint copies the whole SQLite WAL with no commit in between, which only the writer
-can ensure.
+A running member does the work in short transactions, called *slices*; for a stopped member it is
+done all at once. Each slice moves pages from the end of the file into free pages. The file itself
+shrinks only when a checkpoint copies the whole SQLite WAL with no commit in between. Only the
+process that writes the database can ensure that.
 """
 
 from __future__ import annotations
@@ -22,10 +23,10 @@ from trouped.storage.read.reader import Reader
 
 SLICE_SECONDS: Final = 0.005
 SLICE_BYTES: Final = 1 << 20
-"""A slice ends at SLICE_SECONDS or at this size, whichever comes first.
+"""One vacuum transaction ends after SLICE_SECONDS or after moving this many bytes.
 
-Moving a page takes anything from microseconds to a disk read, and the commit must write every page
-that was moved.
+The time limit is needed because moving a page takes anything from microseconds to a disk read. The
+size limit is needed because the commit must write every page that was moved.
 """
 SQLITE_WAL_BYTES_MAX: Final = 64 << 20
 """The size at which offline defragmentation resets the SQLite WAL."""
@@ -33,7 +34,7 @@ FAILURES: Final = (*DISK_ERRORS, apsw.CorruptError)
 
 
 def vacuum_slice(store: SqliteStore) -> bool:
-    """Vacuum one slice in its own transaction; return True when no free page is left.
+    """Vacuum for a few milliseconds in one transaction; return True if no free page is left.
 
     Raises one of FAILURES on a full or broken disk, in which case nothing has changed.
     """
@@ -54,9 +55,9 @@ def vacuum_slice(store: SqliteStore) -> bool:
 
 
 def sizes(directory: Path) -> tuple[int, int]:
-    """Return (size, bytes in use).
+    """Return the database's (total size, bytes in use).
 
-    The size is the database's or its file's, whichever is larger.
+    The total is the logical size of the database or the size of its file, whichever is larger.
     """
     reader = Reader(directory)
     size, in_use = reader.sizes()

@@ -1,9 +1,11 @@
-"""Reads the history for the watch hub, by row id and in slices of one transaction each.
+"""Reads the key history for watches, in short read transactions called *slices*.
 
 Rules:
-1. A slice reports the store's revision, the compact revision, and the row id from which nothing has
-   been pruned. Rows below both of the last two may be incomplete and must not be used.
-2. The transaction ends with the slice, so nothing pins the SQLite WAL between slices.
+
+1. Each slice reports the store's revision, the compact revision, and `intact_from`, the history row
+   id from which nothing has been pruned. History that is below both the compact revision and
+   `intact_from` may have gaps, and must not be used.
+2. No transaction stays open between slices, so watches do not keep the SQLite WAL from being reset.
 """
 
 from __future__ import annotations
@@ -37,7 +39,11 @@ _SOME: Final = (
 
 
 class Slice:
-    """One read transaction. `read` fills `rows` and sets `rest` to the first row id it left out."""
+    """One short read transaction on the key history.
+
+    `read` fills `rows` with history rows. If it stops at a limit, it sets `rest` to the id of the
+    first row that it left out.
+    """
 
     __slots__ = ("_execute", "auth", "compact_revision", "intact_from", "rest", "revision", "rows")
 
@@ -54,9 +60,10 @@ class Slice:
         self.rest = 0
 
     def read(self, place: int, to: int, rows_max: int, bytes_max: int) -> None:
-        """Read rows from row id `place` through revision `to`, within the limits.
+        """Read history rows into `rows`, from row id `place` through revision `to`.
 
-        If any row exists, at least one is read.
+        Reading stops at `rows_max` rows or after `bytes_max` bytes, but always includes the first
+        row if there is one.
         """
         rows = self.rows
         cursor = self._execute(_ROWS, (place, row_id(to + 1), rows_max + 1))
@@ -101,7 +108,7 @@ class EventReader(ReopeningReader):
 
     @contextmanager
     def slice(self) -> Iterator[Slice]:
-        """Open a read transaction; slices don't nest."""
+        """Open a short read transaction on the history. Calls must not be nested."""
         connection = self._connection
         assert connection.txn_state() == apsw.SQLITE_TXN_NONE, "a slice was left open"
         connection.execute("BEGIN")

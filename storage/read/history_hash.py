@@ -1,8 +1,9 @@
 """Computes HashKV, the hash of the key history, with the same result as etcd.
 
-It covers the rows that a finished compaction would leave, encoded as etcd encodes them. The result
-thus depends neither on how far pruning has got nor on whether etcd or trouped stores the data. A
-compaction during the computation restarts it.
+The hash covers the history rows that would remain if the last compaction had been fully pruned,
+encoded as etcd encodes them. The result thus depends neither on how far pruning has got nor on
+whether etcd or trouped stores the data. If a compaction happens meanwhile, the computation
+restarts.
 """
 
 from __future__ import annotations
@@ -81,7 +82,10 @@ class HistoryHash(SlicedHash):
         self.hash = crc
 
     def _row_at(self, revision: int, row: int, compact: int) -> Generator[None, None, int]:
-        """Return a key's row id at a revision, or a newer one if a compaction interrupts."""
+        """Return the id of a key's history row at `revision`, searching back from `row`.
+
+        If a compaction interrupts the search, the result is the id of a newer row.
+        """
         done = False
         while not done and compact == self.compact_revision:
             row, done = self._queries.walk(row, revision)
@@ -108,7 +112,10 @@ class HistoryHash(SlicedHash):
 
 
 def _blank(revision: int, last: int, compact: int) -> list[bytes]:
-    """Return the bytes to hash for a blank revision, which etcd treats as a key with no name."""
+    """Return the bytes to hash for a revision that changes no key.
+
+    etcd treats that kind of revision as a change to a key with an empty name.
+    """
     return [revision_key(revision)] if revision > compact or revision == last else []
 
 

@@ -1,8 +1,9 @@
-"""Counts the keys on demand, so that the write path does not have to.
+"""Counts the keys on demand, so that the write path does not have to maintain a count.
 
-The first refresh counts the key table. Later ones add only the creations and deletions in the
-history since then. The table is counted again if compaction may have pruned that history, or if the
-history is longer than the table.
+The first refresh counts all rows of the key table. Each later refresh only adjusts the count by the
+creations and deletions in the history since the previous refresh. A full count is done again if
+compaction may have pruned that part of the history, or if reading it would take longer than
+counting the key table.
 """
 
 from __future__ import annotations

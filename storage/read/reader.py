@@ -1,10 +1,11 @@
 """A gateway actor's read-only access to the database.
 
-Rules:
-1. The applied index is read in the same transaction as the data. Code that waits for an index
-   checks the view and does not rely on messages.
-2. Point reads share one connection. Each statement on it is exhausted by the method that runs it,
-   and no transaction stays open between views.
+Short reads use a `View`, which is one read transaction. Rules:
+
+1. A view reads the applied index in the same transaction as the data. Code that waits for an index
+   to be applied must check the view's index, and not rely on messages from other actors.
+2. All views share one connection. Each method fetches all rows of the statements that it runs, and
+   no transaction stays open between views.
 3. Long reads get a connection of their own (scan.py).
 """
 
@@ -158,10 +159,11 @@ class View:
         return bool(self._execute(statement, (signed(session_id),)).fetchall())
 
     def session_results(self, session_id: int, ids: Iterable[int]) -> dict[int, Result]:
-        """Return the stored results of these requests.
+        """Return the stored results of a session's requests, by request id.
 
-        A missing result was not applied, is below the session's low-water mark, or was too large to
-        store. The applier recomputes a large result if the request is proposed again.
+        A request is omitted if it has not been applied, if its result was deleted after the request
+        was answered, or if its result was too large to store. The applier recomputes a large result
+        if the request is proposed again.
         """
         wanted = set(ids)
         if not wanted:
@@ -271,7 +273,7 @@ class Reader:
         return self._generation
 
     def reopen(self) -> bool:
-        """Switch to the file that CURRENT names; return True if it has changed.
+        """Reconnect if a snapshot has replaced the database file; return whether it has.
 
         Running scans continue in the new file, at the same revision.
         """
@@ -293,7 +295,7 @@ class Reader:
 
     @contextmanager
     def view(self) -> Iterator[View]:
-        """Open one read transaction on the point connection; views don't nest."""
+        """Open a read transaction for short reads. Calls must not be nested."""
         point = self._point
         assert point.txn_state() == apsw.SQLITE_TXN_NONE, "a read transaction was left open"
         point.execute("BEGIN")
@@ -310,7 +312,7 @@ class Reader:
         *,
         stream: bool = False,
     ) -> Scan:
-        """Start a large range read that waits until the index `floor` has been applied.
+        """Start a large range read, which waits until Raft index `floor` has been applied.
 
         `auth` is the auth state (View.auth) under which the read was authorized.
         """
@@ -333,7 +335,11 @@ class Reader:
     def hash_kv(
         self, revision: int = 0, floor: int = 0, release: int = 1
     ) -> HashScan | HistoryHash:
-        """Start HashKV up to a revision (0 for the newest), using an algorithm all members have."""
+        """Start computing HashKV up to a revision (0 for the newest).
+
+        `release` is the feature level that all members support. From level 1 on this uses etcd's
+        algorithm, and at level 0 that of trouped 0.1, so that all members' hashes can be compared.
+        """
         if release:
             return self.hash_history(revision, floor)
         return HashScan(self._pool, revision, floor)
@@ -351,9 +357,10 @@ class Reader:
         return StateHash(self._pool, 0, floor)
 
     def sizes(self) -> tuple[int, int]:
-        """Return the database's size and the bytes in use.
+        """Return the database's (total size, bytes in use).
 
-        This is called periodically, so it also ends the overdue transactions of stalled scans.
+        As a side effect, this ends the read transactions that stalled scans have held for too long.
+        That is done here because this method is called periodically.
         """
         self._pool.rest()
         ((pages, free),) = self._queries.execute(_SIZES).fetchall()

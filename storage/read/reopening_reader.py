@@ -20,7 +20,7 @@ class ReopeningReader:
         self._queries = Queries(self._connection)
 
     def reopen(self) -> bool:
-        """Switch to the file that CURRENT names; return True if it has changed."""
+        """Reconnect if a snapshot has replaced the database file; return whether it has."""
         if generation(self._directory) == self._generation:
             return False
         self.close()

@@ -1,15 +1,18 @@
-"""Runs large range reads and hashes in steps of a millisecond, to keep the event loop free.
+"""Runs large range reads and hashes (*scans*) in steps, to keep the event loop responsive.
 
-Rules:
-1. Each scan takes its own connection from a small pool. If none is free, it preempts the scan with
-   the oldest transaction, which resumes when it gets another; short reads thus do not wait for long
-   ones. Scans that cannot switch transactions may use at most half of the pool.
+Each step takes about a millisecond. Rules:
+
+1. Each scan takes its own connection from a small pool. If none is free, it takes over the
+   connection of the scan with the oldest transaction, so short reads do not wait for long ones. The
+   preempted scan resumes when it gets another connection. Scans that must run in a single
+   transaction may use at most half of the pool.
 2. A scan reads everything at the revision at which it started.
 3. A read transaction lasts at most SECONDS_MAX; otherwise the SQLite WAL could never be reset. The
-   scan then continues in a new transaction, reading its revision from the history, provided that
-   revision has not been compacted. If it has, a scan that asked for the newest revision starts over
-   at the current one, unless part of its response has been sent.
-4. When the SQLite WAL outgrows its limit, all scans pause together
+   scan then continues in a new transaction, and finds the keys of its original revision in the
+   history. That is impossible if the revision has been compacted meanwhile. In that case a scan
+   that asked for the newest revision starts over at the current one, unless part of its response
+   has been sent.
+4. When the SQLite WAL outgrows its limit, all scans pause together so that it can be reset
    (actors/shared/sqlite_wal_reset.py).
 """
 
@@ -114,7 +117,7 @@ class ScanPool:
         self._idle.append(connection)
 
     def rest(self) -> None:
-        """End the transactions that are overdue, even if their scans are not being stepped."""
+        """End the scans' read transactions that have been open too long, even in idle scans."""
         now = time.monotonic()
         for scan in self.running:
             scan.rest(now)
@@ -137,10 +140,11 @@ class ScanPool:
 
 
 class SlicedRead:
-    """Base class for a point-in-time read that runs in short steps.
+    """Base class for a long point-in-time read that runs in short steps.
 
-    `revision` is the store's revision when the read started, for the response header. `at` is the
-    revision being read. `compact_revision` and `applied_index` come from the current transaction.
+    `revision` is the store's revision when the read started, which goes into the response header.
+    `at` is the revision being read. The read may span several SQLite transactions;
+    `compact_revision` and `applied_index` come from the current one.
     """
 
     restartable = True
@@ -173,7 +177,10 @@ class SlicedRead:
         raise NotImplementedError
 
     def read_at(self, asked: int) -> None:
-        """Read at a revision from now on, 0 for the one the read began at. Raises EtcdError."""
+        """Set the revision for further reads; 0 is the store's revision when the scan began.
+
+        Raises EtcdError if the revision is compacted or in the future.
+        """
         self.at = check_revision(asked, self.revision, self.compact_revision) or self.revision
 
     @property
@@ -197,7 +204,10 @@ class SlicedRead:
         return True
 
     def rest(self, now: float) -> None:
-        """End the transaction if it is overdue or scans must pause; a later step starts another."""
+        """End the read transaction if it has lasted too long or the SQLite WAL needs a reset.
+
+        A later step starts a new transaction.
+        """
         if self._in_transaction and (now - self.began >= SECONDS_MAX or self._pool.rests()):
             self._end()
 
@@ -312,7 +322,11 @@ class SlicedRead:
 
 
 class RangePieces:
-    """Answers a RangeRequest in steps, as pieces of a serialized RangeResponse without header."""
+    """Builds the response to a RangeRequest in steps.
+
+    The response is a list of byte strings, `pieces`. Followed by `tail()`, they concatenate to a
+    serialized RangeResponse without a header.
+    """
 
     def __init__(self, read: SlicedRead, request: RangeRequest) -> None:
         self._read = read
@@ -349,7 +363,10 @@ class RangePieces:
         self._cut()
 
     def _arranged(self, key: bytes, end: bytes | None) -> Iterator[None]:
-        """Sort short runs and then merge them, so that no single step takes long."""
+        """Read a filtered or sorted range: sort it in small parts, then merge the parts.
+
+        This keeps every step short.
+        """
         limit = fetch_limit(self._request)
         runs: list[Sequence[KV]] = []
         run: list[KV] = []
@@ -396,12 +413,12 @@ class RangePieces:
             self._rows, self._rows_bytes = [], 0
 
     def tail(self) -> bytes:
-        """Return the last piece, once the work is done: `more` and `count`."""
+        """Return the serialized `more` and `count` fields, which end the finished response."""
         return RangeResponse(more=self._more, count=self._count).SerializeToString()
 
 
 class Scan(SlicedRead):
-    """A large range read. Its pieces concatenate to a serialized RangeResponse."""
+    """A large range read in steps, which produces a serialized RangeResponse in pieces."""
 
     def __init__(
         self, pool: ScanPool, request: RangeRequest, floor: int, *, stream: bool = False
@@ -430,7 +447,8 @@ class Scan(SlicedRead):
     def chunks(self, header: Callable[[int], bytes]) -> Iterator[bytes]:
         """Yield the RangeStreamResponses that are ready and were not yielded before.
 
-        The last one, once the scan is done, has `header(revision)`, `more` and `count` too.
+        The final response, yielded once the scan is done, also contains `header(revision)` and the
+        fields `more` and `count`.
         """
         pieces = self._answer.pieces
         while len(pieces) > 1:
@@ -442,12 +460,12 @@ class Scan(SlicedRead):
 
 
 def _streamed(piece: bytes) -> bytes:
-    """Wrap a RangeResponse: field 1 of RangeStreamResponse."""
+    """Wrap a serialized RangeResponse as field 1 of a RangeStreamResponse."""
     return b"\x0a" + varint(len(piece)) + piece
 
 
 class SlicedHash(SlicedRead):
-    """A hash of the store at a revision, 0 for the newest."""
+    """Base class for hashing the store in steps, at a given revision (0 for the newest)."""
 
     guarded = False
 

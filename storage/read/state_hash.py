@@ -30,9 +30,10 @@ _SMALL: Final = (
 
 
 class StateHash(HashScan):
-    """Hashes the whole state.
+    """Hashes the whole replicated state in steps.
 
-    Small tables come first, while the first transaction is still open.
+    The small tables are hashed first, within the scan's first transaction, because they have no
+    history that a later transaction could read.
     """
 
     def work(self) -> Iterator[None]:
@@ -51,10 +52,10 @@ class StateHash(HashScan):
         self.hash = crc32(b"%d" % rest, self.hash)
 
     def _of_tree(self, rest: int) -> int:
-        """Extend the hash with the latest v2 events, in a single step.
+        """Extend the hash `rest` with the latest v2 events, in a single step.
 
-        The tree itself is not hashed: it may be large, and it has no history from which a later
-        transaction could continue.
+        The v2 tree itself is not hashed. It may be too large for one transaction, and it keeps no
+        old versions, so a second transaction could not read the same state.
         """
         from trouped.storage.db.v2_tree import TreeReads  # most members never need it
 

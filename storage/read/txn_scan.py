@@ -69,6 +69,10 @@ class TxnScan(SlicedRead):
 
 
 def _response_op(size: int) -> bytes:
-    """Return what comes before a RangeResponse in TxnResponse.responses (fields 3 and 1)."""
+    """Return the protobuf tags and lengths that precede a RangeResponse in a TxnResponse.
+
+    `size` is the length of the RangeResponse. The tags are those of TxnResponse.responses (field 3)
+    and ResponseOp.response_range (field 1).
+    """
     response_range = b"\x0a" + varint(size)
     return b"\x1a" + varint(len(response_range) + size) + response_range

@@ -1,7 +1,8 @@
 """Lists a large v2 directory in steps of a millisecond, within one transaction.
 
-The v2 tree has no history from which a new transaction could continue, so the transaction lasts
-until the listing is complete. If a snapshot is installed, the listing restarts in the new file.
+The v2 tree keeps no old versions, so a second transaction could not read the same state. The
+transaction therefore lasts until the listing is complete. If a snapshot is installed meanwhile, the
+listing restarts in the new database file.
 """
 
 from __future__ import annotations
@@ -15,7 +16,11 @@ Write = Callable[[TreeReads | EmptyTree], Iterator[str]]
 
 
 class TreeScan(SlicedRead):
-    """A v2 listing. `body` collects what `write(reads)` yields; `index` is the v2 store's index."""
+    """Lists a v2 directory in steps.
+
+    `write(reads)` yields the response text, which is collected in `body`. `index` is the v2 store's
+    index at the time of the listing.
+    """
 
     guarded = False
     whole = True
@@ -28,7 +33,7 @@ class TreeScan(SlicedRead):
 
     @property
     def in_transaction(self) -> bool:
-        """Whether it has started to read, and so keeps the SQLite WAL from being reset."""
+        """Whether the listing has a transaction open, which blocks a reset of the SQLite WAL."""
         return self._in_transaction
 
     def asked_revision(self) -> int:

@@ -35,7 +35,7 @@ class WalSyncError(WalDiskError):
 
 
 class WalWriteError(WalDiskError):
-    """A write failed half-way."""
+    """A write to the Raft log failed, and may have been partly carried out."""
 
 
 class WalSpaceError(WalError):

@@ -10,7 +10,11 @@ _OFFSET_BITS = 32  # a segment has at most twice SEGMENT_BYTES; the number has t
 
 
 class Place(NamedTuple):
-    """The location of a batch. Its entries [first, stop) are valid; later ones were overwritten."""
+    """The location on disk of a record that holds a batch of Raft entries.
+
+    The record's entries with indexes [first, stop) are valid. Any later entries in the record have
+    been superseded by a later record.
+    """
 
     segment: int
     offset: int
@@ -29,13 +33,15 @@ def unpack_position(position: int) -> tuple[int, int]:
 
 
 class LogIndex:
-    """The index of the log's entries.
+    """Maps Raft indexes to the on-disk records (*batches*) that hold their entries.
 
-    Invariants:
-    - `_firsts` ascends strictly; batch i holds the entries from _firsts[i] to _firsts[i+1] - 1,
-      and the last one those up to `last`.
-    - `_places` ascends strictly, as records are only ever appended.
-    - Entries below `first` can't be found; first <= last + 1.
+    `_firsts[i]` is the first Raft index in batch i, and `_places[i]` is the batch's packed
+    position. Invariants:
+
+    - `_firsts` ascends strictly. Batch i holds the entries from _firsts[i] to _firsts[i+1] - 1, and
+      the last batch holds those up to `last`.
+    - `_places` ascends strictly, because records are only ever appended.
+    - Entries below `first` cannot be found, and first <= last + 1.
     """
 
     def __init__(self, next_index: int) -> None:
@@ -49,7 +55,10 @@ class LogIndex:
         return self._firsts[0] if self._firsts else self.last + 1
 
     def note(self, segment: int, offset: int, first: int, count: int) -> None:
-        """Record a written batch, discarding existing entries from index `first` on."""
+        """Add a record of `count` entries that starts at Raft index `first`.
+
+        The new entries supersede all existing entries from index `first` on.
+        """
         firsts = self._firsts
         assert first <= self.last + 1, f"entry {first} after entry {self.last}"
         if firsts and first <= firsts[-1]:
@@ -61,13 +70,13 @@ class LogIndex:
         self.last = first + count - 1
 
     def restart(self, snapshot_index: int) -> None:
-        """Discard all entries, because a snapshot has replaced them; the next entry follows it."""
+        """Discard all entries, because a snapshot replaced them; continue after its index."""
         del self._firsts[:]
         del self._places[:]
         self.last = snapshot_index
 
     def find(self, index: int) -> Place:
-        """Return the batch that holds an entry, first <= index <= last."""
+        """Return the location of the record that holds an entry. The entry must exist."""
         assert self.first <= index <= self.last, f"no entry {index}"
         at = bisect_right(self._firsts, index) - 1
         stop = self._firsts[at + 1] if at + 1 < len(self._firsts) else self.last + 1
@@ -76,14 +85,14 @@ class LogIndex:
         return Place(place >> _OFFSET_BITS, offset, self._firsts[at], stop)
 
     def position(self, index: int) -> int:
-        """Return the packed position of the batch that holds an entry; 0 if there is none."""
+        """Return the packed (segment, offset) of the record with an entry; 0 if there is none."""
         if not self.first <= index <= self.last:
             return 0
         place = self.find(index)
         return pack_position(place.segment, place.offset)
 
     def forget(self, segment: int) -> None:
-        """Forget the segments below `segment`."""
+        """Drop the entries stored in segments numbered below `segment`."""
         cut = bisect_left(self._places, segment << _OFFSET_BITS)
         del self._firsts[:cut]
         del self._places[:cut]

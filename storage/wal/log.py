@@ -53,14 +53,15 @@ UNUSED_SHARE = 512  # an idle member's restarts write less than 1/512 of a segme
 
 
 class Wal:
-    """One member's Raft log on disk.
+    """One member's Raft log on disk: a sequence of numbered records in segment files.
 
     Invariants:
-    - Records numbered below `_synced` are durable. `_synced` <= `_sequence`, the next record's
-      number.
-    - A segment is started only when the previous segment's header, and everything before it, is
-      durable. So only the last two segments can hold unsynced records. A sync handles the older one
-      first.
+
+    - `_sequence` is the number of the next record. Records numbered below `_synced` are durable,
+      and `_synced` <= `_sequence`.
+    - A new segment is started only when the previous segment's header, and everything before that
+      header, is durable. So only the last two segments can hold unsynced records. `sync` syncs the
+      older of the two first.
     - After a disk error nothing more is written, and every call raises that error again.
     """
 
@@ -92,8 +93,8 @@ class Wal:
         self._half_rolled = False
         """Whether a rollover wrote the next segment's header but had no space to rename the file.
 
-        Nothing is appended until the rollover completes, because open() would continue in that
-        segment.
+        Nothing is appended until the rollover completes. After a crash, open() would find that
+        header and ignore any records appended to the old segment since.
         """
         self._named = False
         """Whether the last segment's name is durable. Until it is, no older segment is removed."""
@@ -106,10 +107,10 @@ class Wal:
         self._sync_lock = threading.Lock()  # the kernel reports an error to only one of two syncs
         self._error: WalDiskError | None = None
         self.resume_at = 0
-        """The position from which open() needs to read; 0 if no snapshot has been saved.
+        """The position from which a later open() needs to read; 0 if no snapshot has been saved.
 
-        It is the newest snapshot's record, or the batch with the first entry after that snapshot if
-        that comes earlier.
+        This is the position of the newest snapshot record, or of the record that holds the first
+        entry after that snapshot, whichever comes earlier.
         """
         self.bytes_written = 0
         self.write_ns = 0
@@ -117,7 +118,8 @@ class Wal:
         self.outgrows = False
         """Whether a segment may grow to twice its size while the next one is not ready.
 
-        Set when another thread prepares the next segment, which a rollover would have to wait for.
+        The caller sets this if another thread preallocates the next segment, so that an append does
+        not have to wait for that thread.
         """
 
     @classmethod
@@ -175,10 +177,10 @@ class Wal:
         """Open and replay a Raft log. Everything in the returned Replay is durable.
 
         The Replay holds the entries above both the newest snapshot's index and `from_index`.
-        Earlier ones, from first_index on, remain readable through entries().
+        Earlier entries, from `first_index` on, remain readable through entries().
 
-        `resume_at` is the last `resume_at` of a previous Wal, and saves reading the records before
-        that position. It is only a hint, so any value is safe.
+        `resume_at` is the last value of the attribute `resume_at` before the restart. It lets
+        replay skip the records before that position. It is only a hint, so any value is safe.
 
         Raises WalMissingError, WalCorruptError, WalDiskError, WalSpaceError.
         """
@@ -250,7 +252,7 @@ class Wal:
                 self._sync_file(descriptor, sequence)
 
     def _sync_file(self, descriptor: int, sequence: int) -> None:
-        """Make records below `sequence`, the last of which are in this file, durable."""
+        """Sync the file of a segment, and mark all records below `sequence` as durable."""
         try:
             self._files.fdatasync(descriptor)
         except OSError as error:
@@ -260,12 +262,13 @@ class Wal:
         self._synced = sequence
 
     def save_snapshot(self, metadata: SnapshotMetadata, *, now: bool = True) -> None:
-        """Record that a durable snapshot covers the entries up to metadata.index, and sync.
+        """Append a record saying that a durable snapshot covers entries up to metadata.index.
 
-        If `now` is false the record waits for the next sync, and release() ignores it until then.
+        The record is synced at once, unless `now` is false. In that case it waits for the next
+        sync, and release() ignores it until then.
 
-        If the Raft log has no entry with that index and term, the snapshot came from the leader.
-        All entries are then discarded, and the Raft log continues after the snapshot.
+        If the Raft log has no entry with the snapshot's index and term, the snapshot came from the
+        leader. All entries are then discarded, and the Raft log continues after the snapshot.
         """
         state = self._state
         assert metadata.index >= state.snapshot.index, "a snapshot older than the last one"
@@ -345,7 +348,10 @@ class Wal:
 
     @property
     def in_use(self) -> bool:
-        """Whether the last segment holds more than a few restarts of an idle member would write."""
+        """Whether the last segment is receiving real traffic.
+
+        It is if it holds more data than a few restarts of an idle member would write.
+        """
         return self._offset > self._segment_bytes // UNUSED_SHARE
 
     def release(self, index: int, keep: int) -> list[str]:
@@ -477,9 +483,10 @@ class Wal:
             self._files.unlink(free)
 
     def _write_error(self, error: OSError, doing: str) -> WalDiskError | WalSpaceError:
-        """Return the error to raise for a failed write. After WalSpaceError it can be retried.
+        """Convert the OSError of a failed write into the error to raise.
 
-        Until the retry, any part of the record that was written is a torn tail.
+        If the result is WalSpaceError, the write can be retried. Until then, any partly written
+        record looks like a torn write to recovery, and would be discarded.
         """
         found = disk_error(error, doing)
         if isinstance(found, WalDiskError):

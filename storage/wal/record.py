@@ -264,7 +264,7 @@ def read_header(files: Files, descriptor: int) -> SegmentHeader | None:
 
 
 def read_body(files: Files, descriptor: int, path: Path, offset: int) -> memoryview:
-    """Return the body of the record at an offset that the index knows, checking its CRC."""
+    """Read the body of the record at `offset`. Raises WalCorruptError if its CRC is wrong."""
     chunk = files.pread(descriptor, 16 << 10, offset)
     crc, _, _, _, length, *_ = HEADER.unpack_from(chunk)
     if HEADER_BYTES + length > len(chunk):
@@ -279,9 +279,11 @@ class SegmentReader:
     """Reads the records of one segment sequentially, in chunks.
 
     Invariants:
+
     - Bytes [0, offset) hold valid records.
-    - The next record must have the number `sequence` and name `previous` as the preceding CRC.
-    - `durable` is the number of the first record that the records read so far do not prove durable.
+    - The next record must have the number `sequence`, and must give `previous` as its predecessor's
+      CRC.
+    - The records read so far prove that all records numbered below `durable` were synced.
     """
 
     def __init__(self, files: Files, descriptor: int, path: Path, header: SegmentHeader) -> None:
@@ -296,10 +298,11 @@ class SegmentReader:
         self._read_ahead = SCAN_BYTES  # most logs are short when they are opened
 
     def begin_at(self, offset: int) -> int:
-        """Start at the record at `offset`, trusting its sequence number and previous CRC.
+        """Position the reader at the record at `offset`, instead of at the segment's start.
 
-        Returns the next entry index at that record. If no record of this segment is there, the
-        result is arbitrary and `records` returns nothing.
+        The record's sequence number and previous CRC are trusted. Returns the index of the next
+        Raft entry at that record. If no record of this segment starts at `offset`, the result is
+        arbitrary and `records` returns nothing.
         """
         self.offset = offset
         head = self._files.pread(self._descriptor, HEADER_BYTES, offset)
@@ -311,7 +314,8 @@ class SegmentReader:
     def records(self, until: int | None = None) -> list[Record]:
         """Return the valid records from the current offset up to, but excluding, number `until`.
 
-        Raises WalCorruptError under rule 3. The caller applies rules 1, 2 and 4.
+        Reading stops at the first bad record, and the caller decides whether that is a torn write
+        or corruption. Raises WalCorruptError if a valid record does not name its predecessor's CRC.
         """
         found: list[Record] = []
         note, new = found.append, tuple.__new__
@@ -365,7 +369,7 @@ class SegmentReader:
 
 
 class Remains(NamedTuple):
-    """What was found after the last valid record of a segment."""
+    """The result of searching a segment for data beyond its last valid record."""
 
     end: int  # everything that looks like a record of this segment ends here
     proof: int | None  # offset of a record that proves the log was durable further (rule 2)
@@ -374,10 +378,12 @@ class Remains(NamedTuple):
 def read_remains(
     files: Files, descriptor: int, offset: int, *, sequence: int, seed: int | None
 ) -> Remains:
-    """Search for records after `offset`, where record number `sequence` is missing or bad.
+    """Search the rest of a segment, after a missing or bad record, for later records.
 
-    If `seed` is None, because the segment's header is bad, records with any seed count. Most of a
-    segment is zeros, which are skipped by a plain comparison at 60 us per MiB.
+    The bad record has the number `sequence` and is at `offset`. The result tells where the leftover
+    data ends, and whether a later record proves that the bad one had been synced. Only records with
+    the segment's `seed` count; if `seed` is None, because the segment's header is bad, any seed
+    counts. Most of a segment is zeros, which are skipped by a plain comparison at 60 us per MiB.
     """
     key = MAGIC if seed is None else MAGIC + struct.pack("<I", seed)
     size = files.size(descriptor)

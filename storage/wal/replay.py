@@ -1,22 +1,25 @@
 """Recovers the Raft log: finds its segments, replays them and makes the tail durable again.
 
-The tail is never trusted. A killed process leaves records that were written but not synced, and
-after a failed sync the page cache may differ from the disk. So the *doubted* records, those that no
-later record proves durable (usually one), are rewritten in place to make their pages dirty again.
-The same write zeroes any torn record, and one fdatasync follows.
+Being able to read the last records does not prove that they are on disk. A killed process leaves
+records that were written but not synced, and after a failed sync the page cache may differ from the
+disk. Each record therefore states how many of its predecessors were still unsynced when it was
+written. A record is *doubted* if no later record proves that it was synced; usually only the last
+one is. Recovery rewrites the doubted records in place, which makes their pages dirty again. The
+same write zeroes any torn record, and one fdatasync follows.
 
 The doubted records may start in the second-to-last segment, because a rollover does not wait for a
-sync. If that segment is torn, nothing in the last one was ever acknowledged. The last segment is
-then durably removed before anything more is written.
+sync. If that segment ends in a torn record, nothing in the last segment was ever acknowledged. The
+last segment is then durably removed before anything more is written.
 
-If the caller gives a resume position, replay tries to start there. The position is only a hint. It
-is accepted if an unbroken chain of valid records leads from there to the end, and includes a
-snapshot that covers everything earlier, a hard state, and all doubted records. Otherwise replay
-proceeds as without a hint.
+The caller may give a *resume position*, so that replay can skip older records. The position is only
+a hint. It is accepted if an unbroken chain of valid records leads from there to the end of the Raft
+log. That chain must include a snapshot record that covers everything earlier, a hard state, and all
+doubted records. Otherwise the hint is ignored.
 
-If the marker file shows that a sync failed, the same disk blocks are not tried again. The doubted
-records are written to a new segment, which supersedes the old copies. The marker needs no sync,
-because it need not outlive the page cache that it warns about.
+A process whose sync fails leaves a marker file. If the marker exists, recovery avoids the disk
+blocks that failed: it writes the doubted records to a new segment, which supersedes the old copies.
+The marker needs no sync. It warns that the page cache differs from the disk, and a power loss that
+loses the marker also clears the page cache.
 """
 
 from __future__ import annotations
@@ -207,7 +210,11 @@ class Opening:
                 self._adopt(number, ready[number], newest=max(paths))
 
     def _take(self, number: int, path: Path, *, newest: int) -> None:
-        """Add a segment to those found; if there is a gap, the earlier ones become orphans."""
+        """Open a segment and add it to `_found`.
+
+        If its number does not follow the previous segment's, the earlier segments are obsolete.
+        They move to `_orphans`, to be removed.
+        """
         descriptor = self._files.open(path)
         header = read_header(self._files, descriptor)
         if header is None or header.number != number:
@@ -240,7 +247,11 @@ class Opening:
         return remains.proof is None
 
     def _adopt(self, number: int, path: Path, *, newest: int) -> None:
-        """Handle a .next file: a segment whose rename was lost, an unused spare, or garbage."""
+        """Handle a `.next` file, which was preallocated to become the next segment.
+
+        If it already has that segment's header, a crash undid its rename, and it is renamed again.
+        Otherwise it is either kept as the spare file or removed.
+        """
         files = self._files
         descriptor = files.open(path)
         header = read_header(files, descriptor)
@@ -265,10 +276,11 @@ class Opening:
         self._files.unlink(path)
 
     def _read_tail(self) -> tuple[SegmentReader, list[Record], int]:
-        """Read the last segment, first dropping it if records that precede it were lost.
+        """Read the last segment; return its reader, its records and the end of any torn data.
 
-        Returns the same as _read_last(). At most one segment is dropped, because a segment is
-        started only when the previous one's header is durable.
+        If the previous segment has lost its final records, the last segment is removed and the
+        previous one is read instead. At most one segment is removed, because a segment is started
+        only when the previous one's header is durable.
         """
         last = self._found[-1]
         reader, records, end = self._read_last(last)
@@ -313,16 +325,20 @@ class Opening:
         return reader, records, remains.end
 
     def _resumed(self, found: _Found, reader: SegmentReader) -> int | None:
-        """If replay resumes in this segment, position the reader and return its next index."""
+        """If the resume position is in this segment, move the reader there.
+
+        Returns the index of the next Raft entry at that position; None for any other segment.
+        """
         if self._resume is None or found.header.number != self._resume[0]:
             return None
         return reader.begin_at(self._resume[1])
 
     def _start(self, newest: SnapshotMetadata) -> tuple[int, int]:
-        """Return the list position of the segment where replay starts, and the next index there.
+        """Choose the segment where replay starts.
 
-        This is the last segment that was started before entry newest.index + 1 existed. Every
-        relevant version of the entries after the snapshot is in that segment or a later one.
+        Returns (its position in `_found`, the index of the next Raft entry there). The choice is
+        the last segment that was started before entry newest.index + 1 existed. Every relevant
+        version of the entries after the snapshot is in that segment or a later one.
         """
         for position in range(len(self._found) - 1, -1, -1):
             found = self._found[position]
@@ -375,7 +391,7 @@ class Opening:
             raise WalSyncError(f"wal: {found.path}: {error}") from error
 
     def _write_tail_again(self, records: list[Record], durable: int, state: LogState) -> None:
-        """Rewrite the doubted records into a new segment, and sync it."""
+        """After a failed sync, copy the records that may not be durable to a new segment."""
         last, doubted = self._found[-1].header, _since(records, durable)
         state.feed(last.number, records[: len(records) - len(doubted)])
         state.settle()

@@ -84,15 +84,18 @@ class NextSegment:
     def adopt(self, path: Path, descriptor: int) -> None:
         """Use a preallocated file that was found when the Raft log was opened.
 
-        Its creator may have been killed before the name was durable, so the directory is still
-        synced before the file is used.
+        The process that created the file may have been killed before it synced the directory, so
+        the directory is synced again before the file is used.
         """
         with self._lock:
             assert self._path is None
             self._path, self._descriptor, self._filled = path, descriptor, self._segment_bytes
 
     def offer_free(self, path: Path) -> bool:
-        """Take a released file to recycle; False if there is one already. Waits for no sync."""
+        """Offer an old segment's file for reuse; return False if one is already waiting.
+
+        This never blocks on a sync that is in progress.
+        """
         with self._free_lock:
             if self._free is not None:
                 return False
@@ -110,7 +113,10 @@ class NextSegment:
             return self._fill(count)
 
     def take(self) -> tuple[Path, int]:
-        """Return path and descriptor of the ready file, finishing it here if need be."""
+        """Hand over the next segment's file as (path, descriptor).
+
+        If its preallocation is incomplete, this call completes it first.
+        """
         with self._lock:
             self._fill(self._segment_bytes)
             assert self._path is not None

@@ -35,7 +35,7 @@ class LogState:
         self._state: Record | None = None
 
     def feed(self, segment: int, records: Sequence[Record]) -> None:
-        """Apply records of one segment in order, keeping entries above `keep_after` in memory."""
+        """Replay records of one segment in order, keeping entries above `keep_after` in memory."""
         index, batch = self.index, RecordType.BATCH
         keep_from = None if self.keep_after is None else self.keep_after + 1
         for record in records:
@@ -57,14 +57,15 @@ class LogState:
                     self.entries.clear()
 
     def replaces(self, header: SegmentHeader) -> bool:
-        """Return whether the records supplied both a hard state and a snapshot.
+        """Return whether the replayed records included both a hard state and a snapshot.
 
-        If so, the header is not needed. Call this before settle().
+        If they did, the older values from the segment header `header` are not needed. Call this
+        before settle().
         """
         return self._state is not None and self.snapshot is not header.snapshot
 
     def settle(self) -> None:
-        """Decode the last hard state that was fed. Until then, `hard_state` is stale."""
+        """Update `hard_state` from the last record passed to `feed`, which defers decoding it."""
         if self._state is not None:
             self.hard_state = decode_hard_state(self._state.body)
             self._state = None
