@@ -1,7 +1,8 @@
-"""`make bench`: compares trouped with etcd. Both servers run, and are loaded alternately.
+"""`make bench`: compares the throughput and latency of trouped with those of etcd.
 
-Writes its section of docs/benchmarks.md, whatever the results are, and saves every run as JSON in
-build/. With --only, --tls or --no-docs it prints the table and writes no file.
+Both servers run throughout, and the load alternates between them. The benchmark rewrites its
+section of docs/benchmarks.md, whatever the results are, and saves every run as JSON in build/. With
+--only, --tls or --no-docs it prints the table and writes no file.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ TRACED_IN_FLIGHT: Final = (100, 1000)
 
 
 class Loaded(Protocol):
-    """What a workload is run against: a member, or all members of a cluster."""
+    """The target of a benchmark workload: a single member, or a whole cluster."""
 
     @property
     def endpoint(self) -> str:
@@ -40,24 +41,24 @@ class Loaded(Protocol):
 
     @property
     def tls_endpoint(self) -> str:
-        """Like `endpoint`, for TLS."""
+        """The host:port of the client API over TLS, or several separated by commas."""
 
     @property
     def certificate(self) -> Path | None:
         """The server's certificate, if the load is to use TLS."""
 
     def cpu_seconds(self) -> float:
-        """CPU time of all processes since they started."""
+        """Return the CPU time that all of the server's processes have used since they started."""
 
     def pss_bytes(self) -> int:
-        """Memory of all processes."""
+        """Return the memory (proportional set size) of all of the server's processes."""
 
     def metrics(self) -> dict[str, float]:
-        """The samples of one /metrics page."""
+        """Return the metric values of one member's /metrics page, by name."""
 
 
 def parser(description: str | None = __doc__) -> argparse.ArgumentParser:
-    """Return the options that all benchmarks share."""
+    """Return an argument parser with the options that all benchmarks share."""
     options = argparse.ArgumentParser(description=description)
     add = options.add_argument
     add("--subject", default="trouped", help="program under test")
@@ -71,7 +72,7 @@ def parser(description: str | None = __doc__) -> argparse.ArgumentParser:
 def pairs_parser(
     description: str | None, workloads: Collection[str], pairs: int
 ) -> argparse.ArgumentParser:
-    """Return the options of a benchmark that compares workloads by pairs of runs."""
+    """Return the argument parser of a benchmark that runs each workload on both servers in turn."""
     options = parser(description)
     add = options.add_argument
     add("--pairs", type=int, help=f"pairs of runs for each workload ({pairs})")
@@ -83,7 +84,10 @@ def pairs_parser(
 def paired(
     given: argparse.Namespace, both: Sequence[Server], pairs: int, keys: int
 ) -> dict[str, Any]:
-    """Return the fields that the result of every paired benchmark starts with."""
+    """Return the initial result record of a benchmark that alternates between two servers.
+
+    It holds the machine's description, the servers' labels and the parameters of the runs.
+    """
     return {
         "facts": results.facts(*both),
         "labels": [server.label for server in both],
@@ -95,7 +99,10 @@ def paired(
 
 
 def servers(options: argparse.Namespace) -> list[Server]:
-    """Return the two servers; the same program twice gets two labels."""
+    """Return the server under test and the reference server, as the options name them.
+
+    If both are the same program, the reference gets a different label.
+    """
     subject, reference = Server.named(options.subject), Server.named(options.reference)
     if subject.label == reference.label:
         reference = replace(reference, label=f"{reference.label} again")
@@ -103,9 +110,9 @@ def servers(options: argparse.Namespace) -> list[Server]:
 
 
 def measure(member: Loaded, workload: Workload, seconds: float, seed: int) -> dict[str, Any]:
-    """Run one workload once and return its figures: those of the load, CPU, memory, syncs.
+    """Run a workload once; return its throughput, latency, CPU time, memory and puts per fsync.
 
-    Raises GeneratorError when a request failed.
+    Raises GeneratorError if a request failed.
     """
     time.sleep(SETTLE_SECONDS)
     metrics = member.metrics()
@@ -145,7 +152,10 @@ def idle_cpu_percent(pair: Sequence[Loaded], seconds: float) -> list[float]:
 
 
 def fill(member: Loaded, keys: int, op: str = "fill") -> float:
-    """Put every key once and return puts a second. Raises GeneratorError when one failed."""
+    """Put `keys` keys, each once, and return the puts per second.
+
+    Raises GeneratorError if a put failed.
+    """
     options = Options(op=op, in_flight=FILL_IN_FLIGHT, count=keys, keys=keys)
     return load(member.endpoint, options).ops_per_second
 
@@ -153,7 +163,10 @@ def fill(member: Loaded, keys: int, op: str = "fill") -> float:
 def compare(
     pair: Sequence[Loaded], workload: Workload, pairs: int, seconds: float
 ) -> dict[str, Any]:
-    """Run a workload alternately on both servers. `runs` holds each server's figures in order."""
+    """Run a workload alternately on both servers, and return the measurements.
+
+    In the result, `runs` holds one list per server, with that server's measurements in order.
+    """
     runs: list[list[dict[str, Any]]] = [[], []]
     for number, order in enumerate(turns(pairs)):
         for which in order:
@@ -173,7 +186,10 @@ def compare(
 
 
 def count_syncs(pair: Sequence[Member]) -> list[dict[str, Any]]:
-    """Count the syncs of short runs by strace: one row for each number in flight."""
+    """Use strace to count both servers' fsyncs during short runs of puts.
+
+    Returns one record for each concurrency level in TRACED_IN_FLIGHT.
+    """
     return [
         {
             "in_flight": in_flight,
@@ -184,7 +200,7 @@ def count_syncs(pair: Sequence[Member]) -> list[dict[str, Any]]:
 
 
 def print_connects(pair: Sequence[Member], pairs: int, seconds: float) -> str:
-    """Print how many TLS connections per second each server accepts."""
+    """Measure each server's new TLS connections per second, and return a line to print."""
     runs: list[list[float]] = [[], []]
     for order in turns(pairs):
         for which in order:
@@ -202,7 +218,7 @@ def _say(text: str) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark; exit code 1 when a floor is not met."""
+    """Run the benchmark. Return 1 if a workload misses its minimum throughput ratio to etcd."""
     known = {workload.name: workload for workload in WORKLOADS}
     options = pairs_parser(__doc__, known, PAIRS)
     options.add_argument("--tls", action="store_true", help="use TLS for both; write no file")

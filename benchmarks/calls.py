@@ -1,7 +1,7 @@
 """A small gRPC client for benchmarks that must read responses, over one HTTP/2 connection.
 
-It is slower than the load generator's connection, which only counts responses. Each call has a
-callback, which receives every response message and the time at which it was read.
+This client is slower than the load generator's (client.py), which only counts responses. Each call
+has a callback, which receives every response message and the time at which the message was read.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class CallsError(Exception):
 
 
 class Calls(asyncio.Protocol):
-    """One client connection. `error` is the reason why it failed, or None."""
+    """One HTTP/2 connection that carries gRPC calls. `error` holds its failure, or None."""
 
     def __init__(self, authority: str) -> None:
         self.error: CallsError | None = None
@@ -44,7 +44,7 @@ class Calls(asyncio.Protocol):
         self._transport: asyncio.WriteTransport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the preface."""
+        """Send the HTTP/2 connection preface."""
         self._transport = cast("asyncio.WriteTransport", transport)  # uvloop's is no subclass
         self.flush()
 
@@ -60,18 +60,21 @@ class Calls(asyncio.Protocol):
             self._transport.close()
 
     def open(self, path: str, answered: Answered) -> int:
-        """Begin a call and return its stream; `flush` sends it."""
+        """Queue the start of a gRPC call and return its stream id.
+
+        `flush` sends the queued data.
+        """
         stream: int = self._engine.send_request(headers(path, self._authority))
         self._answered[stream] = answered
         self._rest[stream] = b""
         return stream
 
     def send(self, stream: int, message: Message, *, end: bool = False) -> None:
-        """Queue a message of a call; `flush` sends it."""
+        """Queue a request message on the call with id `stream`. `flush` sends the queued data."""
         self._engine.send_data(stream, frame(message.SerializeToString()), end_stream=end)
 
     def unary(self, path: str, message: Message, answered: Answered) -> None:
-        """Queue a whole call with one message."""
+        """Queue a unary gRPC call, whose response is passed to `answered`."""
         self.send(self.open(path, answered), message, end=True)
 
     def flush(self) -> None:
@@ -117,7 +120,7 @@ class Calls(asyncio.Protocol):
 
 
 async def connect(endpoint: str, count: int) -> list[Calls]:
-    """Open connections."""
+    """Open `count` connections to `endpoint`."""
     host, _, port = endpoint.rpartition(":")
     loop = asyncio.get_running_loop()
     made = []

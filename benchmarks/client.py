@@ -1,12 +1,13 @@
 """A gRPC load client with many HTTP/2 connections and streams, and no per-request coroutine.
 
-A connection parses what it reads into finished calls, and asks its Load what to send next. Both
-happen in one `data_received`, so each read is followed by a single write. The HTTP/2 engine is
-ngh2, as in the server, and costs 3 us per call.
+A `Load` decides when requests are sent, and a `LoadConnection` sends them. The connection parses
+responses and asks the Load for new requests within one `data_received` call, so each read is
+followed by a single write. The HTTP/2 engine is ngh2, as in the server, and costs 3 us per call.
 
-Latency is measured from the moment a request was *due*, which avoids coordinated omission. In a
-closed loop that is when the previous response arrived. In an open loop it is the scheduled time, so
-a one-second stall shows in every request that was due during that second.
+Latency is measured from the moment a request was *due* to be sent, which avoids coordinated
+omission. In a closed loop, a request is due when the previous response arrives. In an open loop it
+is due at its scheduled time, so a one-second stall shows in every request that was due during that
+second.
 """
 
 from __future__ import annotations
@@ -38,7 +39,11 @@ _STREAMS_UNTIL_SETTINGS: Final = 4096
 
 
 class Record:
-    """The completed requests. `due` and `latencies` are parallel arrays, in seconds."""
+    """The outcomes of the requests that a load has completed.
+
+    For each successful request, `due` holds the time at which it was due to be sent and `latencies`
+    holds its latency, both in seconds. `errors` counts the failures by message.
+    """
 
     __slots__ = ("due", "errors", "latencies", "response_bytes")
 
@@ -54,10 +59,11 @@ class Record:
 
 
 class Load:
-    """Feeds requests to the connections. `ClosedLoop` and `OpenLoop` decide when.
+    """The base class of a load, which feeds requests to a set of connections.
 
-    The Record is replaced when the warm-up ends and the measurement window opens. At most `count`
-    requests are sent, if it is given.
+    The subclasses `ClosedLoop` and `OpenLoop` decide when each request is sent. Outcomes collect in
+    `record`, which the caller replaces when the warm-up ends. At most `count` requests are sent, if
+    `count` is given.
     """
 
     def __init__(self, requests: Iterator[Request], count: int | None = None) -> None:
@@ -70,19 +76,19 @@ class Load:
 
     @property
     def in_flight(self) -> int:
-        """Requests sent and not yet answered."""
+        """The number of requests that have been sent and not yet answered."""
         return sum(len(connection.open) for connection in self.connections)
 
     def begin(self) -> None:
-        """Send the first requests; every connection has been made."""
+        """Send the first requests. Call this once all connections are open."""
         raise NotImplementedError
 
     def answered(self, connection: LoadConnection, free: int, now: float) -> None:
-        """Give the connection its next requests: `free` were answered by this read."""
+        """Give `connection` its next requests, now that it has received `free` responses."""
         raise NotImplementedError
 
     def stop(self) -> None:
-        """Send nothing more; `drained` is set when all has been answered."""
+        """Stop sending requests. `drained` is set once all requests in flight are answered."""
         self.stopped = True
         self._look_if_drained()
 
@@ -130,7 +136,7 @@ class ClosedLoop(Load):
             connection.flush()
 
     def answered(self, connection: LoadConnection, free: int, now: float) -> None:
-        """Send one new request for each response of this read."""
+        """Send one new request on `connection` for each of the `free` responses just received."""
         send = connection.send
         for _ in range(self.take(free)):
             send(now)
@@ -139,10 +145,10 @@ class ClosedLoop(Load):
 
 
 class OpenLoop(Load):
-    """Sends `rate` requests per second on a schedule, with at most `in_flight` outstanding.
+    """A load that sends `rate` requests per second, with at most `in_flight` outstanding.
 
-    A request that is due while the limit is reached waits, and the wait counts as latency. Requests
-    that were due before `stop` are still sent after it.
+    If a request is due while `in_flight` requests are outstanding, it waits, and the wait counts as
+    latency. Requests that were due before `stop` was called are still sent.
     """
 
     def __init__(
@@ -156,7 +162,7 @@ class OpenLoop(Load):
         self._turn = 0
 
     def begin(self) -> None:
-        """Start the schedule."""
+        """Start sending requests at the scheduled rate."""
         self._next_due = time.monotonic()
         self._tick()
 
@@ -168,7 +174,7 @@ class OpenLoop(Load):
             self._look_if_drained()
 
     def stop(self) -> None:
-        """End the schedule now."""
+        """Schedule no further requests. Requests that are already overdue are still sent."""
         self._end = time.monotonic()
         if self._next_due >= self._end or not self.connections:
             super().stop()
@@ -204,7 +210,11 @@ class OpenLoop(Load):
 
 
 class LoadConnection(asyncio.Protocol):
-    """One HTTP/2 connection. `open` maps the stream of each call to the time it was due."""
+    """One HTTP/2 connection of the load generator.
+
+    `open` maps the stream id of each call in flight to the time at which the call was due to be
+    sent.
+    """
 
     def __init__(self, load: Load) -> None:
         self.open: dict[int, float] = {}
@@ -226,17 +236,17 @@ class LoadConnection(asyncio.Protocol):
         self._transport: asyncio.WriteTransport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the preface."""
+        """Send the HTTP/2 connection preface."""
         self._transport = cast("asyncio.WriteTransport", transport)  # uvloop's is no subclass
         self.flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the loss to the Load, unless the Load closed this connection."""
+        """Report the lost connection to the Load, unless the Load closed it deliberately."""
         if self in self._load.connections:
             self._load.lost(self)
 
     def close(self) -> None:
-        """Close the connection; nothing is expected of it any more."""
+        """Close the connection, without waiting for any further responses."""
         if self._transport is not None:
             self._transport.close()
 
@@ -254,7 +264,7 @@ class LoadConnection(asyncio.Protocol):
             self._transport.write(data)
 
     def data_received(self, data: bytes) -> None:
-        """Finish the calls that these bytes answer, start the next ones, write once."""
+        """Record the responses in `data`, then send the next requests in a single write."""
         self._receive(data)
         now = time.monotonic()
         record = self._load.record
@@ -287,7 +297,7 @@ class LoadConnection(asyncio.Protocol):
 
 
 def _status_text(fields: Headers) -> str:
-    """Return `code text` of the status in these headers or trailers."""
+    """Format the gRPC status code and message found in response headers or trailers."""
     found = dict(fields)
     code = found.get(b"grpc-status", b"none").decode()
     return f"{code} {found.get(b'grpc-message', b'').decode()}".strip()

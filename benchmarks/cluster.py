@@ -1,9 +1,13 @@
 """`make bench-cluster`: like `make bench`, but with three members of trouped and three of etcd.
 
-All six run on this machine, and the two clusters are loaded alternately. Connections are spread
-over all members, unless --target leader is given. With --tls, clients and peers use TLS, and the
-floors are derived from the ratios without TLS. Writes its section of docs/benchmarks.md, whatever
-the results are; with --only, --quick or --no-docs it writes no file.
+All six members run on this machine, and the load alternates between the two clusters. Connections
+are spread over all members, unless --target leader is given.
+
+A workload's floor is the minimum ratio of trouped's throughput to etcd's. With --tls, clients and
+peers use TLS, and the floors are derived from the ratios that were last measured without TLS.
+
+The benchmark rewrites its section of docs/benchmarks.md, whatever the results are. With --only,
+--quick or --no-docs it writes no file.
 """
 
 from __future__ import annotations
@@ -34,14 +38,14 @@ WORKLOADS: Final = (
     Workload("serializable", 100, None),
 )
 TLS_FLOOR: Final = 0.9
-"""The fraction of the plaintext ratio that must remain with TLS."""
+"""The fraction of the plaintext trouped/etcd throughput ratio that must remain with TLS."""
 _PROGRESS: Final = re.compile(r".*\r|^\s*\d+ / \d+.*%.*$", re.MULTILINE)
 
 
 def check_perf(cluster: Cluster) -> list[str]:
-    """Run `etcdctl check perf --load=m`, a minute, and return its verdicts (PASS: ..., FAIL: ...).
+    """Run `etcdctl check perf --load=m`, which takes a minute; return its PASS and FAIL lines.
 
-    Without an etcdctl, the one line that says so.
+    If etcdctl is not installed, return a single line that says so.
     """
     program = Path(sys.executable).parent / "etcdctl"
     endpoints = ",".join(node.endpoint for node in cluster.nodes)
@@ -59,7 +63,10 @@ def check_perf(cluster: Cluster) -> list[str]:
 
 
 def tls_workloads() -> list[Workload]:
-    """Return the workloads with the floors that follow from the newest ratios without TLS."""
+    """Return the workloads for a TLS run, each with its minimum trouped/etcd throughput ratio.
+
+    The minimum is TLS_FLOOR times the ratio in the last saved run without TLS.
+    """
     plain = results.load_sections().get("cluster", {"workloads": []})
     ratios = {each["name"]: report.ratio(each).median for each in plain["workloads"]}
     floors = {name: round(TLS_FLOOR * ratio, 2) for name, ratio in ratios.items()}
@@ -67,7 +74,11 @@ def tls_workloads() -> list[Workload]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark; exit code 1 when a floor is not met."""
+    """Run the benchmark, and return the exit code.
+
+    The code is 1 if a workload misses its minimum throughput ratio to etcd, or `etcdctl check perf`
+    fails.
+    """
     known = {workload.name: workload for workload in WORKLOADS}
     options = bench.pairs_parser(__doc__, known, PAIRS)
     options.add_argument("--target", choices=("all", "leader"), default="all")

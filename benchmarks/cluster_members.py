@@ -30,7 +30,11 @@ _PROBE_PAUSE: Final = 0.05
 
 @dataclass(slots=True)
 class Node(Member):
-    """A member of a cluster. `peers` is its --initial-cluster, known when all have their ports."""
+    """One member of a benchmark cluster.
+
+    `peers` is the value of its --initial-cluster flag, which is set once all members have been
+    assigned ports.
+    """
 
     name: str = ""
     peers: str = ""
@@ -41,7 +45,7 @@ class Node(Member):
         return f"http{'s' if self.certificate else ''}://127.0.0.1:{self.peer_port}"
 
     def command(self) -> list[str]:
-        """Return the command line: the same flags for every server."""
+        """Return the member's command line. trouped and etcd get the same flags."""
         given = Member.command(self)
         if self.certificate is not None:
             given.append("--peer-auto-tls")
@@ -52,7 +56,10 @@ class Node(Member):
 
 @dataclass(slots=True)
 class Cluster:
-    """Members of one server. `target` is "all" endpoints, or the "leader" alone."""
+    """A cluster of trouped or of etcd, as the target of a benchmark.
+
+    `target` says where the load goes: to "all" members, or only to the "leader".
+    """
 
     server: Server
     nodes: list[Node]
@@ -92,7 +99,7 @@ class Cluster:
             node.stop()
 
     def find_leader(self) -> Node:
-        """Ask until one member says that it leads. Raises MemberError."""
+        """Poll the members until one reports that it is the leader. Raises MemberError."""
         deadline = time.monotonic() + LEADER_TIMEOUT
         while time.monotonic() < deadline:
             for node in self.nodes:
@@ -104,19 +111,19 @@ class Cluster:
 
     @property
     def leader(self) -> Node:
-        """The leader that `find_leader` last found. Raises MemberError before the start."""
+        """The member that was the leader at startup. Raises MemberError before `start`."""
         if self._leader is None:
             raise MemberError(f"{self.server.label} is not running")
         return self._leader
 
     @property
     def endpoint(self) -> str:
-        """The endpoints to load, the leader's first."""
+        """The comma-separated endpoints that receive the load, starting with the leader's."""
         return ",".join(node.endpoint for node in self._loaded())
 
     @property
     def tls_endpoint(self) -> str:
-        """Like `endpoint`, for TLS."""
+        """The comma-separated TLS endpoints that receive the load, starting with the leader's."""
         return ",".join(node.tls_endpoint for node in self._loaded())
 
     @property
@@ -138,18 +145,21 @@ class Cluster:
         return sum(node.pss_bytes() for node in self.nodes)
 
     def metrics(self) -> dict[str, float]:
-        """Return the leader's samples of /metrics."""
+        """Return the values on the leader's /metrics page, by name."""
         return self.leader.metrics()
 
 
 def start_soon(node: Node) -> Callable[[], object]:
-    """Start a process; the function returned waits until it answers. Raises MemberError then."""
+    """Start a member's process, and return a function that waits until the member answers.
+
+    That function raises MemberError if the member does not become ready.
+    """
     node.spawn()
     return lambda: node.wait(put)
 
 
 def status_of(endpoint: str) -> rpc_pb2.StatusResponse | None:
-    """Return a member's status, None if it has no answer."""
+    """Return a member's Status response, or None if the call fails."""
     try:
         answer = call(endpoint, STATUS_PATH, frame(b""))
     except (CallError, OSError):
@@ -166,7 +176,10 @@ def clusters(
     *,
     tls: bool = False,
 ) -> Iterator[list[Cluster]]:
-    """Yield a started cluster of each server, and remove them afterwards. Raises MemberError."""
+    """Start one cluster for each of `servers`, and yield the list of clusters.
+
+    On exit, the clusters are stopped and their data is deleted. Raises MemberError.
+    """
     with folder_for_servers(parent) as folder:
         certificate = make_certificate(folder) if tls else None
         made: list[Cluster] = []

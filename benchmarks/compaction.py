@@ -1,9 +1,11 @@
 """`make bench-compaction`: checks that pruning compacted history does not stall puts.
 
-Puts are sent on a schedule, at half the measured saturation rate, and are timed from when they were
-due, so a stall shows in every put that it delays. Each round rebuilds the history, measures one
-window, calls Compact (physical, all history), and measures an equally long window from that call
-on. Writes its section of docs/benchmarks.md.
+Puts are sent on a schedule, at half the server's measured maximum rate. Each put is timed from its
+scheduled time, so a stall shows in every put that it delays.
+
+Each round first builds up history and measures put latency for a fixed period. It then calls
+Compact (physical, on all history), and measures for an equally long period from that call on. The
+benchmark rewrites its section of docs/benchmarks.md.
 """
 
 from __future__ import annotations
@@ -27,23 +29,25 @@ FILL_IN_FLIGHT: Final = 1_000
 WINDOW_SECONDS: Final = 20.0  # longer than Compact takes: 8 to 19 s
 SETTLE_SECONDS: Final = 2.0
 BIN_SECONDS: Final = 0.02
-# Puts that are due just before the Compact call may be delayed by it. They are attributed to it,
-# and a gap between the windows keeps them out of the earlier one.
+# Puts that are due up to MARGIN_SECONDS before the Compact call may be delayed by that call, so
+# they count as part of the compaction. GAP_SECONDS between the two measurement periods keeps those
+# puts out of the first period.
 MARGIN_SECONDS: Final = 0.1
 GAP_SECONDS: Final = 1.0
 
 
 def saturation(member: Member, seconds: float) -> float:
-    """Return puts a second with IN_FLIGHT in flight and no schedule."""
+    """Measure the maximum puts per second, with IN_FLIGHT requests in flight and no rate limit."""
     options = Options(op="put", in_flight=IN_FLIGHT, seconds=seconds, keys=KEYS)
     return load(member.endpoint, options).ops_per_second
 
 
 def one_round(member: Member, revisions: int, rate: float, window: float) -> dict[str, Any]:
-    """Make the history, run the two windows; worst puts in ms, and how long Compact took in s.
+    """Build up history, then measure put latency before and during one compaction.
 
-    Raises GeneratorError when a put failed or Compact outlasted its window, CallError when it
-    failed.
+    Returns the worst latency of each period in milliseconds, and the duration of Compact in
+    seconds. Raises GeneratorError if a put failed or Compact took longer than `window` seconds, and
+    CallError if Compact failed.
     """
     endpoint = member.endpoint
     load(endpoint, Options(op="put", in_flight=FILL_IN_FLIGHT, count=revisions, keys=KEYS))

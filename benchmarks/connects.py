@@ -27,7 +27,11 @@ PATIENCE: Final = 30.0
 
 
 class Visit(asyncio.Protocol):
-    """One connection. `over` completes when the server has responded or disconnected."""
+    """One short-lived connection that sends the HTTP/2 preface and waits for any response.
+
+    The future `over` becomes True when the server responds, or False if the server disconnects
+    first.
+    """
 
     def __init__(self, over: asyncio.Future[bool]) -> None:
         self._over = over
@@ -47,7 +51,7 @@ class Visit(asyncio.Protocol):
             self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report whether the server responded."""
+        """Record a failure if the connection ended before the server responded."""
         del exc
         if not self._over.done():
             self._over.set_result(False)
@@ -63,7 +67,7 @@ async def visit(host: str, port: int, tls: ssl.SSLContext | None) -> None:
 
 
 async def run(options: argparse.Namespace) -> float:
-    """Return connections a second."""
+    """Open and close connections for `options.seconds`; return the connections per second."""
     host, _, port = options.endpoint.rpartition(":")
     tls = tls_of(options)
     began = time.monotonic()
@@ -81,7 +85,7 @@ async def run(options: argparse.Namespace) -> float:
 
 
 def connects(endpoint: str, cacert: Path | None, seconds: float) -> float:
-    """Measure in a process of its own. Raises GeneratorError."""
+    """Measure new connections per second, in a subprocess. Raises GeneratorError."""
     command = [sys.executable, "-m", "benchmarks.connects", "--endpoint", endpoint]
     command += ["--seconds", str(seconds), *(["--cacert", str(cacert)] if cacert else [])]
     done = subprocess.run(

@@ -23,7 +23,11 @@ class GeneratorError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What a run sends; the names are the generator's own options. None leaves one out."""
+    """The settings of one load generator run.
+
+    Each field is the command-line option of the same name in load.py. A field that is None is not
+    passed.
+    """
 
     op: str
     in_flight: int
@@ -53,17 +57,20 @@ class Options:
 
 @dataclass(slots=True)
 class Running:
-    """A generator whose window is open since `started` (CLOCK_MONOTONIC)."""
+    """A running load generator, whose measurement began at `started` (CLOCK_MONOTONIC)."""
 
     started: float
     end: Callable[[], None]
-    """Close the window now, if its time is not over."""
+    """A function that ends the measurement early, if it is still running."""
     result: LoadResult | None = field(default=None)
 
 
 @contextmanager
 def running(endpoint: str, options: Options) -> Iterator[Running]:
-    """Run the load while the body runs; after it `result` is there. Raises GeneratorError."""
+    """Run the load generator in the background during a `with` block. Raises GeneratorError.
+
+    Leaving the block waits for the generator to finish, and sets `result` on the yielded object.
+    """
     command = [sys.executable, "-m", "benchmarks.load", "--endpoint", endpoint, "--announce"]
     process = subprocess.Popen(
         tied_to_parent([*command, *options.arguments()]),
@@ -85,9 +92,10 @@ def running(endpoint: str, options: Options) -> Iterator[Running]:
 
 
 def load(endpoint: str, options: Options, *, errors_allowed: bool = False) -> LoadResult:
-    """Run the load to its end.
+    """Run the load generator until it finishes, and return its result.
 
-    Raises GeneratorError when the generator broke, or any request failed and none may.
+    Raises GeneratorError if the generator crashed, or if a request failed and `errors_allowed` is
+    false.
     """
     with running(endpoint, options) as run:
         pass

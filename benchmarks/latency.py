@@ -12,13 +12,17 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadResult:
-    """What one run of the load generator saw. Latencies in milliseconds.
+    """The result of one run of the load generator. Latencies are in milliseconds.
 
-    `ops` are the requests answered with OK inside the window of `seconds`; the latencies also hold
-    those that were sent in the window and answered after it; `all_ops` has the warm-up's too.
-    `errors` counts the others by text.
-    `timeline` has one (start in seconds after `started`, answered requests, worst milliseconds) for
-    each bin, by the time a request was due. `started` is CLOCK_MONOTONIC of this machine.
+    A run consists of a warm-up and then a measurement window, which begins at `started` (this
+    machine's CLOCK_MONOTONIC) and lasts `seconds`.
+
+    - `ops` counts the requests that were answered with OK inside the window.
+    - The latencies also cover requests that were sent in the window and answered after it.
+    - `all_ops` counts all successful requests, including those of the warm-up.
+    - `errors` counts the failed requests by error message.
+    - `timeline` groups the requests into time bins, by when each was due to be sent. A bin is
+      (start in seconds after `started`, answered requests, worst latency).
     """
 
     op: str
@@ -38,23 +42,23 @@ class LoadResult:
     timeline: list[tuple[float, int, float]] = field(default_factory=list)
 
     def to_dict(self) -> dict[str, object]:
-        """Return the fields for JSON."""
+        """Return the fields as a dict that can be serialized as JSON."""
         return asdict(self)
 
     @classmethod
     def from_dict(cls, found: Mapping[str, Any]) -> LoadResult:
-        """Return what `to_dict` gave, after JSON made lists of its tuples."""
+        """Rebuild a result from the output of `to_dict`, after a round trip through JSON."""
         bins = [(offset, count, peak) for offset, count, peak in found["timeline"]]
         return cls(**{**found, "timeline": bins})
 
     @property
     def failed(self) -> int:
-        """Requests that got anything but OK."""
+        """The number of requests that did not end with the status OK."""
         return sum(self.errors.values())
 
 
 def percentile(ordered: Sequence[float], percent: float) -> float:
-    """Return the nearest-rank percentile of an ascending sequence; NaN of an empty one."""
+    """Return the nearest-rank percentile of an ascending sequence, or NaN if it is empty."""
     if not ordered:
         return math.nan
     rank = math.ceil(percent / 100 * len(ordered))
@@ -62,13 +66,13 @@ def percentile(ordered: Sequence[float], percent: float) -> float:
 
 
 def write_samples(path: Path, due: array[float], latencies: array[float]) -> None:
-    """Write one pair of doubles for each request: when it was due, how long it took; seconds."""
+    """Write each request's scheduled send time and latency, in seconds, as a pair of doubles."""
     pairs = array("d", (number for pair in zip(due, latencies, strict=True) for number in pair))
     path.write_bytes(pairs.tobytes())
 
 
 def read_samples(path: Path) -> list[tuple[float, float]]:
-    """Return what `write_samples` wrote."""
+    """Read the (scheduled send time, latency) pairs from a file that `write_samples` wrote."""
     numbers = array("d", path.read_bytes())
     return list(zip(numbers[::2], numbers[1::2], strict=True))
 
@@ -76,7 +80,11 @@ def read_samples(path: Path) -> list[tuple[float, float]]:
 def timeline(
     due: array[float], latencies: array[float], started: float, bin_seconds: float
 ) -> list[tuple[float, int, float]]:
-    """Return (offset in seconds, count, worst milliseconds) of every bin that has a request."""
+    """Group requests into bins of `bin_seconds`, by the time at which each was due to be sent.
+
+    Returns (seconds since `started`, request count, worst latency in milliseconds) for every
+    non-empty bin.
+    """
     bins: dict[int, tuple[int, float]] = {}
     for moment, latency in zip(due, latencies, strict=True):
         number = int((moment - started) // bin_seconds)
@@ -89,8 +97,8 @@ def timeline(
 
 
 def worst(bins: Sequence[tuple[float, int, float]], begin: float, end: float) -> float:
-    """Return the worst latency due in [begin, end), in the unit of the bins; NaN when none was.
+    """Return the worst latency of the timeline bins that start in [begin, end).
 
-    A bin belongs to the window that holds its start.
+    `bins` is the output of `timeline`. Returns NaN if no bin starts in that interval.
     """
     return max((peak for offset, _, peak in bins if begin <= offset < end), default=math.nan)

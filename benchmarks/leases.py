@@ -47,7 +47,10 @@ PATIENCE_SECONDS: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """The scale of a run; times are in seconds. `kept_ttl` is shorter than `kept_seconds`."""
+    """The lease counts, TTLs and durations of one run of the benchmark. Times are in seconds.
+
+    `kept_ttl` is shorter than `kept_seconds`, so that the leases survive only if they are renewed.
+    """
 
     leases: int
     kept_ttl: int
@@ -63,7 +66,7 @@ QUICK: Final = Size(2_000, 3, 4.0, 1.0, 150, 2, 100.0)
 
 
 def quantiles(name: str, seconds: Sequence[float]) -> dict[str, float]:
-    """Return p50, p99 and the greatest in milliseconds, named `name_p50_ms` and so on."""
+    """Return the p50, p99 and maximum of `seconds` in milliseconds, keyed `<name>_p50_ms` etc."""
     ordered = sorted(seconds)
     last = len(ordered) - 1
     places = {"p50": last // 2, "p99": last * 99 // 100, "max": last}
@@ -83,7 +86,7 @@ def _grants(authority: str, ttl: int) -> Iterator[Request]:
 
 
 async def grant_all(endpoint: str, count: int, ttl: int) -> float:
-    """Grant leases 1 to `count`; return grants a second."""
+    """Grant the leases with ids 1 to `count`; return the grants per second."""
     load = ClosedLoop(_grants(endpoint, ttl), GRANTS_IN_FLIGHT, count)
     host, _, port = endpoint.rpartition(":")
     loop = asyncio.get_running_loop()
@@ -102,7 +105,10 @@ async def grant_all(endpoint: str, count: int, ttl: int) -> float:
 
 
 class Renewals:
-    """One keep-alive stream. `due` holds the due times of the renewals in flight, in order."""
+    """One LeaseKeepAlive stream, which renews a list of leases in turn and records latencies.
+
+    `_due` holds the scheduled times of the renewals in flight, oldest first.
+    """
 
     def __init__(self, calls: Calls, leases: Sequence[int]) -> None:
         self.calls = calls
@@ -116,7 +122,7 @@ class Renewals:
         self._stream = calls.open(KEEP_ALIVE_PATH, self._take)
 
     def renew(self, due: float) -> None:
-        """Renew the next lease; the caller flushes."""
+        """Queue a renewal of the next lease. The caller must flush the connection to send it."""
         lease = self._leases[self._next % len(self._leases)]
         self._next += 1
         self._due.append(due)
@@ -138,7 +144,7 @@ class Renewals:
 
 
 async def _steady(streams: Sequence[Renewals], per_second: float, seconds: float) -> None:
-    """Renew on a schedule."""
+    """Send `per_second` lease renewals per second for `seconds`, spread over `streams`."""
     begun = time.monotonic()
     sent = 0
     while (now := time.monotonic()) < begun + seconds:
@@ -161,7 +167,7 @@ async def _drained(streams: Sequence[Renewals]) -> None:
 
 
 async def kept(member: Member, size: Size) -> dict[str, float]:
-    """Grant leases, and renew them on a schedule and then at full speed."""
+    """Run the keep-alive scenario: grant leases, renew them on a schedule, then at full speed."""
     before = member.pss_bytes()
     granted = await grant_all(member.endpoint, size.leases, size.kept_ttl)
     after = member.pss_bytes()
@@ -231,7 +237,7 @@ class Expiries:
         watching.flush()
 
     def grant(self, number: int) -> None:
-        """Grant lease `number`, then put its key."""
+        """Grant the lease with id `number`, and put a key with that lease once it is granted."""
         self.asked[number] = time.monotonic()
         request = rpc_pb2.LeaseGrantRequest(ID=number, TTL=self.ttl)
         self._calls.unary(GRANT_PATH, request, partial(self._is_granted, number))
@@ -281,7 +287,7 @@ async def _expire(endpoint: str, size: Size) -> dict[str, float]:
 
 
 async def expiring(member: Member, size: Size) -> dict[str, float]:
-    """Let leases expire under puts that saturate the server."""
+    """Measure how punctually leases expire while puts saturate the server."""
     seconds = size.expiring / size.expiring_per_second + size.expiring_ttl + 1.0
     options = Options(
         op="put", in_flight=PUTS_IN_FLIGHT, connections=CONNECTIONS, seconds=seconds, warmup=1.0
@@ -302,7 +308,7 @@ SCENES: Final = {"kept": kept, "expiring": expiring}
 
 
 def run(server: Server, scene: str, size: Size, folder: Path | None) -> dict[str, float]:
-    """Run one scenario on a fresh member, and return its figures."""
+    """Run one scenario on a fresh member, and return its measurements."""
     with folder_for_servers(folder) as directory:
         member = Member(server, directory)
         try:
@@ -313,14 +319,18 @@ def run(server: Server, scene: str, size: Size, folder: Path | None) -> dict[str
 
 
 def wrong(scenes: Mapping[str, Sequence[Sequence[Mapping[str, float]]]]) -> list[str]:
-    """Return the violations: leases that were lost, or expired early, too late or never."""
+    """Return the kinds of lease violation that the server under test showed in any run.
+
+    A violation is a lease that was lost despite renewals, or that expired early, over a second late
+    or never.
+    """
     names = ("lost", "early", "over_a_second", "never")
     subject = [run for runs in scenes.values() for run in runs[0]]
     return [name for name in names if any(run.get(name) for run in subject)]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark; exit code 1 when the subject did something `wrong`."""
+    """Run the benchmark. Return 1 if the server under test lost a lease or mistimed an expiry."""
     options = bench.parser(__doc__)
     options.add_argument("--rounds", type=int, help="rounds for each server (3)")
     options.add_argument(

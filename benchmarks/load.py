@@ -1,7 +1,8 @@
 """The load generator process: `python -m benchmarks.load --endpoint 127.0.0.1:2379`.
 
-Prints one JSON object (see `benchmarks.latency.LoadResult`). With --announce it first prints
-another, with the CLOCK_MONOTONIC time at which the measurement window opens.
+The generator warms up, measures, and prints the result as one JSON object (see
+`benchmarks.latency.LoadResult`). With --announce it first prints another JSON object, which holds
+the CLOCK_MONOTONIC time at which the measurement begins.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ DRAIN_TIMEOUT: Final = 30.0
 
 
 def parser() -> argparse.ArgumentParser:
-    """Return the options of the generator."""
+    """Return the load generator's argument parser."""
     options = argparse.ArgumentParser(prog="benchmarks.load", description=__doc__)
     add = options.add_argument
     add(
@@ -60,7 +61,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def connections_for(in_flight: int) -> int:
-    """Return the number of connections for `in_flight` requests: ten each, if there are enough."""
+    """Return how many connections to use: one per ten requests in flight, and at least one."""
     return 1 if in_flight <= 10 else in_flight // 10
 
 
@@ -70,7 +71,8 @@ def tls_of(options: argparse.Namespace) -> ssl.SSLContext | None:
         return None
     context = ssl.create_default_context(cafile=options.cacert)
     context.set_alpn_protocols(["h2"])
-    # Use the same fast choice for every server, whatever the local OpenSSL configuration prefers.
+    # Use the same fast key exchange curve for every server, whatever the local OpenSSL
+    # configuration prefers.
     context.set_ecdh_curve("prime256v1")
     if options.cert is not None:
         context.load_cert_chain(options.cert, options.key)
@@ -78,7 +80,10 @@ def tls_of(options: argparse.Namespace) -> ssl.SSLContext | None:
 
 
 async def run(options: argparse.Namespace) -> LoadResult:
-    """Connect, warm up, measure, drain. Raises OSError when no connection can be made."""
+    """Run one gRPC load: connect, warm up, measure, and wait for the last responses.
+
+    Raises OSError if a connection cannot be opened.
+    """
     endpoints = [endpoint.rpartition(":") for endpoint in options.endpoint.split(",")]
     source = requests(
         options.op,
@@ -144,13 +149,13 @@ async def _drained_within(load: Load, seconds: float) -> bool:
 
 
 def _crash(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """End the process: figures taken after a fault in the generator would be wrong."""
+    """Exit on an unhandled event loop error, because later measurements would be wrong."""
     print(context.get("exception") or context["message"], file=sys.stderr, flush=True)
     os._exit(2)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the generator; exit code 1 when any request failed."""
+    """Run the load generator and print its result. Return 1 if any request failed."""
     options = parser().parse_args(arguments)
     if options.op in V2_OPS:
         result = v2_load.run(options)

@@ -1,12 +1,13 @@
 """`make bench-maintenance`: measures puts while a million keys are backed up and defragmented.
 
-Puts are sent on a schedule, at a quarter of the measured saturation rate, and are timed from when
-they were due. One window is measured before each task and one during it. The same `etcdctl` is used
-for both servers.
+Puts are sent on a schedule, at a quarter of the server's measured maximum rate, and each is timed
+from its scheduled time. Latency is measured before and during each maintenance task. The same
+`etcdctl` is used for both servers.
 
-First a snapshot is saved, and restored into a separate directory. It is saved to memory, because a
-backup belongs on a different disk from the member's. Then four fifths of the keys are deleted,
-their history is compacted, and the file is defragmented. Writes its section of docs/benchmarks.md.
+First a snapshot is saved, and restored into a separate directory. The snapshot is saved to memory
+(/dev/shm), because a real backup would not be written to the member's own disk. Then four fifths of
+the keys are deleted, their history is compacted, and the database is defragmented. The benchmark
+rewrites its section of docs/benchmarks.md.
 """
 
 from __future__ import annotations
@@ -86,7 +87,11 @@ def run(*command: str | Path) -> float:
 def beside_puts(
     member: Member, rate: float, window: float, work: Callable[[], float]
 ) -> dict[str, float]:
-    """Do some work while puts go on; return how long it took, and the puts before and during."""
+    """Call `work` while puts are sent at a steady `rate`.
+
+    Returns the duration of `work`, the put latencies before and during it, and the growth in the
+    member's memory.
+    """
     samples = member.folder / "samples"
     options = Options(
         op="put",
@@ -124,7 +129,7 @@ def beside_puts(
 
 
 def delete_most(member: Member, keys: int) -> None:
-    """Delete all keys but the last ones, and their history."""
+    """Delete all but the last fifth of the keys, and compact their history."""
     left = keys // LEFT
     for first in range(0, keys - left, DELETED_AT_ONCE):
         end = min(first + DELETED_AT_ONCE, keys - left)
@@ -134,7 +139,7 @@ def delete_most(member: Member, keys: int) -> None:
 
 
 def settle(member: Member) -> None:
-    """Wait until compaction frees nothing more."""
+    """Wait until the database's size in use stops changing, which means that pruning is done."""
     before, in_use = 0.0, member.metrics()[IN_USE]
     while in_use != before:
         time.sleep(SETTLE_SECONDS)
@@ -142,7 +147,10 @@ def settle(member: Member) -> None:
 
 
 def measure(member: Member, keys: int, window: float) -> dict[str, Any]:
-    """Return the figures of one server. Raises GeneratorError if puts or a program failed."""
+    """Measure backup, restore and defragmentation on one server.
+
+    Raises GeneratorError if a put or a command-line tool failed.
+    """
     etcdctl = distro_binary("etcdctl")
     if etcdctl is None:
         raise GeneratorError("etcdctl is missing: pip install -e '.[dev]'")
@@ -178,7 +186,7 @@ def measure(member: Member, keys: int, window: float) -> dict[str, Any]:
 
 
 def trouped_ctl(member: Member) -> Path:
-    """Return the troupectl beside a trouped."""
+    """Return the path of the troupectl that is installed next to the member's trouped."""
     return member.server.program.with_name("troupectl")
 
 

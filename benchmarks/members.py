@@ -35,7 +35,10 @@ class MemberError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """A program with etcd's flags. `label` names it in tables, `extra` are more flags."""
+    """A server program that accepts etcd's flags: trouped or etcd.
+
+    `label` is its name in result tables, and `extra` holds additional command-line flags.
+    """
 
     label: str
     program: Path
@@ -43,9 +46,9 @@ class Server:
 
     @classmethod
     def named(cls, name: str) -> Server:
-        """Return `trouped` or `etcd` beside this Python, else on PATH.
+        """Find the program `name` in this Python interpreter's directory, or else on PATH.
 
-        Raises MemberError when there is none.
+        Raises MemberError if the program is in neither place.
         """
         beside = Path(sys.executable).parent / name
         found = str(beside) if beside.exists() else shutil.which(name)
@@ -56,9 +59,10 @@ class Server:
 
 @dataclass(slots=True)
 class Member:
-    """A server that runs as a subprocess, in a session of its own.
+    """One trouped or etcd server, run as a subprocess in its own process session.
 
-    With a `certificate`, whose key is in the same directory, it also serves TLS at `tls_endpoint`.
+    If `certificate` is set, the server also serves TLS at `tls_endpoint`. The certificate's key
+    must be in the same directory.
     """
 
     server: Server
@@ -71,12 +75,12 @@ class Member:
 
     @property
     def endpoint(self) -> str:
-        """host:port of the client API."""
+        """The host:port of the client API."""
         return f"127.0.0.1:{self.client_port}"
 
     @property
     def tls_endpoint(self) -> str:
-        """host:port of the client API by TLS."""
+        """The host:port of the client API over TLS."""
         return f"127.0.0.1:{self.tls_port}"
 
     @property
@@ -86,7 +90,7 @@ class Member:
 
     @property
     def log(self) -> Path:
-        """The server's output."""
+        """The path of the file that receives the server's output."""
         return self.folder / "log"
 
     @property
@@ -97,7 +101,7 @@ class Member:
         return self.process.pid
 
     def command(self) -> list[str]:
-        """Return the command line: the same flags for every server."""
+        """Return the server's command line. trouped and etcd get the same flags."""
         client, peer = f"http://{self.endpoint}", self.peer_url
         secure: list[str] = []
         if self.certificate is not None:
@@ -120,9 +124,9 @@ class Member:
         ]
 
     def start(self, ready: Callable[[str], object] = put) -> float:
-        """Start and return the seconds until `ready(endpoint)` gave an answer.
+        """Start the server, and return the seconds until the probe `ready(endpoint)` succeeded.
 
-        Raises MemberError when the server ends or READY_TIMEOUT passes first.
+        Raises MemberError if the server exits or READY_TIMEOUT passes first.
         """
         begun = time.monotonic()
         self.spawn()
@@ -130,7 +134,7 @@ class Member:
         return time.monotonic() - begun
 
     def spawn(self) -> None:
-        """Start the process and return at once."""
+        """Start the server's process, without waiting for it to be ready."""
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
                 tied_to_parent(self.command()),
@@ -142,7 +146,10 @@ class Member:
             )
 
     def wait(self, ready: Callable[[str], object] = put) -> None:
-        """Wait until `ready(endpoint)` gave an answer. Raises as `start` does."""
+        """Call the probe `ready(endpoint)` repeatedly until it succeeds.
+
+        Raises MemberError if the server exits or READY_TIMEOUT passes first.
+        """
         begun = time.monotonic()
         while True:
             try:
@@ -160,7 +167,10 @@ class Member:
                 return
 
     def stop(self) -> None:
-        """Ask it to end with SIGTERM; after STOP_TIMEOUT kill what is left of its tree."""
+        """Stop the server with SIGTERM, or with SIGKILL after STOP_TIMEOUT.
+
+        Any of its descendant processes that remain are then killed.
+        """
         process, self.process = self.process, None
         if process is None or process.poll() is not None:
             return
@@ -184,11 +194,11 @@ class Member:
         _kill_session(pids[1:], process.pid)
 
     def cpu_seconds(self) -> float:
-        """Return user and system time of the whole tree since it started."""
+        """Return the user and system time of the server and its descendants since the start."""
         return procfs.cpu_seconds(self.pid)
 
     def pss_bytes(self) -> int:
-        """Return the proportional set size of the whole tree."""
+        """Return the proportional set size of the server and its descendant processes."""
         return procfs.pss_bytes(self.pid)
 
     def metrics(self) -> dict[str, float]:
@@ -205,7 +215,10 @@ class Member:
 
 
 def _kill_session(pids: Iterable[int], session: int) -> None:
-    """Kill the orphans that are still alive. The session id guards against reused pids."""
+    """Kill those of `pids` that are still alive and in the process session `session`.
+
+    The session check avoids killing an unrelated process that has reused a pid.
+    """
     for pid in pids:
         try:
             if os.getsid(pid) == session:
@@ -215,7 +228,7 @@ def _kill_session(pids: Iterable[int], session: int) -> None:
 
 
 def parse_metrics(text: str) -> dict[str, float]:
-    """Return the samples of Prometheus' text format that have no labels."""
+    """Parse Prometheus' text format, and return the samples that have no labels, by name."""
     samples: dict[str, float] = {}
     for line in text.splitlines():
         name, _, number = line.partition(" ")
@@ -246,7 +259,11 @@ def make_certificate(folder: Path) -> Path:
 
 @contextmanager
 def folder_for_servers(parent: Path | None) -> Iterator[Path]:
-    """Yield a temporary directory. While it exists, SIGTERM and SIGHUP raise SystemExit."""
+    """Yield a temporary directory for the servers' data.
+
+    While the directory exists, SIGTERM and SIGHUP raise SystemExit, so that the directory is still
+    cleaned up.
+    """
     exiting = False
 
     def end(number: int, _: object) -> None:
@@ -268,9 +285,10 @@ def folder_for_servers(parent: Path | None) -> Iterator[Path]:
 def members(
     servers: Sequence[Server], parent: Path | None = None, *, tls: bool = False
 ) -> Iterator[list[Member]]:
-    """Yield a started member of each server, under one directory, and remove them afterwards.
+    """Start one single-member cluster for each of `servers`, and yield the list of members.
 
-    With `tls` they share a certificate. Raises MemberError if one does not start.
+    On exit, the members are stopped and their data is deleted. With `tls`, the members share one
+    certificate. Raises MemberError if a member does not start.
     """
     with folder_for_servers(parent) as folder:
         certificate = make_certificate(folder) if tls else None
@@ -289,5 +307,5 @@ def members(
 
 
 def answers_reads(endpoint: str) -> int:
-    """Probe for `Member.start`: the first linearizable range is the moment of readiness."""
+    """Send a linearizable read, as a readiness probe for `Member.start`."""
     return linearizable_range(endpoint, timeout=30.0)

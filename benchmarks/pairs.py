@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """Median, least and greatest of some numbers."""
+    """The median, minimum and maximum of a series of measurements."""
 
     median: float
     least: float
@@ -23,22 +23,29 @@ class Spread:
 
 
 def turns(pairs: int) -> list[tuple[int, int]]:
-    """Return the order of the two servers in each pair: (0, 1), (1, 0), (0, 1), ..."""
+    """Return the order in which servers 0 and 1 run in each pair of runs: (0, 1), (1, 0), ..."""
     return [(0, 1) if number % 2 == 0 else (1, 0) for number in range(pairs)]
 
 
 def spread(numbers: Sequence[float]) -> Spread:
-    """Return the spread of at least one number. Raises ValueError of none."""
+    """Return the median, minimum and maximum of `numbers`. Raises ValueError if it is empty."""
     if not numbers:
         raise ValueError("no numbers, no spread")
     return Spread(statistics.median(numbers), min(numbers), max(numbers))
 
 
 def ratios(subject: Sequence[float], reference: Sequence[float]) -> list[float]:
-    """Return subject / reference pair by pair. Raises ValueError when the lengths differ."""
+    """Divide each `subject` value by the corresponding `reference` value.
+
+    Raises ValueError if the lengths differ.
+    """
     return [above / below for above, below in zip(subject, reference, strict=True)]
 
 
 def noise(runs: Sequence[float]) -> list[float]:
-    """Return each run / the run before it, of the same server under the same load."""
+    """Return the ratio of each run's result to that of the previous run.
+
+    The runs are of the same server under the same load, so any deviation from 1 is measurement
+    noise.
+    """
     return [later / earlier for earlier, later in itertools.pairwise(runs)]

@@ -1,8 +1,8 @@
-"""Requests as the bytes that go on the wire, built before the clock starts.
+"""Builds gRPC requests in wire format in advance, so that encoding them is not measured.
 
 A request is `(headers, body)`: the header list of its gRPC method and one length-prefixed message.
-Keys have a fixed width, so a message is made once, by protobuf, and the others are that message
-with another key in the same place.
+Keys have a fixed width, so protobuf encodes only one message of each kind. The other messages are
+copies with a different key spliced in.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ def headers(path: str, authority: str, token: str = "") -> Headers:
 
 
 def frame(message: bytes) -> bytes:
-    """Return a gRPC message: not compressed, its length, itself."""
+    """Prefix `message` with the gRPC frame header: the "uncompressed" flag and the length."""
     return _GRPC_PREFIX.pack(0, len(message)) + message
 
 
 def key(number: int) -> bytes:
-    """Return the key of this number; all keys have the same width and sort by their number."""
+    """Return the benchmark key for `number`. All keys have the same width and sort by number."""
     return _KEY_PREFIX + b"%0*d" % (_KEY_DIGITS, number)
 
 
@@ -62,19 +62,22 @@ def value(size: int, seed: int = 0) -> bytes:
 
 
 def put_body(number: int, value_bytes: int) -> bytes:
-    """Return the framed PutRequest of key `number`."""
+    """Return a gRPC-framed PutRequest for the benchmark key with this `number`."""
     message = rpc_pb2.PutRequest(key=key(number), value=value(value_bytes))
     return frame(message.SerializeToString())
 
 
 def range_body(number: int, *, serializable: bool = False) -> bytes:
-    """Return the framed RangeRequest of key `number` alone."""
+    """Return a gRPC-framed RangeRequest for the single benchmark key with this `number`."""
     message = rpc_pb2.RangeRequest(key=key(number), serializable=serializable)
     return frame(message.SerializeToString())
 
 
 def _around_key(body: bytes) -> tuple[bytes, bytes]:
-    """Split a body built for key 0 at that key; any key of the same width fits between."""
+    """Return the bytes before and after the key in a request body that was built for key 0.
+
+    Any key of the same width can be spliced in between the two parts.
+    """
     head, separator, tail = body.partition(key(0))
     if not separator:
         raise AssertionError("the body does not hold the key of number 0")
@@ -89,11 +92,11 @@ def _bodies(template: bytes, keys: int) -> list[bytes]:
 def requests(
     op: str, *, authority: str, keys: int, value_bytes: int = 256, seed: int = 1, token: str = ""
 ) -> Iterator[Request]:
-    """Return the endless requests of one operation over `keys` keys.
+    """Return an endless iterator of requests for the operation `op`, over `keys` distinct keys.
 
-    `fill` puts the keys in ascending order, each once a round; the others take random keys, with
-    replacement. `mixed` is MIXED_RANGES_PER_PUT linearizable ranges for each put.
-    Raises ValueError for an operation that is not in OPS.
+    `fill` puts the keys in ascending order, and then starts over. The other operations choose
+    random keys, with replacement. `mixed` sends MIXED_RANGES_PER_PUT linearizable ranges for each
+    put. Raises ValueError for an operation that is not in OPS.
     """
     put_headers = headers(PUT_PATH, authority, token)
     range_headers = headers(RANGE_PATH, authority, token)

@@ -12,7 +12,7 @@ PROC = Path("/proc")
 
 @dataclass(frozen=True, slots=True)
 class Stat:
-    """What we read of /proc/<pid>/stat. `cpu_seconds` has the reaped children's in it."""
+    """Selected fields of /proc/<pid>/stat. `cpu_seconds` includes the time of reaped children."""
 
     pid: int
     parent: int
@@ -21,7 +21,7 @@ class Stat:
 
 
 def read_stat(pid: int) -> Stat | None:
-    """Return the numbers of a process, or None when it has gone."""
+    """Read /proc/<pid>/stat; return None if the process no longer exists."""
     try:
         text = (PROC / str(pid) / "stat").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -34,7 +34,7 @@ def read_stat(pid: int) -> Stat | None:
 
 
 def tree(root: int) -> list[Stat]:
-    """Return the living processes of the tree under `root`, itself first."""
+    """Return the process `root`, followed by all of its living descendants."""
     children: dict[int, list[Stat]] = defaultdict(list)
     top = read_stat(root)
     if top is None:
@@ -51,15 +51,16 @@ def tree(root: int) -> list[Stat]:
 
 
 def cpu_seconds(root: int) -> float:
-    """Return user and system time of the tree, the dead that were waited for included.
+    """Return the user and system time of the process `root` and its descendants.
 
-    The kernel counts in ticks of 10 ms per process.
+    Descendants that have exited and been reaped are included. The kernel counts in ticks of 10 ms
+    per process.
     """
     return sum(stat.cpu_seconds for stat in tree(root))
 
 
 def pss_bytes(root: int) -> int:
-    """Return the proportional set size of the tree: pages that are shared count by their share."""
+    """Return the proportional set size (PSS) of the process `root` and its descendants."""
     total = 0
     for stat in tree(root):
         try:

@@ -1,4 +1,4 @@
-"""Saves the results of every run as JSON in build/, one file per section."""
+"""Saves benchmark results as JSON in build/, one file per section of docs/benchmarks.md."""
 
 from __future__ import annotations
 
@@ -45,7 +45,10 @@ def facts(*servers: Server) -> dict[str, Any]:
 
 
 def commit() -> str:
-    """Return the commit's short id, a plus when the tree differs; "unknown" without git."""
+    """Return the short id of the git commit, or "unknown" if git fails.
+
+    A "+" is appended if there are uncommitted changes.
+    """
     try:
         head = _output(["git", "rev-parse", "--short", "HEAD"])
         changed = _output(["git", "status", "--porcelain", "--untracked-files=no"])
@@ -63,13 +66,13 @@ def version(server: Server) -> str:
 
 
 def save(section: str, result: Mapping[str, Any], folder: Path = FOLDER) -> None:
-    """Write the result of a section."""
+    """Write one benchmark's result to `<section>.json` in `folder`."""
     folder.mkdir(parents=True, exist_ok=True)
     (folder / f"{section}.json").write_text(json.dumps(result, indent=1) + "\n")
 
 
 def load_sections(folder: Path = FOLDER) -> dict[str, dict[str, Any]]:
-    """Return the results that exist, by section."""
+    """Load all saved benchmark results, keyed by their section name in SECTIONS."""
     found = {}
     for section in SECTIONS:
         path = folder / f"{section}.json"

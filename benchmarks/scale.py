@@ -28,7 +28,10 @@ RANGES: Final = 500_000
 
 
 def restart(member: Member, how: signal.Signals = signal.SIGTERM) -> float:
-    """End the member by a signal and return the seconds its next start took to answer a read."""
+    """Stop the member with the signal `how`, and start it again.
+
+    Returns the seconds from the new start until the member answered a read.
+    """
     if how == signal.SIGKILL:
         member.kill()
     else:
@@ -39,7 +42,7 @@ def restart(member: Member, how: signal.Signals = signal.SIGTERM) -> float:
 def restarts(
     pair: Sequence[Member], rounds: int, how: signal.Signals = signal.SIGTERM
 ) -> list[list[float]]:
-    """Restart both members alternately, `rounds` times. Return each one's startup seconds."""
+    """Restart both members alternately, `rounds` times. Return each member's startup times."""
     found: list[list[float]] = [[], []]
     for order in turns(rounds):
         for which in order:
@@ -48,7 +51,7 @@ def restarts(
 
 
 def idle_pss(pair: Sequence[Member], seconds: float) -> list[int]:
-    """Return the memory of both after so many quiet seconds."""
+    """Leave the members idle for `seconds`, then return the memory (PSS) of each."""
     time.sleep(seconds)
     return [member.pss_bytes() for member in pair]
 
@@ -76,7 +79,10 @@ def measure(
     rounds: int,
     idle_seconds: float,
 ) -> list[dict[str, Any]]:
-    """Return the figures of each server. Raises MemberError when keys are missing at the end."""
+    """Measure each server's startup time, memory and disk use, empty and with `keys` keys.
+
+    Raises MemberError if a server has lost keys by the end.
+    """
     pair = []
     for number, server in enumerate(servers):
         home = folder / f"{number}-{server.label}"

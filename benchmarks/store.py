@@ -1,8 +1,10 @@
-"""CPU time of puts and point reads in the database alone: no sockets, no log, no processes.
+"""Measures the CPU time of puts and point reads in the database layer alone.
 
-    python -m benchmarks.store [--keys 100000]
+No sockets, Raft log or actor processes are involved. Run it with `python -m benchmarks.store
+[--keys 100000]`.
 
-256-byte values, random keys; a put includes decoding its batch, its result and its session.
+Keys are chosen at random, and values have 256 bytes. The time of a put includes decoding its Raft
+entry, and recording its result in the session that detects duplicate requests.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ IN_FLIGHT = 1000
 
 
 class Bench:
-    """A database with a number of keys."""
+    """A database and its state machine, with a fixed set of keys to put and read."""
 
     def __init__(self, directory: Path, keys: int) -> None:
         self.store = SqliteStore(open_or_create(directory))
@@ -46,7 +48,11 @@ class Bench:
         self.apply([encode_batch(SESSION, 0, 0, bytes([Op.OPEN_SESSION]), [opening])])
 
     def batch(self, keys: list[bytes]) -> bytes:
-        """Return an entry that puts keys; what is IN_FLIGHT requests back has been answered."""
+        """Encode the data of one Raft entry that puts `keys`.
+
+        The entry reports all but the last IN_FLIGHT earlier requests as answered, so that the state
+        machine can delete their stored results.
+        """
         requests = [PutRequest(key=key, value=self.value).SerializeToString() for key in keys]
         first_id = self.next_id
         self.next_id += len(keys)
@@ -54,7 +60,7 @@ class Bench:
         return encode_batch(SESSION, mark, first_id, bytes([Op.PUT]) * len(keys), requests)
 
     def apply(self, *transactions: list[bytes]) -> None:
-        """Apply entries, a transaction for each list, as the applier does."""
+        """Apply each list of Raft entries in one transaction, as the applier does."""
         machine = self.machine
         for entries in transactions:
             self.store.begin()
@@ -70,7 +76,10 @@ class Bench:
         return cpu(lambda: self.apply(*transactions), len(order))
 
     def puts(self, entries: int, requests: int) -> float:
-        """Put random keys, so many entries a transaction; return microseconds per put."""
+        """Put random keys; return the microseconds of CPU per put.
+
+        Each transaction applies `entries` Raft entries, with `requests` puts in each.
+        """
         self.store._connection.wal_checkpoint(mode=apsw.SQLITE_CHECKPOINT_TRUNCATE)
         rounds = max(1, min(PUTS, 300 * entries * requests) // (entries * requests))
         plan = [
@@ -80,7 +89,7 @@ class Bench:
         return cpu(lambda: self.apply(*plan), rounds * entries * requests)
 
     def gets(self, per_view: int) -> float:
-        """Read random keys, so many a view; return microseconds per read."""
+        """Read random keys, `per_view` per read transaction; return the microseconds per read."""
         requests = [RangeRequest(key=key) for key in random.choices(self.keys, k=GETS)]
 
         def read() -> None:
@@ -93,7 +102,7 @@ class Bench:
 
 
 def cpu(work: Callable[[], None], count: int) -> float:
-    """Return microseconds of this process's CPU time per piece of work."""
+    """Call `work`, which performs `count` operations; return the CPU microseconds per operation."""
     started = time.process_time()
     work()
     return (time.process_time() - started) / count * 1e6

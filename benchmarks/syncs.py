@@ -1,8 +1,8 @@
 """Measures group commit: how many puts share one fdatasync, by server metrics and by strace.
 
-strace slows down every system call, so its run is short and is used only for counting. It also sees
-syncs of files other than the Raft log (checkpoints, snapshots), so the counts are given per
-process.
+strace slows down every system call, so a traced run is short and is used only for counting. strace
+also sees syncs of files other than the Raft log (checkpoints, snapshots), so its counts are given
+per process.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from benchmarks.children import tied_to_parent
 from benchmarks.generator import Options, load
 from benchmarks.members import Member
 
-# The first name a server exports counts. etcd's proposals are puts; trouped's are batches of them.
+# From each tuple, the first metric that the server exports is used. In etcd a proposal is one put,
+# but in trouped it is a batch of puts, so trouped's request counter comes first.
 REQUESTS: Final = ("trouped_requests_total", "etcd_server_proposals_committed_total")
 SYNCS: Final = ("etcd_disk_wal_fsync_duration_seconds_count", "trouped_wal_fsyncs_total")
 _CALL: Final = re.compile(r"^(\d+) +(?:fdatasync|fsync)\(")
@@ -30,7 +31,10 @@ _ATTACH_SECONDS: Final = 1.0
 
 
 def puts_per_sync(before: Mapping[str, float], after: Mapping[str, float]) -> float | None:
-    """Return requests / log syncs between two scrapes; None when the server does not say."""
+    """Return the requests per Raft log sync between two scrapes of /metrics.
+
+    Returns None if the server does not export these counters, or if either did not grow.
+    """
     requests = _growth(REQUESTS, before, after)
     syncs = _growth(SYNCS, before, after)
     return requests / syncs if requests and syncs else None
@@ -46,7 +50,10 @@ def _growth(
 
 
 def count_calls(trace: str, names: Mapping[int, str]) -> dict[str, int]:
-    """Return syncs by process name of `strace -f -o` output; `names` maps thread ids."""
+    """Count the fsync and fdatasync calls in the output of `strace -f -o`, by process name.
+
+    `names` maps each thread id to the name of its process.
+    """
     counts: Counter[str] = Counter()
     for line in trace.splitlines():
         found = _CALL.match(line)
@@ -56,9 +63,10 @@ def count_calls(trace: str, names: Mapping[int, str]) -> dict[str, int]:
 
 
 def traced(member: Member, folder: Path, puts: int, in_flight: int) -> dict[str, object] | None:
-    """Run so many puts under strace; None without strace or without the right to trace.
+    """Send `puts` puts while strace counts the member's syncs.
 
-    Returns `puts` and `syncs` by process name.
+    Returns the number of `puts`, and the `syncs` by process name. Returns None if strace is missing
+    or is not permitted to attach.
     """
     if shutil.which("strace") is None:
         return None

@@ -1,4 +1,8 @@
-"""Blocking gRPC calls over a plain socket, for probes that a channel's backoff would distort."""
+"""Makes single blocking gRPC calls over a plain socket, for example to probe for readiness.
+
+A gRPC library's channel would distort measured startup times, because it backs off between
+connection attempts.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ _PREFIX_BYTES: Final = 5
 
 
 class CallError(Exception):
-    """A call that was not answered with OK: gRPC's code (-1 without one) and text."""
+    """A gRPC call failed. `code` is its status code, or -1 if there was none."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(f"{code} {text}")
@@ -76,25 +80,28 @@ def _message(status: dict[bytes, bytes], answer: bytes) -> bytes:
 
 
 def put(endpoint: str, number: int = 0, value_bytes: int = 256, timeout: float = 5.0) -> int:
-    """Put key `number` and return the revision of the store. Raises as `call` does."""
+    """Put the benchmark key `number`; return the store's revision. Raises CallError, OSError."""
     answer = call(endpoint, PUT_PATH, put_body(number, value_bytes), timeout)
     return rpc_pb2.PutResponse.FromString(answer).header.revision
 
 
 def linearizable_range(endpoint: str, number: int = 0, timeout: float = 5.0) -> int:
-    """Read key `number` and return how many keys were found, 0 or 1. Raises as `call` does."""
+    """Read the benchmark key `number`; return 1 if it exists, else 0. Raises CallError, OSError."""
     answer = call(endpoint, RANGE_PATH, range_body(number), timeout)
     return rpc_pb2.RangeResponse.FromString(answer).count
 
 
 def count_keys(endpoint: str, keys: int, timeout: float = 60.0) -> int:
-    """Return how many of the keys numbered below `keys` exist. Raises as `call` does."""
+    """Count the existing benchmark keys numbered below `keys`. Raises CallError, OSError."""
     request = rpc_pb2.RangeRequest(key=key(0), range_end=key(keys), count_only=True)
     answer = call(endpoint, RANGE_PATH, frame(request.SerializeToString()), timeout)
     return rpc_pb2.RangeResponse.FromString(answer).count
 
 
 def compact(endpoint: str, revision: int, timeout: float = 600.0) -> None:
-    """Compact up to `revision` and wait until the history has gone. Raises as `call` does."""
+    """Compact up to `revision`, and wait until the history is physically deleted.
+
+    Raises CallError, OSError.
+    """
     request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
     call(endpoint, COMPACT_PATH, frame(request.SerializeToString()), timeout)

@@ -1,7 +1,8 @@
 """`make bench-users`: measures the cost of authentication, with two trouped members.
 
-One member has authentication enabled, with 1,000 users and 1,000 roles of ten ranges each. Its load
-comes from one of those users. The members are loaded alternately. Prints a table.
+One member has authentication enabled, with 1,000 users and 1,000 roles that each grant ten key
+ranges. Its load comes from one of those users. The other member has no authentication. The load
+alternates between the members, and the results are printed as a table.
 """
 
 from __future__ import annotations
@@ -51,7 +52,10 @@ def add_user(endpoint: str, number: int) -> None:
 
 
 def let_in(endpoint: str) -> str:
-    """Add users and roles, and enable authentication. Return the token of the load's user."""
+    """Add the users and roles, and enable authentication.
+
+    Returns the auth token of user 0, who sends the load.
+    """
     ask(endpoint, "UserAdd", pb.AuthUserAddRequest(name="root", password="root"))
     ask(endpoint, "UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
     with ThreadPoolExecutor(ADDED_AT_ONCE) as threads:

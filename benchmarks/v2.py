@@ -29,7 +29,7 @@ WORKLOADS: Final = (
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark; exit code 1 when a floor is not met."""
+    """Run the benchmark. Return 1 if a workload misses its minimum throughput ratio to etcd."""
     known = {workload.name: workload for workload in WORKLOADS}
     options = bench.pairs_parser(__doc__, known, PAIRS)
     given = options.parse_args(arguments)

@@ -1,9 +1,11 @@
 """The load generator for the v2 API: HTTP/1.1 on raw sockets, without the cost of an event loop.
 
 HTTP/1.1 allows one request at a time per connection, so there is one keep-alive connection per
-request in flight. Requests are built before the clock starts. A response is complete when it ends
-the way every v2 body does. Values must therefore be short enough for the server to send a
-Content-Length, which etcd does up to 2 KiB.
+request in flight. Requests are built before the measurement starts.
+
+A response counts as complete when it ends with a closing brace and a newline, as every v2 body
+does. A chunked response would end differently. Values must therefore be short enough for the server
+to send a Content-Length instead, which etcd does up to 2 KiB.
 """
 
 from __future__ import annotations
@@ -35,10 +37,10 @@ _LETTERS: Final = b"abcdefghijklmnopqrstuvwxyz0123456789"
 def requests(
     op: str, *, authority: str, keys: int, value_bytes: int = 256, seed: int = 1
 ) -> Iterator[bytes]:
-    """Return the endless requests of one operation over `keys` files of a directory.
+    """Return an endless iterator of v2 requests for `op`, over `keys` keys in one directory.
 
-    V2_FILL puts them in order, each once a round; the others take random ones, with replacement.
-    Raises ValueError for an operation that is not in V2_OPS.
+    V2_FILL puts the keys in order, and then starts over. The other operations choose random keys,
+    with replacement. Raises ValueError for an operation that is not in V2_OPS.
     """
     if op not in V2_OPS:
         raise ValueError(f"unknown operation {op!r}")
@@ -59,10 +61,10 @@ def requests(
 
 
 class V2Load:
-    """A closed loop: each connection sends its next request as soon as it has a response."""
+    """A closed-loop v2 load: each connection sends a request as soon as it has a response."""
 
     def __init__(self, endpoint: str, source: Iterator[bytes], in_flight: int) -> None:
-        """Connect. Raises OSError."""
+        """Open `in_flight` connections to `endpoint`. Raises OSError."""
         host, _, port = endpoint.rpartition(":")
         self.record = Record()
         self.left = math.inf
@@ -80,7 +82,7 @@ class V2Load:
 
     @property
     def in_flight(self) -> int:
-        """How many requests are not answered."""
+        """The number of requests that have been sent and not yet answered."""
         return len(self._due)
 
     def begin(self) -> None:
@@ -89,7 +91,7 @@ class V2Load:
             self._ask(descriptor, time.monotonic())
 
     def run(self, until: float = math.inf) -> None:
-        """Go on until a moment of time.monotonic(), or until nothing is in flight."""
+        """Run the load until time.monotonic() reaches `until`, or no request is in flight."""
         due, parts, record = self._due, self._parts, self.record
         now, read, answered = time.monotonic, os.read, record.latencies.append
         while due and (moment := now()) < until:
@@ -113,7 +115,7 @@ class V2Load:
                 self._ask(descriptor, moment)
 
     def _ask(self, descriptor: int, now: float) -> None:
-        """Send the next request, unless there are enough."""
+        """Send the next request on a connection, unless the request limit has been reached."""
         if self.left <= 0:
             self._due.pop(descriptor, None)
             return
@@ -122,7 +124,10 @@ class V2Load:
         os.write(descriptor, next(self._source))
 
     def _whole(self, descriptor: int, data: bytes) -> bytes:
-        """Return a response once it is complete; nothing before that, or if none will arrive."""
+        """Add `data` to a connection's partial response, and return the response if complete.
+
+        Returns empty bytes if the response is still incomplete, or if the connection was closed.
+        """
         if not data:
             self._poller.unregister(descriptor)
             if self._due.pop(descriptor, None) is not None:
@@ -142,13 +147,16 @@ class V2Load:
 
 
 def _fault(answer: bytes) -> str:
-    """Return the status and the body of an answer that is no success."""
+    """Format the status line and body of an HTTP error response."""
     head, _, body = answer.decode("latin-1").partition("\r\n\r\n")
     return " ".join((head.splitlines()[0], body.strip()))
 
 
 def run(options: argparse.Namespace) -> LoadResult:
-    """Connect, warm up, measure, drain. Raises OSError when no connection can be made."""
+    """Run one v2 load: connect, warm up, measure, and wait for the last responses.
+
+    Raises OSError if a connection cannot be opened.
+    """
     source = requests(
         options.op,
         authority=options.endpoint,

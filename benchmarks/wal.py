@@ -32,7 +32,7 @@ def timed(call: Callable[[], object]) -> float:
 
 
 def appends(wal: Wal) -> list[float]:
-    """Append 20,000 entries of 300 bytes one by one, not synced."""
+    """Append 20,000 entries of 300 bytes one by one, without syncing; return each duration."""
     data, first = os.urandom(300), wal.last_index + 1
     return [
         timed(lambda i=i: wal.append([Entry(3, i, data)], HardState(3, 1, i - 1)))  # type: ignore[misc]
@@ -41,7 +41,7 @@ def appends(wal: Wal) -> list[float]:
 
 
 def synced(wal: Wal) -> list[float]:
-    """Append and sync 500 batches of 32 KiB."""
+    """Append and sync 500 entries of 32 KiB one by one; return each duration."""
     data, first = os.urandom(BATCH_BYTES), wal.last_index + 1
 
     def batch(index: int) -> None:
@@ -52,7 +52,7 @@ def synced(wal: Wal) -> list[float]:
 
 
 def bare(path: Path) -> list[float]:
-    """Write and fdatasync 500 times 32 KiB in a zero-filled file: what the disk allows."""
+    """Time 500 plain 32 KiB writes with fdatasync to a zero-filled file, as the disk's baseline."""
     data = os.urandom(BATCH_BYTES)
     descriptor = FILES.create(path)
     FILES.pwrite(descriptor, [bytes(1 << 20)] * 17, 0)
@@ -66,7 +66,11 @@ def bare(path: Path) -> list[float]:
 
 
 def replays(folder: Path, count: int, size: int) -> str:
-    """Fill a segment with records of `count` entries of `size` bytes and open it."""
+    """Fill one WAL segment, and measure how long reopening (replaying) the WAL takes.
+
+    Each record holds `count` entries of `size` bytes. Returns the times as text, without and with a
+    snapshot that covers all entries.
+    """
     wal = Wal.create(folder, b"", FILES)
     data, index = os.urandom(size), 1
     while wal.bytes_written < SEGMENT_BYTES - 2 * BATCH_BYTES:

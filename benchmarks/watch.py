@@ -47,7 +47,10 @@ _PREFIX: Final = struct.Struct(">BI")
 
 
 def puts(authority: str) -> Iterator[Request]:
-    """Yield puts whose values say when they were made."""
+    """Yield put requests endlessly.
+
+    Each value ends with a marker and the request's creation time.
+    """
     head = headers(PUT_PATH, authority)
     filling = b"x" * (VALUE_BYTES - len(MARK) - 8)
     number = 0
@@ -59,7 +62,7 @@ def puts(authority: str) -> Iterator[Request]:
 
 
 class WatchConnection(asyncio.Protocol):
-    """One connection with one stream of watchers. Counts events, notes latencies."""
+    """A connection with one Watch stream, which counts its watchers' events and their latencies."""
 
     def __init__(self, authority: str, creates: list[rpc_pb2.WatchCreateRequest]) -> None:
         self._engine = Connection(Role.CLIENT, Configuration())
@@ -77,7 +80,7 @@ class WatchConnection(asyncio.Protocol):
         self.noting = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Create the watchers."""
+        """Open the Watch stream, and send the requests that create the watchers."""
         self._transport = cast("asyncio.WriteTransport", transport)
         stream = self._engine.send_request(headers(WATCH_PATH, self._authority))
         for create in self._creates:
@@ -91,7 +94,7 @@ class WatchConnection(asyncio.Protocol):
             self._transport.write(data)
 
     def data_received(self, data: bytes) -> None:
-        """Count, and note how old the last event of each response is."""
+        """Count the received events, and record the latency of each response's last event."""
         self._engine.receive_data(data)
         pieces = [self._rest]
         pieces += [event.data for event in self._engine.events() if isinstance(event, DataReceived)]
@@ -115,7 +118,7 @@ class WatchConnection(asyncio.Protocol):
 async def connect(
     endpoint: str, creates: list[rpc_pb2.WatchCreateRequest], connections: int = CONNECTIONS
 ) -> list[WatchConnection]:
-    """Spread watchers over connections; return when all are created."""
+    """Create the watchers in `creates`, spread over new connections, and wait for all of them."""
     host, _, port = endpoint.rpartition(":")
     loop = asyncio.get_running_loop()
     made: list[WatchConnection] = []
@@ -135,7 +138,7 @@ async def connect(
 async def write(
     endpoint: str, seconds: float, *, rate: float = 0.0, in_flight: int = 100
 ) -> dict[str, float]:
-    """Put for a while; return puts per second and latencies in milliseconds."""
+    """Send puts for `seconds`; return the puts per second and the latencies in milliseconds."""
     load: Load
     if rate:
         load = OpenLoop(puts(endpoint), in_flight, rate)
@@ -172,7 +175,7 @@ def quantiles(seconds: list[float]) -> dict[str, float]:
 
 
 def all_keys(count: int, start: int = 0) -> list[rpc_pb2.WatchCreateRequest]:
-    """Return requests for watchers of all keys of the benchmark."""
+    """Return `count` requests that each create a watcher of all the benchmark's keys."""
     return [
         rpc_pb2.WatchCreateRequest(key=b"/bench", range_end=b"/benci", start_revision=start)
         for _ in range(count)
@@ -180,7 +183,7 @@ def all_keys(count: int, start: int = 0) -> list[rpc_pb2.WatchCreateRequest]:
 
 
 async def delivered(watching: list[WatchConnection], wanted: int, patience: float) -> bool:
-    """Wait until so many events have come; False when it took too long."""
+    """Wait until `wanted` events have arrived; return False if that exceeds `patience` seconds."""
     deadline = time.monotonic() + patience
     while sum(each.events for each in watching) < wanted:
         if time.monotonic() > deadline:
@@ -241,7 +244,11 @@ async def idle(member: Member, seconds: float) -> dict[str, float]:
 
 
 async def catch_up(member: Member, seconds: float, history: int) -> dict[str, float]:
-    """Measure watchers catching up. A subprocess writes, since this one is busy receiving."""
+    """Measure how long new watchers take to receive `history` past revisions.
+
+    Put latency is measured at the same time. A subprocess sends those puts, because this process is
+    busy receiving events.
+    """
     written = 0
     while written < history:
         result = await write(member.endpoint, min(2.0, seconds), in_flight=1000)
@@ -279,7 +286,7 @@ NAMES: Final = (*SCENES, "catch-up")
 def run(
     server: Server, scene: str, seconds: float, history: int, folder: Path | None
 ) -> dict[str, Any]:
-    """Run one scenario on a fresh member, and return its figures."""
+    """Run one scenario on a fresh member, and return its measurements."""
     with folder_for_servers(folder) as directory:
         member = Member(server, directory)
         try:
@@ -292,7 +299,7 @@ def run(
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark; exit code 1 when a floor is not met."""
+    """Run the benchmark. Return 1 if a scenario misses its performance target."""
     options = bench.parser(__doc__)
     options.add_argument("--only", choices=NAMES, nargs="+", help="run only these; write no file")
     options.add_argument("--rounds", type=int, help="rounds for each server (3)")

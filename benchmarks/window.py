@@ -12,10 +12,13 @@ from benchmarks.latency import LoadResult, percentile, timeline, write_samples
 
 
 class Window:
-    """A measurement window. It opens on creation, and optionally announces that on stdout."""
+    """The measured period of a load generator run, which starts when this object is created.
+
+    With --announce, the start time is printed on standard output.
+    """
 
     def __init__(self, options: argparse.Namespace, warmed_up: int) -> None:
-        """`warmed_up` is the number of requests that completed during the warm-up."""
+        """Start measuring. `warmed_up` is the number of requests completed in the warm-up."""
         self.started = time.monotonic()
         self._options = options
         self._warmed_up = warmed_up
@@ -26,13 +29,13 @@ class Window:
             print(json.dumps({"started": self.started}), flush=True)
 
     def close(self, record: Record) -> None:
-        """Close the window. Later responses count only for latency, not for throughput."""
+        """End the measurement. Later responses count only for latency, not for throughput."""
         self._seconds = time.monotonic() - self.started
         self._cpu = _cpu_seconds() - self._cpu
         self._ops = len(record.latencies)
 
     def result(self, record: Record) -> LoadResult:
-        """Return the figures of the run, once everything is answered."""
+        """Return the run's statistics. Call this after the last response has arrived."""
         options, ops = self._options, self._ops
         if options.samples:
             write_samples(options.samples, record.due, record.latencies)

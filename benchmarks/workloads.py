@@ -1,4 +1,4 @@
-"""The workloads of `make bench`, each with its floor: the least trouped/etcd throughput ratio."""
+"""The workloads of `make bench`, each with its minimum trouped/etcd throughput ratio."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ VALUE_BYTES: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """One operation with so many requests in flight; `floor` is None where nothing is promised."""
+    """A benchmark workload: one operation, sent with `in_flight` concurrent requests.
+
+    `floor` is the minimum acceptable ratio of trouped's throughput to etcd's, or None if there is
+    no target.
+    """
 
     op: str
     in_flight: int
@@ -22,7 +26,7 @@ class Workload:
 
     @property
     def name(self) -> str:
-        """The name in tables and for --only, like `put-100`."""
+        """The workload's name in result tables and for --only, such as `put-100`."""
         return f"{self.op}-{self.in_flight}"
 
     @property

@@ -1,6 +1,6 @@
-"""Runs the `troupectl` commands that inspect a local member.
+"""Runs the `troupectl` commands that inspect a member on this machine.
 
-`health` has its own module, so that it starts without these imports.
+`troupectl health` is in a separate module, so that it starts quickly without this module's imports.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _printed_json(arguments: argparse.Namespace, found: Any) -> bool:
-    """Print the result as JSON if --json was given; return whether it was."""
+    """Print `found` as JSON if --json was given; return whether anything was printed."""
     if arguments.json:
         print(json.dumps(map_strings(redact_urls, found)))
     return bool(arguments.json)
@@ -112,7 +112,7 @@ def _events(view: MemberView, arguments: argparse.Namespace) -> int:
 
 
 def _follow_events(view: MemberView, arguments: argparse.Namespace) -> int:
-    """Print one line per event until the member exits."""
+    """Print each actor start, exit or kill as it happens, until the member exits."""
     with events.EventReader(view) as reader:
         while (view.run_dir / SHM_FILE).exists():
             for event in reader.read() or ():

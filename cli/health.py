@@ -1,6 +1,7 @@
 """`troupectl health`: requests /health from the local member, for containers and scripts.
 
-Health checks run every few seconds, so this imports no HTTP library, and TLS only when needed.
+Health checks run every few seconds, so the command must start quickly. This module therefore
+imports no HTTP library, and imports TLS only when needed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
     import ssl
 
 ANSWER_BYTES_MAX: Final = 1 << 20
-# A member's wildcard address accepts both IPv4 and IPv6, and a container may have no ::1.
+# Both wildcard addresses are reached through 127.0.0.1. A member's wildcard listener accepts both
+# IPv4 and IPv6, and a container may have no ::1.
 _WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "127.0.0.1"}
 
 
@@ -47,9 +49,9 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def member(run_dir: Path) -> tuple[str, list[str], tuple[str | None, str | None]]:
-    """Return a member's name, its health URLs, and its own certificate and key files.
+    """Return a member's name, its health URLs, and the member's own certificate and key files.
 
-    The certificate serves as the client certificate for the check. Raises RunDirectoryError.
+    The health check presents that certificate as its client certificate. Raises RunDirectoryError.
     """
     try:
         info = json.loads((run_dir / INFO_FILE).read_text())

@@ -1,7 +1,8 @@
 """The console script `trouped-python`, which `bin/trouped` and `bin/troupectl` execute.
 
-Those launchers first remove the environment variables that would configure Python. pip generates
-this script, so it runs with the interpreter for which trouped was installed.
+Those two launchers first remove the environment variables that would configure Python. They go
+through this script because pip generates it, so it always runs with the interpreter for which
+trouped was installed.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""Lets root use troupectl on another user's member, by becoming that user.
+"""Lets root run troupectl safely on a member that another user owns, by becoming that user.
 
-That user controls the member's directories: their files may be symlinks, and their contents name
-sockets and further files. So troupectl switches to that user before it follows any of them. It then
-opens nothing that the user could not open, and whatever it creates belongs to the user. The kernel
-keeps the user from attaching to a process that has changed its user id. Only Python's own modules
-are still read as root (root_imports.py).
+The owner controls the member's directories. The files there may be symlinks, and their contents
+name sockets and further files, so the owner could trick root into opening anything. troupectl
+therefore switches to the owner's user id before it follows any of these paths. From then on it
+opens nothing that the owner could not open, and whatever it creates belongs to the owner. The
+kernel keeps the owner from attaching a debugger to a process that has changed its user id. Only
+Python modules are still read as root (root_imports.py).
 
-Other users gain nothing here: a member's directories have mode 0700.
+Users other than root get no extra access from this module: a member's directories have mode 0700.
 """
 
 from __future__ import annotations
@@ -22,9 +23,10 @@ from trouped.transport.local.run_directory import POINTER, ROOT_FILE, RunDirecto
 
 
 def enter_run_directory(arguments: argparse.Namespace) -> Path:
-    """Return the selected member's run directory, and become its owner.
+    """Return the run directory of the member that the flags select.
 
-    Raises RunDirectoryError.
+    If this process runs as root, it also switches to the user who owns that directory. Raises
+    RunDirectoryError.
     """
     try:
         data_dir = arguments.data_dir or os.environ.get("ETCD_DATA_DIR")
@@ -39,9 +41,13 @@ def enter_run_directory(arguments: argparse.Namespace) -> Path:
 
 
 def become_data_owner(data_dir: Path) -> Path:
-    """Become the user that last ran a member on a data directory; see `become_owner`."""
+    """If running as root, become the user who last ran a member on `data_dir`.
+
+    Returns a usable path to `data_dir`, as `become_owner` does.
+    """
     member = data_dir / POINTER.parent
-    # The pointer comes first because root can run a member on data that another user created.
+    # Prefer the owner of the pointer file, which a member writes when it starts. The directories
+    # may have another owner, because root can run a member on data that another user created.
     paths = (member,) if os.path.islink(member) else (data_dir / POINTER, member, data_dir)
     owned = next(filter(os.path.lexists, paths), None)
     return Path(os.path.abspath(data_dir)) if owned and _become(owned) else data_dir
@@ -57,9 +63,9 @@ def become_owner(directory: Path) -> Path:
 
 
 def _become(path: Path) -> bool:
-    """Switch to the owner of a path, and return whether that was done.
+    """If running as root, switch to the user who owns `path`; return whether the user changed.
 
-    A symlink is followed only if root made it.
+    A symlink is followed only if root owns it.
     """
     if os.geteuid() != 0:
         return False
@@ -89,7 +95,11 @@ def _become(path: Path) -> bool:
 
 
 def _groups(user: int, group: int) -> tuple[int, list[int]]:
-    """Return the primary and all groups of a user whose files belong to `group`."""
+    """Return the primary group and the list of all groups to use when switching to `user`.
+
+    `group` is the group of the user's files. It becomes the primary group if the user belongs to it
+    or has no passwd entry.
+    """
     try:
         entry = pwd.getpwuid(user)
     except KeyError:  # usual in containers

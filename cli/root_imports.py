@@ -1,8 +1,8 @@
-"""Keeps imports working after root's troupectl has switched to a member's user (privileges.py).
+"""Keeps imports working after troupectl has switched from root to another user (privileges.py).
 
-Modules are loaded on demand, and root's Python may be installed where that user cannot read it, as
-pyenv and pipx do under /root. So finding and reading a module use root's file system user id. That
-id is per thread, and the module's own code runs without it.
+Modules are loaded on demand, and root's Python may be installed where the other user cannot read
+it, as pyenv and pipx do under /root. A module is therefore found and read with root's file system
+user id (fsuid). The fsuid is per thread, and it is switched back before the module's own code runs.
 """
 
 from __future__ import annotations
@@ -16,14 +16,17 @@ from types import ModuleType
 
 
 class RootImports:
-    """A finder that runs the other finders as root. The saved user id must be 0."""
+    """An import finder that finds and reads modules with root's file permissions.
+
+    It delegates to the finders in `sys.meta_path`. The process's saved user id must be 0.
+    """
 
     def __init__(self) -> None:
         self._finders = tuple(sys.meta_path)
         self._setfsuid = ctypes.CDLL(None).setfsuid
 
     def install(self) -> None:
-        """Handle all further imports of this process."""
+        """Put this finder first in `sys.meta_path`, so that it handles all further imports."""
         sys.dont_write_bytecode = True  # such files would get the user's group
         sys.meta_path.insert(0, self)
 

@@ -28,19 +28,19 @@ def on_prop(r: Raft, _: MsgProp) -> None:
 
 
 def on_app(r: Raft, message: MsgApp) -> None:
-    """Follow the sender, which has won this term, and handle its entries."""
+    """Become a follower of the sender, which has won this term, and handle its entries."""
     r.become_follower(message.term, message.from_)
     follower.handle_append_entries(r, message)
 
 
 def on_heartbeat(r: Raft, message: MsgHeartbeat) -> None:
-    """Follow the sender, which has won this term, and handle its heartbeat."""
+    """Become a follower of the sender, which has won this term, and handle its heartbeat."""
     r.become_follower(message.term, message.from_)
     follower.handle_heartbeat(r, message)
 
 
 def on_snap(r: Raft, message: MsgSnap) -> None:
-    """Follow the sender, which has won this term, and handle its snapshot."""
+    """Become a follower of the sender, which has won this term, and handle its snapshot."""
     r.become_follower(message.term, message.from_)
     follower.handle_snapshot(r, message)
 
@@ -73,8 +73,9 @@ def _count(r: Raft, message: MsgVoteResp | MsgPreVoteResp) -> None:
         elif r.id in r.tracker.votes:
             r.become_leader()
             bcast_append(r)
-        # Otherwise our own term and vote are not durable yet. A node that led and then lost them in
-        # a crash could win the same term again, and write a different entry at the same index.
+        # Otherwise this node's own term and vote are not durable yet, so it must wait. If it became
+        # leader now and lost them in a crash, it could win the same term again and write a
+        # different entry at the same index.
     elif result is VoteResult.LOST:
         # A pre-election has not changed the term, and that term's leader may still be alive.
         r.become_follower(r.term, NONE)

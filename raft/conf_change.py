@@ -1,9 +1,11 @@
-"""Computes configuration changes, simple or through joint consensus (Raft paper, 6).
+"""Computes the cluster configuration that results from a membership change (Raft paper, 6).
 
-Rules:
+A configuration is the set of voters and learners. A change is either simple or goes through joint
+consensus:
+
 1. A simple change affects at most one voter, so any old majority overlaps any new one.
-2. A larger change goes through a joint configuration, in which the old (outgoing) and the new
-   (incoming) majority must both agree.
+2. A larger change goes through a joint configuration, which has two halves: the old (outgoing) and
+   the new (incoming) voters. A majority of each half must agree.
 3. A voter that is demoted in a joint configuration remains a voter of the outgoing half. It is in
    `learners_next` until the joint configuration is left.
 4. A refused change has no effect.
@@ -82,7 +84,10 @@ class Changer:
         self._max_inflight_bytes = max_inflight_bytes
 
     def apply(self, change: ConfChangeV2) -> Configured:
-        """Apply a simple, entering or leaving change, as it specifies. Raises ConfChangeError."""
+        """Return the configuration and progress after `change`. Raises ConfChangeError.
+
+        The change is a simple one, enters a joint configuration, or leaves a joint configuration.
+        """
         if leaves_joint(change):
             return self.leave_joint()
         joint, auto_leave = enters_joint(change)
@@ -117,7 +122,7 @@ class Changer:
         return draft.finish(auto_leave=auto_leave)
 
     def leave_joint(self) -> Configured:
-        """Leave the joint configuration by dropping its outgoing half. Raises ConfChangeError."""
+        """Leave the joint configuration by dropping the old voter set. Raises ConfChangeError."""
         draft = self._draft()
         if not draft.voters_outgoing:
             raise ConfChangeError("can't leave a non-joint config")
@@ -160,7 +165,7 @@ class _Draft:
         self._inflights = inflights
 
     def change(self, changes: Iterable[ConfChangeSingle]) -> None:
-        """Apply each operation to the incoming half."""
+        """Apply each operation to the new (incoming) voter set and to the learners."""
         for each in changes:
             if each.node_id == NONE or each.type is ConfChangeType.UPDATE_NODE:
                 continue
@@ -226,7 +231,10 @@ class _Draft:
 
 
 def check_invariants(config: TrackerConfig, progress: Mapping[int, Progress]) -> None:
-    """Check TrackerConfig's invariants and that `progress` matches. Raises InvariantError."""
+    """Check the invariants of `config`, and that `progress` agrees with it on every member.
+
+    Raises InvariantError.
+    """
     for id_ in config.all_voters() | config.learners | config.learners_next:
         if id_ not in progress:
             raise InvariantError(f"no progress for {id_}")
@@ -258,8 +266,9 @@ def restore(
 ) -> Configured:
     """Return the configuration that `conf_state` describes. Raises ConfChangeError.
 
-    It is rebuilt from an empty configuration by ordinary changes, so only reachable configurations
-    can be restored. The outgoing voters are added one by one, followed by one joint change.
+    The configuration is rebuilt from an empty one by ordinary changes, so only reachable
+    configurations can be restored. For a joint configuration, the outgoing voters are added one by
+    one, and one joint change then produces the rest.
     """
 
     def changer(configured: Configured) -> Changer:

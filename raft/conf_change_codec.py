@@ -36,7 +36,7 @@ class ConfChangeTransition(IntEnum):
     """raftpb.ConfChangeTransition: how a change uses joint consensus."""
 
     AUTO = 0
-    """Simple if it is a single change, else as JOINT_IMPLICIT."""
+    """Use a simple change if there is a single operation; otherwise behave as JOINT_IMPLICIT."""
     JOINT_IMPLICIT = 1
     """Use a joint configuration, which the leader leaves automatically once it is applied."""
     JOINT_EXPLICIT = 2
@@ -48,7 +48,11 @@ class ConfChangeTransition(IntEnum):
 
 @message
 class ConfChangeSingle:
-    """One operation on one node. Node 0 is a no-op, used to reject a committed change."""
+    """One operation of a configuration change, such as adding or removing one node.
+
+    An operation with `node_id` 0 does nothing. The application applies such an operation in place
+    of a committed change that it rejects.
+    """
 
     type: ConfChangeType
     node_id: int
@@ -95,14 +99,17 @@ def leaves_joint(change: ConfChangeV2) -> bool:
 
 
 def enters_joint(change: ConfChangeV2) -> tuple[bool, bool]:
-    """Return (enters a joint configuration, leaves it automatically)."""
+    """Return whether `change` enters a joint configuration, and whether that ends automatically."""
     if change.transition == ConfChangeTransition.AUTO and len(change.changes) <= 1:
         return False, False
     return True, change.transition != ConfChangeTransition.JOINT_EXPLICIT
 
 
 def encode(change: Change | None) -> tuple[EntryType, bytes]:
-    """Return (type, data) of the entry for a change; None means leaving a joint configuration."""
+    """Encode a change as the (type, data) of a Raft entry.
+
+    None stands for the change that leaves a joint configuration.
+    """
     if change is None:
         return EntryType.CONF_CHANGE_V2, b""
     if isinstance(change, ConfChange):
@@ -201,7 +208,7 @@ def _parse(data: bytes) -> Iterator[tuple[int, int | bytes]]:
             raise ValueError(f"unknown wire type {key & 7}")
 
 
-# The short form of tests and traces: "v1 l2 r3 u4".
+# Tests and traces write changes in a short form, such as "v1 l2 r3 u4" (see `parse_changes`).
 
 _LETTERS = {
     "v": ConfChangeType.ADD_NODE,
@@ -213,7 +220,10 @@ _NAMES = {kind: letter for letter, kind in _LETTERS.items()}
 
 
 def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
-    """Read `v1 l2 r3 u4`: add voter 1, add learner 2, remove 3, update 4. Raises ValueError."""
+    """Parse changes written in the short form that tests and traces use. Raises ValueError.
+
+    For example, `v1 l2 r3 u4` adds voter 1, adds learner 2, removes node 3 and updates node 4.
+    """
     changes = []
     for token in text.split():
         if len(token) < 2:

@@ -33,17 +33,23 @@ class ReadOnlyOption(IntEnum):
     SAFE = 0
     """Wait until a quorum has answered a heartbeat."""
     LEASE_BASED = 1
-    """Rely on the leader lease, which is unsafe if clocks drift. Requires check_quorum."""
+    """Assume that no new leader is elected within an election timeout of hearing from a quorum.
+
+    This is unsafe if clocks drift. It requires check_quorum.
+    """
 
 
 @slotted(kw_only=True)
 class Config:
-    """The settings of one Raft node. `validate` fills in the derived ones."""
+    """The settings of one Raft node. `validate` replaces limits of 0 with their defaults."""
 
     id: int
     """The id of this member; never 0."""
     election_tick: int
-    """Ticks without a leader before a follower campaigns; it waits up to twice as long."""
+    """The minimum number of ticks without a leader before a follower campaigns.
+
+    The actual timeout is random, and up to twice this value.
+    """
     heartbeat_tick: int
     """Ticks between heartbeats of a leader."""
     storage: Storage
@@ -53,33 +59,42 @@ class Config:
     applied: int = 0
     """The last applied index. It may exceed HardState.commit, but not the last log index."""
     async_storage_writes: bool = False
-    """Ready then holds MsgStorageAppend and MsgStorageApply; advance() must not be called."""
+    """Whether Ready requests writes and applies as MsgStorageAppend and MsgStorageApply messages.
+
+    If this is set, advance() must not be called.
+    """
     max_size_per_msg: int = NO_LIMIT
     """The most bytes of entries in one MsgApp; 0 means at most one entry."""
     max_committed_size_per_ready: int = 0
     """The most bytes of entries being applied at a time; 0 uses max_size_per_msg."""
     max_uncommitted_entries_size: int = 0
-    """Bytes of data a leader holds uncommitted before it drops proposals. 0: no limit."""
+    """The most bytes of uncommitted data before a leader drops proposals; 0 means no limit."""
     max_inflight_msgs: int = 256
     """The most MsgApps in flight to one follower."""
     max_inflight_bytes: int = 0
     """The most bytes in flight to one follower; 0 means no limit."""
     check_quorum: bool = False
-    """A leader steps down when no quorum was active for an election timeout."""
+    """Whether a leader steps down when it has not heard from a quorum for an election timeout."""
     pre_vote: bool = False
-    """Run a pre-vote first, so that a partitioned member cannot disrupt (Raft thesis, 9.6)."""
+    """Whether a node checks that it could win an election before it raises its term.
+
+    This keeps a partitioned member from deposing the leader when it rejoins (Raft thesis, 9.6).
+    """
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
     disable_proposal_forwarding: bool = False
-    """A follower drops proposals instead of forwarding them to the leader."""
+    """Whether a follower drops proposals instead of forwarding them to the leader."""
     disable_conf_change_validation: bool = False
-    """The application checks configuration changes when it applies them."""
+    """Whether the leader skips its checks of proposed configuration changes.
+
+    The application must then check each change when it applies the change.
+    """
     step_down_on_removal: bool = False
-    """A leader removed or demoted steps down as soon as that is applied."""
+    """Whether a leader steps down as soon as it applies its own removal or demotion."""
     trace: Trace = ignore
     """Receives log messages, with etcd's texts."""
 
     def validate(self) -> None:
-        """Check the settings and fill in the derived ones. Raises ConfigError."""
+        """Check the settings and replace limits of 0 with their defaults. Raises ConfigError."""
         if self.id == NONE:
             raise ConfigError("cannot use none as id")
         if is_local_target(self.id):

@@ -35,7 +35,7 @@ _ENTRY_TYPES = {
 
 
 def quote(data: bytes) -> str:
-    """Return data in double quotes, with what can't be printed escaped."""
+    """Return `data` in double quotes, with unprintable characters escaped."""
     return '"' + "".join(map(_shown, data.decode("utf-8", "surrogateescape"))) + '"'
 
 
@@ -58,13 +58,13 @@ def describe_target(id_: int) -> str:
 
 
 def describe_hard_state(hard_state: HardState) -> str:
-    """Return `Term:1 Vote:1 Commit:10`."""
+    """Format a hard state, for example as `Term:1 Vote:1 Commit:10`."""
     vote = f" Vote:{hard_state.vote}" if hard_state.vote else ""
     return f"Term:{hard_state.term}{vote} Commit:{hard_state.commit}"
 
 
 def describe_soft_state(soft_state: SoftState) -> str:
-    """Return `Lead:1 State:StateLeader`."""
+    """Format a soft state, for example as `Lead:1 State:StateLeader`."""
     return f"Lead:{soft_state.lead} State:{soft_state.raft_state}"
 
 
@@ -91,7 +91,7 @@ def describe_snapshot(snapshot: Snapshot) -> str:
 
 
 def describe_conf_change(change: Change) -> str:
-    """Return a change in one line."""
+    """Format a configuration change as one line."""
     general = as_v2(change)
     parts = [f"transition:{general.transition}"]
     parts += [f"changes:{{type:{c.type} node_id:{c.node_id}}}" for c in general.changes]
@@ -101,7 +101,7 @@ def describe_conf_change(change: Change) -> str:
 
 
 def describe_entry(entry: Entry, formatter: EntryFormatter = quote) -> str:
-    """Return `1/11 EntryNormal "data"`: term, index, type and data."""
+    """Format an entry's term, index, type and data, for example as `1/11 EntryNormal "data"`."""
     if entry.type == EntryType.NORMAL:
         data = formatter(entry.data)
     else:

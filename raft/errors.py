@@ -58,7 +58,7 @@ class UnavailableError(StorageError):
 
 
 class SnapshotOutOfDateError(StorageError):
-    """There is a newer snapshot already."""
+    """Storage already has a snapshot that is at least as new as the given one."""
 
     def __init__(self) -> None:
         super().__init__("requested index is older than the existing snapshot")

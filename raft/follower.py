@@ -53,7 +53,7 @@ def on_heartbeat(r: Raft, message: MsgHeartbeat) -> None:
 
 
 def on_snap(r: Raft, message: MsgSnap) -> None:
-    """Handle a snapshot, sent because the leader has compacted entries that we need."""
+    """Handle a snapshot, sent because the leader has compacted entries that this node needs."""
     _hear_of_leader(r, message.from_)
     handle_snapshot(r, message)
 
@@ -72,7 +72,11 @@ def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
 
 
 def on_forget_leader(r: Raft, _: MsgForgetLeader) -> None:
-    """Forget the leader without changing term, so as to vote. Not with lease-based reads."""
+    """Forget the current leader, so that this follower can vote for another node immediately.
+
+    The term does not change. The message is ignored if reads are lease-based, because those reads
+    rely on followers not voting until an election timeout has passed.
+    """
     if r.read_only.option is ReadOnlyOption.LEASE_BASED:
         r.trace(ERROR, "ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
         return
@@ -82,7 +86,11 @@ def on_forget_leader(r: Raft, _: MsgForgetLeader) -> None:
 
 
 def on_timeout_now(r: Raft, message: MsgTimeoutNow) -> None:
-    """Campaign at the leader's request, skipping the pre-vote and overriding leader leases."""
+    """Start an election at the leader's request, as the last step of a leadership transfer.
+
+    The election skips the pre-vote, and voters take part even if they have recently heard from the
+    leader.
+    """
     r.trace(
         INFO,
         f"{r.id:x} [term {r.term}] received MsgTimeoutNow from {message.from_:x} and starts "
@@ -92,7 +100,10 @@ def on_timeout_now(r: Raft, message: MsgTimeoutNow) -> None:
 
 
 def on_read_index(r: Raft, message: MsgReadIndex) -> None:
-    """Forward a ReadIndex request to the leader. Without one it is dropped; the caller retries."""
+    """Forward a ReadIndex request to the leader.
+
+    If no leader is known, the request is dropped and the caller must retry.
+    """
     if r.lead == NONE:
         r.trace(INFO, f"{r.id:x} no leader at term {r.term}; dropping index reading msg")
         return
@@ -103,11 +114,14 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
 
 
 def on_read_index_resp(r: Raft, message: MsgReadIndexResp) -> None:
-    """Record the leader's answer to our read, and the position of its newest pending read.
+    """Record the leader's answer to this follower's ReadIndex request.
 
-    Unlike in etcd-io/raft, this also resets the election timer, like a heartbeat. Our next
-    ReadIndex request echoes that position, which tells the leader that we still followed it and
-    that its lease was renewed.
+    The answer also carries the position (sequence number) of the leader's newest unconfirmed read.
+    The follower echoes that position in its next ReadIndex request, which the leader counts as a
+    heartbeat response.
+
+    Unlike in etcd-io/raft, the answer resets the election timer, as a heartbeat does. The echo
+    therefore tells the leader that this node still followed it, and that its lease was renewed.
     """
     r.election_elapsed = 0
     if message.newest:
@@ -116,7 +130,10 @@ def on_read_index_resp(r: Raft, message: MsgReadIndexResp) -> None:
 
 
 def handle_append_entries(r: Raft, message: MsgApp) -> None:
-    """Append the entries if the preceding entry matches; otherwise reject with a hint."""
+    """Append the leader's entries if the entry before them matches this node's Raft log.
+
+    Otherwise reject the message, with a hint of the last index at which the two logs may match.
+    """
     log = r.log
     if message.index < log.committed:
         # The message is outdated; our committed entries already match the leader's.
@@ -131,7 +148,8 @@ def handle_append_entries(r: Raft, message: MsgApp) -> None:
         f"{r.id:x} [logterm: {log.term_or_zero(message.index)}, index: {message.index}] rejected "
         f"MsgApp [logterm: {message.log_term}, index: {message.index}] from {message.from_:x}",
     )
-    # The leader's terms up to `index` are at most log_term, so our higher ones cannot match.
+    # The leader's entries up to `index` have terms of at most log_term, so local entries with a
+    # higher term cannot match.
     hint = min(message.index, log.last_index())
     hint, hint_term = log.find_conflict_by_term(hint, message.log_term)
     r.msgs_after_append.append(
@@ -162,7 +180,10 @@ def _acknowledge(r: Raft, to: int, index: int) -> None:
 
 
 def restore(r: Raft, snapshot: Snapshot) -> bool:
-    """Replace the log and configuration with a snapshot's; return False if it is not needed."""
+    """Replace the Raft log and the configuration with those of `snapshot`.
+
+    Returns False if the snapshot was not restored, for example because the log already covers it.
+    """
     metadata = snapshot.metadata
     conf_state = metadata.conf_state
     log = r.log

@@ -9,13 +9,16 @@ from trouped.raft.size import NO_LIMIT
 
 
 class Inflights:
-    """The MsgApps in flight to one follower, each as (index of its last entry, bytes).
+    """The flow-control window of MsgApps that one follower has not acknowledged yet.
+
+    Each message is recorded as (index of its last entry, size in bytes).
 
     Invariants:
-    - There are at most max_messages.
+
+    - The window holds at most max_messages messages.
     - Indexes ascend.
-    - `bytes` is the sum over the window. One message may take it above max_bytes, but then no more
-      are added.
+    - `bytes` is the total size of the messages. One message may take the total above max_bytes, but
+      then no more are added.
     """
 
     __slots__ = ("_window", "bytes", "max_bytes", "max_messages")
@@ -54,7 +57,7 @@ class Inflights:
         self.bytes = 0
 
     def clone(self) -> Inflights:
-        """Return a copy, for a status."""
+        """Return an independent copy of the window, for use in a status report."""
         copy = Inflights(self.max_messages, self.max_bytes)
         copy.bytes = self.bytes
         copy._window.extend(self._window)

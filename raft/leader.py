@@ -37,7 +37,7 @@ from trouped.raft.state import Entry
 
 
 def on_beat(r: Raft, _: MsgBeat) -> None:
-    """Send heartbeats: the interval has passed."""
+    """Send a heartbeat to every peer, because the heartbeat interval has passed."""
     bcast_heartbeat(r)
 
 
@@ -61,7 +61,7 @@ def on_prop(r: Raft, message: MsgProp) -> None:
     if not entries:
         raise InvariantError(f"{r.id:x} stepped empty MsgProp")
     if r.id not in r.tracker.progress:
-        # Removed from the configuration, and about to step down.
+        # This leader has been removed from the configuration, and is about to step down.
         raise ProposalDroppedError
     if r.lead_transferee:
         r.trace(
@@ -82,7 +82,7 @@ def on_prop(r: Raft, message: MsgProp) -> None:
 
 
 def _check_conf_change(r: Raft, place: int, entry: Entry) -> Entry:
-    """Return the entry, or an empty one if it is a change that may not be proposed now."""
+    """Return `entry`, or an empty entry if it holds a configuration change that is refused now."""
     if entry.type == TYPE_NORMAL:
         return entry
     change = decode(entry.type, entry.data)
@@ -121,7 +121,10 @@ def _trace_refusal(r: Raft, change: Change, refusal: str) -> None:
 
 
 def on_app_resp(r: Raft, message: MsgAppResp) -> None:
-    """Handle an acknowledgement or rejection of entries, from a follower or our own disk."""
+    """Handle a follower's acknowledgement or rejection of entries.
+
+    The leader also receives this message from itself, once its own write of the entries is durable.
+    """
     progress = r.tracker.progress.get(message.from_)
     if progress is None:
         _trace_unknown_peer(r, message)
@@ -163,7 +166,8 @@ def _advance_state(r: Raft, progress: Progress, message: MsgAppResp) -> None:
     elif progress.state is PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= r.log.first_index():
-        # The follower has caught up to the start of our log, by whichever snapshot.
+        # A snapshot has brought the follower up to the start of the leader's log. It need not be
+        # the snapshot that this leader sent.
         r.trace(
             DEBUG,
             f"{r.id:x} recovered from needing snapshot, resumed sending replication messages "
@@ -174,7 +178,10 @@ def _advance_state(r: Raft, progress: Progress, message: MsgAppResp) -> None:
 
 
 def _on_app_rejected(r: Raft, progress: Progress, message: MsgAppResp) -> None:
-    """Move the follower's next index back to a possible match, skipping whole terms."""
+    """Handle a rejected MsgApp by moving the follower's next index back and probing again.
+
+    The follower's hint lets the leader skip whole terms that cannot match.
+    """
     r.trace(
         DEBUG,
         f"{r.id:x} received MsgAppResp(rejected, hint: (index {message.reject_hint}, term "
@@ -205,7 +212,11 @@ def on_heartbeat_resp(r: Raft, message: MsgHeartbeatResp) -> None:
 
 
 def on_snap_status(r: Raft, message: MsgSnapStatus) -> None:
-    """Resume probing after a snapshot transfer: past the snapshot, or as before if it failed."""
+    """Resume probing a follower after a snapshot transfer to it has ended.
+
+    After a success, probing starts at the entry after the snapshot. After a failure, it starts
+    after the last entry that the follower is known to hold.
+    """
     progress = r.tracker.progress.get(message.from_)
     if progress is None:
         _trace_unknown_peer(r, message)
@@ -220,7 +231,8 @@ def on_snap_status(r: Raft, message: MsgSnapStatus) -> None:
         f"{r.id:x} snapshot {'failed' if message.reject else 'succeeded'}, resumed sending "
         f"replication messages to {message.from_:x} [{progress}]",
     )
-    # Wait for its MsgAppResp, or for a heartbeat interval if it failed.
+    # Pause until the follower's MsgAppResp arrives, or for a heartbeat interval if the transfer
+    # failed.
     progress.msg_app_flow_paused = True
 
 
@@ -240,7 +252,11 @@ def on_unreachable(r: Raft, message: MsgUnreachable) -> None:
 
 
 def on_transfer_leader(r: Raft, message: MsgTransferLeader) -> None:
-    """Start a leadership transfer: stop proposals, catch the target up, and have it campaign."""
+    """Start transferring leadership to the member `message.from_`.
+
+    The leader stops accepting proposals, brings that member's log up to date, and then tells the
+    member to campaign.
+    """
     progress = r.tracker.progress.get(message.from_)
     if progress is None:
         _trace_unknown_peer(r, message)
@@ -285,7 +301,8 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
     """Answer a ReadIndex request with the commit index, once leadership is confirmed.
 
     Until an entry of this term is committed, the commit index may be behind what an earlier leader
-    committed (Raft thesis, 6.4). Reads wait for that, even with a single voter.
+    committed (Raft thesis, 6.4). Reads therefore wait for the first commit of the term, even with a
+    single voter.
     """
     if message.follows == r.term:
         _acknowledge_reads(r, message.from_, message.acknowledges)

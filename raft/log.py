@@ -23,7 +23,11 @@ from trouped.raft.unstable import Unstable
 class RaftLog:
     """A node's Raft log, with its committed, applying and applied indexes.
 
+    `applying` is the last index that has been handed to the application to apply. `applied` is the
+    last index that the application has reported as applied.
+
     Invariants:
+
     - applied <= applying <= committed <= last_index().
     - Committed entries are never replaced.
     - At most max_applying_size bytes, plus one entry, are being applied.
@@ -95,14 +99,14 @@ class RaftLog:
         return self.storage.term(index)
 
     def term_or_zero(self, index: int) -> int:
-        """Return the term at `index`, 0 where there is none."""
+        """Return the term at `index`, or 0 if that entry is compacted or does not exist."""
         try:
             return self.term(index)
         except (CompactedError, UnavailableError):
             return 0
 
     def match_term(self, index: int, term: int) -> bool:
-        """Return whether the entry at `index` is there and has this term."""
+        """Return whether the log has an entry at `index` whose term is `term`."""
         if index > self.last_index():
             return False
         try:
@@ -120,7 +124,10 @@ class RaftLog:
             ) from error
 
     def is_up_to_date(self, index: int, term: int) -> bool:
-        """Return whether a log ending at (index, term) is at least as new (Raft paper, 5.4.1)."""
+        """Return whether a log that ends at (index, term) is at least as up to date as this one.
+
+        This is the election restriction of the Raft paper, 5.4.1.
+        """
         last_term = self.last_term()
         return term > last_term or (term == last_term and index >= self.last_index())
 
@@ -131,8 +138,8 @@ class RaftLog:
     ) -> int | None:
         """Append a leader's entries and advance the commit index, if the previous entry matches.
 
-        Returns the index up to which this log now equals the leader's, or None if it does not
-        match.
+        Returns the index up to which this log now equals the leader's. Returns None if this log has
+        no entry at `prev_index` with `prev_term`.
         """
         if not self.match_term(prev_index, prev_term):
             return None
@@ -159,7 +166,10 @@ class RaftLog:
         return self.last_index()
 
     def find_conflict(self, entries: Sequence[Entry]) -> int:
-        """Return the index of the first entry we lack or hold with another term, else 0."""
+        """Return the index of the first of `entries` that this log lacks or has with another term.
+
+        Returns 0 if the log already contains all of them.
+        """
         last = self.last_index()
         for entry in entries:
             if entry.index > last:
@@ -174,10 +184,10 @@ class RaftLog:
         return 0
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return (index, term) of the last entry at or before `index` with at most `term`.
+        """Return (index, term) of the last entry at or before `index` whose term is at most `term`.
 
-        The returned term is 0 if it is unknown because of compaction. This lets a leader skip whole
-        terms that cannot match, instead of probing entry by entry.
+        A leader uses this to skip whole terms that cannot match a follower's log, instead of
+        probing entry by entry. The returned term is 0 if it is unknown because of compaction.
         """
         while index > 0:
             try:
@@ -190,7 +200,7 @@ class RaftLog:
         return 0, 0
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the log with `snapshot`; the next entry follows it."""
+        """Replace the whole log with `snapshot`, so that the log continues after its index."""
         metadata = snapshot.metadata
         self.trace(
             INFO,
@@ -234,7 +244,7 @@ class RaftLog:
         return min(self.committed, self.unstable.offset - 1)
 
     def has_next_committed_entries(self, allow_unstable: bool) -> bool:
-        """Return whether next_committed_entries() would return any."""
+        """Return whether next_committed_entries() would return any entries."""
         if self.applying >= self.committed or self.applying_paused:
             return False
         if self.unstable.snapshot is not None:
@@ -253,7 +263,11 @@ class RaftLog:
         return self.slice(self.applying + 1, self.max_appliable_index(allow_unstable) + 1, budget)
 
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
-        """Record that entries up to `index`, another `size` bytes, are now being applied."""
+        """Record that entries up to `index` have been handed to the application to apply.
+
+        `size` is their size in bytes, which counts against max_applying_size until they are
+        applied.
+        """
         if self.committed < index:
             raise InvariantError(
                 f"applying({index}) is out of range "
@@ -268,7 +282,10 @@ class RaftLog:
         )
 
     def applied_to(self, index: int, size: int) -> None:
-        """Record that entries up to `index` are applied, releasing `size` in-progress bytes."""
+        """Record that entries up to `index` have been applied.
+
+        `size` is their size in bytes, which no longer counts against max_applying_size.
+        """
         if self.committed < index or index < self.applied:
             raise InvariantError(
                 f"applied({index}) is out of range "
@@ -293,9 +310,9 @@ class RaftLog:
         return self.slice(index, self.last_index() + 1, max_size)
 
     def slice(self, lo: int, hi: int, max_size: int) -> tuple[Entry, ...]:
-        """Return entries [lo, hi), limited to `max_size` bytes but at least one.
+        """Return the entries in [lo, hi), cut off at `max_size` bytes.
 
-        Raises CompactedError.
+        The first entry is returned even if it is larger than that. Raises CompactedError.
         """
         if lo > hi:
             raise InvariantError(f"invalid slice {lo} > {hi}")

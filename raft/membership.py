@@ -1,4 +1,7 @@
-"""Activates a configuration on a node: from storage, from a snapshot or from an applied change."""
+"""Makes a configuration (the set of voters and learners) the active one on a Raft node.
+
+The configuration comes from storage at startup, from a snapshot, or from an applied change.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,10 @@ def restore(r: Raft, conf_state: ConfState) -> None:
 
 
 def apply_conf_change(r: Raft, change: Change) -> ConfState:
-    """Activate an applied change. Raises ConfChangeError, in which case nothing changes."""
+    """Apply a committed membership change to the node, and return the new configuration.
+
+    Raises ConfChangeError, in which case nothing changes.
+    """
     changer = Changer(
         r.tracker.config,
         r.tracker.progress,
@@ -42,7 +48,11 @@ def apply_conf_change(r: Raft, change: Change) -> ConfState:
 
 
 def switch_to_config(r: Raft, configured: Configured) -> ConfState:
-    """Activate a configuration. A leader then commits, probes or steps down as needed."""
+    """Make `configured` the node's active configuration, and return it as a ConfState.
+
+    A leader also commits what the new quorum allows and probes new members. If the leader itself
+    was removed or demoted, it steps down when step_down_on_removal is set.
+    """
     tracker = r.tracker
     tracker.switch(*configured)
     r.trace(INFO, f"{r.id:x} switched to configuration {tracker.config}")
@@ -63,7 +73,7 @@ def switch_to_config(r: Raft, configured: Configured) -> ConfState:
         # A smaller quorum can commit more than the larger one did.
         replication.bcast_append(r)
     else:
-        # New members are probed at once, the others are sent nothing new.
+        # Probe new members at once. The other members are sent nothing new.
         for id_ in tracker.progress:
             if id_ != r.id:
                 replication.maybe_send_append(r, id_, send_if_empty=False)

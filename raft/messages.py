@@ -24,7 +24,10 @@ LOCAL_APPEND_THREAD: Final = (1 << 64) - 1
 LOCAL_APPLY_THREAD: Final = (1 << 64) - 2
 """The recipient of MsgStorageApply: the thread or actor that applies committed entries."""
 CAMPAIGN_TRANSFER: Final = b"CampaignTransfer"
-"""The `context` of a MsgVote in a leadership transfer. It overrides leader leases."""
+"""The `context` of a MsgVote in a leadership transfer.
+
+It makes a voter consider the request even if the voter has recently heard from the leader.
+"""
 
 
 @message
@@ -79,10 +82,11 @@ class MsgApp:
 
 @message
 class MsgAppResp:
-    """The answer to MsgApp: the log matches the leader's up to `index`, unless `reject` is set.
+    """The answer to MsgApp. Unless `reject` is set, the logs match up to `index`.
 
-    In a rejection, `index` is the rejected index. (`reject_hint`, `log_term`) is the follower's
-    last entry at or before it whose term does not exceed the leader's term at that index.
+    In a rejection, `index` is the index of the rejected MsgApp. `reject_hint` and `log_term` then
+    tell the leader where to retry. They are the index and term of the follower's last entry at or
+    before `index` whose term does not exceed the leader's term at `index`.
     """
 
     to: int
@@ -96,7 +100,7 @@ class MsgAppResp:
 
 @message
 class MsgVote:
-    """RequestVote of a candidate whose log ends at (`index`, `log_term`)."""
+    """Raft's RequestVote, sent by a candidate whose log ends at (`index`, `log_term`)."""
 
     to: int
     from_: int
@@ -118,7 +122,10 @@ class MsgVoteResp:
 
 @message
 class MsgPreVote:
-    """Asks whether the recipient would vote in `term`; changes no term (Raft thesis, 9.6)."""
+    """Asks whether the recipient would vote for the sender in `term` (Raft thesis, 9.6).
+
+    Neither node changes its term because of this message.
+    """
 
     to: int
     from_: int
@@ -130,7 +137,10 @@ class MsgPreVote:
 
 @message
 class MsgPreVoteResp:
-    """The answer to MsgPreVote. `term` is the requested one, or the sender's own if rejected."""
+    """The answer to MsgPreVote.
+
+    If the pre-vote is granted, `term` is the requested term. Otherwise it is the sender's own term.
+    """
 
     to: int
     from_: int
@@ -140,7 +150,7 @@ class MsgPreVoteResp:
 
 @message
 class MsgSnap:
-    """InstallSnapshot. `snapshot.data` is opaque to Raft, and often only names a file."""
+    """Raft's InstallSnapshot. `snapshot.data` is opaque to Raft, and often only names a file."""
 
     to: int
     from_: int
@@ -180,7 +190,7 @@ class MsgUnreachable:
 
 @message
 class MsgSnapStatus:
-    """Local: sending the snapshot to `from_` ended, in failure if `reject`."""
+    """Local: the snapshot transfer to the member `from_` has ended. `reject` means it failed."""
 
     to: int
     from_: int
@@ -219,9 +229,12 @@ class MsgForgetLeader:
 class MsgReadIndex:
     """A request for a commit index that is safe for a linearizable read.
 
-    `context` identifies the request and is never reused. A follower also sets `follows`, its term
-    when it sent the request (0 if unknown), and `acknowledges`, the newest of the leader's pending
-    reads that it had heard of (ReadOnly.newest).
+    `context` identifies the request and is never reused. A follower sets two more fields, which
+    help the leader confirm its leadership (see read_only.py):
+
+    - `follows` is the follower's term when it sent the request, or 0 if unknown.
+    - `acknowledges` is the position (sequence number) of the leader's newest pending read that the
+      follower had heard of (ReadOnly.newest).
     """
 
     to: int
@@ -234,10 +247,10 @@ class MsgReadIndex:
 
 @message
 class MsgReadIndexResp:
-    """The answer to the MsgReadIndex with this `context`.
+    """The leader's answer to the MsgReadIndex with the same `context`.
 
-    `newest` is the position of the leader's newest pending read. The follower echoes it in its next
-    request.
+    `newest` is the position (sequence number) of the newest read that the leader has yet to
+    confirm. The follower echoes it in its next request, which then counts as a heartbeat response.
     """
 
     to: int
@@ -250,7 +263,7 @@ class MsgReadIndexResp:
 
 @message
 class MsgStorageAppendResp:
-    """From the append thread: the Raft log is durable up to (`index`, `log_term`).
+    """The log-writing thread's report that the Raft log is durable up to (`index`, `log_term`).
 
     Index 0 confirms no entries. If `snapshot` is set, that snapshot is also durable and applied.
     """
@@ -275,9 +288,10 @@ class MsgStorageApplyResp:
 
 @message
 class MsgStorageAppend:
-    """To the append thread: make all of this durable, then deliver `responses`, in order.
+    """Asks the log-writing thread to make `hard_state`, `entries` and `snapshot` durable.
 
-    `term` repeats hard_state.term, and is 0 when there is no hard state to write.
+    The thread then delivers `responses`, in order. `term` repeats hard_state.term, and is 0 when
+    there is no hard state to write.
     """
 
     to: int
@@ -363,7 +377,7 @@ LOCAL_MESSAGES: Final[frozenset[type[Message]]] = frozenset(
         MsgStorageApplyResp,
     }
 )
-"""RawNode.step refuses these unless a local thread sent them."""
+"""The message types that RawNode.step refuses unless a local storage thread sent them."""
 RESPONSES: Final[frozenset[type[Message]]] = frozenset(
     {
         MsgAppResp,
@@ -376,7 +390,7 @@ RESPONSES: Final[frozenset[type[Message]]] = frozenset(
         MsgStorageApplyResp,
     }
 )
-"""RawNode.step refuses these from a member it does not know."""
+"""The response types, which RawNode.step refuses from a member outside the configuration."""
 
 
 def is_local_target(id_: int) -> bool:

@@ -142,8 +142,9 @@ class Raft:
     def _load(self, hard_state: HardState, applied: int) -> None:
         """Load the stored hard state and applied index.
 
-        A change of only the commit index is not synced, so HardState.commit may lag. Entries that
-        are applied or compacted count as committed regardless.
+        The stored commit index may be out of date, because the hard state is not synced to disk
+        when only the commit index changes. Entries that are applied or compacted therefore count as
+        committed, whatever HardState.commit says.
         """
         log = self.log
         if hard_state != HardState():
@@ -159,7 +160,10 @@ class Raft:
             log.applied_to(applied, 0)
 
     def check(self) -> None:
-        """Raise InvariantError if an invariant is broken here or in any part; O(members)."""
+        """Raise InvariantError if an invariant of the node or of its components is broken.
+
+        The cost is linear in the number of members.
+        """
         self.log.check()
         leads = self.state is LEADER
         if (self.lead == self.id) is not leads:
@@ -183,7 +187,7 @@ class Raft:
         return HardState(self.term, self.vote, self.log.committed)
 
     def send(self, message: Message) -> None:
-        """Queue a message that need not wait for the disk."""
+        """Queue an outgoing message that may be sent before pending writes are durable."""
         if message.to == self.id:
             raise InvariantError(
                 f"message should not be self-addressed when sending {type(message).__name__}"
@@ -195,7 +199,11 @@ class Raft:
     # Roles
 
     def reset(self, term: int) -> None:
-        """Enter `term`, or restart within it, forgetting the leader, votes and progress."""
+        """Set the term, and reset the known leader, the timers, the vote tally and peer progress.
+
+        Every change of role, except to pre-candidate, starts here. `term` may be the current term,
+        in which case the node keeps its own vote.
+        """
         if self.term != term:
             if term < self.term:
                 raise InvariantError(f"term {self.term} would go back to {term}")
@@ -217,7 +225,8 @@ class Raft:
             )
         self.pending_conf_index = self.uncommitted_size = 0
         self.read_only = ReadOnly(self.read_only.option)
-        # The requesters retry. Keeping their reads for a later term would need unbounded memory.
+        # Drop the waiting reads; their requesters retry. Keeping them for a later term would need
+        # unbounded memory.
         self.pending_read_index_messages = []
 
     def become_follower(self, term: int, lead: int) -> None:
@@ -228,7 +237,7 @@ class Raft:
         self.trace(INFO, f"{self.id:x} became follower at term {self.term}")
 
     def become_candidate(self) -> None:
-        """Begin the next term with a vote for ourselves."""
+        """Become a candidate: start the next term, and vote for this node."""
         if self.state is LEADER:
             raise InvariantError("invalid transition [leader -> candidate]")
         self.reset(self.term + 1)
@@ -271,7 +280,11 @@ class Raft:
         return not self.log.has_next_or_in_progress_snapshot()
 
     def hup(self, campaign_type: CampaignType) -> None:
-        """Start a campaign, unless this node leads, is not promotable or has unapplied changes."""
+        """Start an election campaign, if this node may.
+
+        It may not if it is already the leader, is not promotable, or has committed configuration
+        changes that are not applied yet.
+        """
         if self.state is LEADER:
             self.trace(DEBUG, f"{self.id:x} ignoring MsgHup because already leader")
         elif not self.promotable():
@@ -294,7 +307,7 @@ class Raft:
         return any(entry.type != TYPE_NORMAL for page in pages for entry in page)
 
     def campaign(self, campaign_type: CampaignType) -> None:
-        """Request votes from all voters. Our own vote counts once it is durable."""
+        """Request votes from all voters. This node's own vote counts only once it is durable."""
         pre = campaign_type is CampaignType.PRE_ELECTION
         if pre:
             self.become_pre_candidate()
@@ -338,12 +351,15 @@ class Raft:
             index += 1
             placed.append(Entry(term, index, entry.data, entry.type))
         self.log.append(placed)
-        # We count as a member of the quorum once our own write is durable.
+        # The leader counts towards the quorum for these entries once its own write is durable.
         self.msgs_after_append.append(MsgAppResp(self.id, self.id, term, index))
         return True
 
     def _increase_uncommitted_size(self, size: int) -> bool:
-        """Reserve `size` bytes if they fit. An empty proposal or the only one always does."""
+        """Count `size` more bytes as uncommitted; return False if that would exceed the limit.
+
+        A proposal is always accepted if it is empty, or if no other data is uncommitted.
+        """
         total = self.uncommitted_size + size
         if self.uncommitted_size > 0 and size > 0 and total > self.max_uncommitted_size:
             return False
@@ -351,7 +367,11 @@ class Raft:
         return True
 
     def reduce_uncommitted_size(self, size: int) -> None:
-        """Release `size` applied bytes, some of which may predate this leadership."""
+        """Subtract `size` bytes of applied entries from the count of uncommitted data.
+
+        The count stops at 0, because entries from before this node became leader were never added
+        to it.
+        """
         self.uncommitted_size = max(self.uncommitted_size - size, 0)
 
     def committed_entry_in_current_term(self) -> bool:
@@ -359,7 +379,7 @@ class Raft:
         return self.log.term_or_zero(self.log.committed) == self.term
 
     def applied_to(self, index: int, size: int) -> None:
-        """Note that entries up to `index` are applied; `size` bytes of them were in progress."""
+        """Record that entries up to `index`, of `size` bytes in total, have been applied."""
         self.log.applied_to(max(index, self.log.applied), size)
 
     def may_leave_joint(self) -> bool:

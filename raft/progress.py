@@ -70,9 +70,9 @@ class Progress:
         self.match = match
         """The highest index at which the follower's log is known to match the leader's."""
         self.next = next_
-        """The index of the next entry to send. Entries between `match` and it are in flight."""
+        """The index of the next entry to send. Entries between `match` and `next` are in flight."""
         self.sent_commit = 0
-        """Highest commit index sent."""
+        """The highest commit index that has been sent to the follower."""
         self.state: ProgressState = PROBE
         self.pending_snapshot = 0
         """The index of the snapshot being sent."""
@@ -97,7 +97,7 @@ class Progress:
             raise InvariantError(f"match {self.match} is not below next {self.next}")
 
     def clone(self, *, inflights: bool = False) -> Progress:
-        """Return a copy; the window is shared unless `inflights`."""
+        """Return a copy. It shares the window of in-flight messages unless `inflights` is true."""
         copy = Progress(
             self.match,
             self.next,
@@ -151,7 +151,7 @@ class Progress:
             raise InvariantError(f"sending append in unhandled state {self.state}")
 
     def can_bump_commit(self, index: int) -> bool:
-        """Return whether sending the commit index `index` could advance the follower's."""
+        """Return whether sending the commit index `index` could advance the follower's own."""
         return self.sent_commit < index and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
@@ -165,7 +165,11 @@ class Progress:
         return True
 
     def maybe_decr_to(self, rejected: int, match_hint: int) -> bool:
-        """Lower `next` after a rejection, using its hint; return False if it is outdated."""
+        """Lower `next` after the follower has rejected the MsgApp for index `rejected`.
+
+        `match_hint` is the last index at which the logs may match. Returns False, and changes
+        nothing, if the rejection is outdated.
+        """
         if self.state is REPLICATE:
             if rejected <= self.match:
                 return False
@@ -180,7 +184,7 @@ class Progress:
         return True
 
     def is_paused(self) -> bool:
-        """Return whether MsgApps are held back."""
+        """Return whether the leader must currently send no MsgApps to this follower."""
         return self.msg_app_flow_paused or self.state is SNAPSHOT
 
     def __str__(self) -> str:

@@ -27,7 +27,10 @@ class VoteResult(IntEnum):
 
 
 def majority_committed_index(voters: Collection[int], acked: Mapping[int, int]) -> int:
-    """Return the highest index that a majority of `voters` has acked; absent means 0."""
+    """Return the highest index that a majority of `voters` has acknowledged.
+
+    A voter that is missing from `acked` counts as having acknowledged index 0.
+    """
     count = len(voters)
     if count == 0:
         return INFINITY
@@ -36,7 +39,7 @@ def majority_committed_index(voters: Collection[int], acked: Mapping[int, int]) 
 
 
 def majority_vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Return the state of a vote; absent means not voted yet."""
+    """Return whether a vote is won, lost or pending. Voters not in `votes` have yet to vote."""
     if not voters:
         return VoteResult.WON
     quorum = len(voters) // 2 + 1
@@ -57,7 +60,7 @@ def majority_vote_result(voters: Collection[int], votes: Mapping[int, bool]) -> 
 def joint_committed_index(
     incoming: Collection[int], outgoing: Collection[int], acked: Mapping[int, int]
 ) -> int:
-    """Return the highest index committed in both halves."""
+    """Return the highest index acknowledged by a majority of both `incoming` and `outgoing`."""
     index = majority_committed_index(incoming, acked)
     return min(index, majority_committed_index(outgoing, acked)) if outgoing else index
 
@@ -65,7 +68,11 @@ def joint_committed_index(
 def joint_vote_result(
     incoming: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]
 ) -> VoteResult:
-    """Return the state of a vote that must be won in both halves and is lost in either."""
+    """Return the outcome of a vote in a joint configuration.
+
+    The vote is won if it is won among both the `incoming` and the `outgoing` voters, and lost if it
+    is lost among either.
+    """
     one = majority_vote_result(incoming, votes)
     other = majority_vote_result(outgoing, votes)
     if one == other:
@@ -76,7 +83,7 @@ def joint_vote_result(
 
 
 def describe_ids(voters: Collection[int]) -> str:
-    """Return `(1 2 a)`: ids ascending, in hexadecimal."""
+    """Format ids in ascending order and in hexadecimal, for example as `(1 2 a)`."""
     return "(" + " ".join(f"{voter:x}" for voter in sorted(voters)) + ")"
 
 

@@ -51,12 +51,16 @@ __all__ = ["RawNode", "Ready"]
 
 
 class RawNode:
-    """A Raft node as its driver uses it, like etcd-io/raft's RawNode.
+    """The public interface of one Raft node, like etcd-io/raft's RawNode.
+
+    The driver (the code that does the I/O) feeds in ticks, messages and proposals. It takes out
+    `Ready` objects, which list what to write, send and apply.
 
     Invariants:
+
     - Without async_storage_writes, at most one Ready is outstanding. `_on_advance` holds the
-      messages to process when it is done.
-    - The `_prev_` fields hold the state as of the last Ready, so that the next reports only
+      messages to process when the driver has finished that Ready.
+    - The `_prev_` fields hold the state as of the last Ready, so that the next Ready reports only
       changes.
     """
 
@@ -89,7 +93,7 @@ class RawNode:
         self._prev_term, self._prev_vote, self._prev_commit = r.term, r.vote, r.log.committed
 
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
-        """Initialize an empty log with one committed ConfChange for each (id, context).
+        """Initialize an empty log with one committed ConfChange for each (id, context) in `peers`.
 
         Every initial member must pass the same peers. Raises ValueError.
         """
@@ -120,7 +124,11 @@ class RawNode:
         self.raft.election_elapsed += 1
 
     def campaign(self, force: bool = False) -> None:
-        """Start an election now. `force` overrides leader leases and skips the pre-vote."""
+        """Start an election now.
+
+        With `force`, the pre-vote is skipped, and voters take part even if they have recently heard
+        from a leader.
+        """
         if force:
             self.raft.hup(CampaignType.TRANSFER)
         else:
@@ -132,10 +140,11 @@ class RawNode:
         step(self.raft, MsgProp(NONE, self.raft.id, 0, entries))
 
     def propose_conf_change(self, change: Change | None) -> None:
-        """Propose a configuration change; None leaves a joint one. Raises ProposalDroppedError.
+        """Propose a configuration change. Raises ProposalDroppedError.
 
-        If the leader may not accept the change now, it appends an empty entry instead. The proposer
-        finds out only from the committed entries.
+        None proposes to leave the current joint configuration. If the leader may not accept the
+        change now, it appends an empty entry instead. The proposer finds that out only from the
+        committed entries.
         """
         kind, data = encode(change)
         step(self.raft, MsgProp(NONE, self.raft.id, 0, (Entry(0, 0, data, kind),)))
@@ -143,7 +152,7 @@ class RawNode:
     def apply_conf_change(self, change: Change) -> ConfState:
         """Activate a committed change when its entry is applied. Raises ConfChangeError.
 
-        To reject the change, apply one for node 0 instead.
+        To reject the change, pass a change with node id 0 instead, which has no effect.
         """
         return membership.apply_conf_change(self.raft, change)
 
@@ -163,7 +172,11 @@ class RawNode:
         step(self.raft, message)
 
     def read_index(self, context: bytes) -> None:
-        """Request a ReadState for `context`, which must never be reused. It may be dropped."""
+        """Request a read index for a linearizable read; a later Ready has it as a ReadState.
+
+        `context` identifies the request and must never be reused. The request may be dropped
+        without notice.
+        """
         step(self.raft, MsgReadIndex(NONE, NONE, 0, context))
 
     def needs_round(self, request: MsgReadIndex) -> bool:
@@ -179,11 +192,15 @@ class RawNode:
         step(self.raft, MsgUnreachable(NONE, id_, 0))
 
     def report_snapshot(self, id_: int, ok: bool) -> None:
-        """Report the end of a snapshot transfer to `id_`. A failure must always be reported."""
+        """Report the end of a snapshot transfer to the member `id_`.
+
+        A failure must always be reported, because replication to that member stays paused until
+        then.
+        """
         step(self.raft, MsgSnapStatus(NONE, id_, 0, not ok))
 
     def forget_leader(self) -> None:
-        """Make a follower forget its leader, so that it can vote for another immediately."""
+        """Make a follower forget its leader, so that it can vote for another node immediately."""
         step(self.raft, MsgForgetLeader(NONE, NONE, 0))
 
     def status(self) -> Status:
@@ -198,7 +215,7 @@ class RawNode:
         return bool(r.msgs or r.read_states or self._has_changed())
 
     def _has_changed(self) -> bool:
-        """Return whether there is any work other than immediate messages and read states."""
+        """Return whether a Ready would hold more than `Raft.msgs` and read states."""
         r = self.raft
         log = r.log
         unstable = log.unstable
@@ -275,7 +292,10 @@ class RawNode:
             step(self.raft, message)
 
     def _sync_messages(self, ready: Ready) -> tuple[Message, ...]:
-        """Return the messages for peers; those addressed to this node wait for advance()."""
+        """Return a Ready's messages for peers, when storage writes are synchronous.
+
+        Messages that this node addresses to itself are kept until advance() is called.
+        """
         r = self.raft
         messages = r.msgs
         for message in r.msgs_after_append:
@@ -315,14 +335,15 @@ class RawNode:
         return tuple(messages)
 
     def _storage_append_resp(self, ready: Ready) -> MsgStorageAppendResp:
-        """Return the acknowledgement that the append thread sends after a write.
+        """Build the acknowledgement that the log-writing thread delivers after writing `ready`.
 
-        It names the end of the log and not this write's entries. Writes complete in order, so
-        everything earlier is then durable too.
+        The acknowledgement names the last entry of the whole log, even if this write holds no
+        entries. That is safe because writes complete in order, so everything earlier is then
+        durable too.
 
-        If a newer leader replaces entries while an older write is in flight, that write's
-        acknowledgement has an outdated term and is ignored. Every later acknowledgement must
-        therefore cover the entries again.
+        It is also necessary. If a newer leader replaces entries while an older write is in flight,
+        that write's acknowledgement has an outdated term and is ignored. Every later
+        acknowledgement must therefore cover the entries again.
         """
         r = self.raft
         index = log_term = 0

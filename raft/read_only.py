@@ -1,19 +1,21 @@
 """Tracks ReadIndex requests until a quorum confirms the leader's leadership (Raft thesis, 6.4).
 
-Each read gets the next *position*. A heartbeat carries the newest position as its context, and a
-follower's response acknowledges all reads up to it. Reads that a quorum has acknowledged are
-confirmed. Positions restart in every term, and messages from other terms never get here, so
-contexts cannot be confused.
+The leader gives each read the next sequence number, called its *position*. A heartbeat carries the
+newest position as its context, and a follower's response acknowledges all reads up to that
+position. Reads that a quorum has acknowledged are confirmed. Positions restart in every term. That
+is safe because messages from other terms never reach this module.
 
 Unlike in etcd-io/raft, a follower's MsgReadIndex also counts as confirmation, in two ways:
-- For the read it requests. The follower was in the leader's term when it asked, so it had not voted
-  for a later leader, and neither has the leader. If the two form a quorum, no later term had a
-  leader when the read began. The commit index then covers every write acknowledged by that time,
-  and no heartbeat round is needed.
-- For reads it has heard of. The leader's responses carry the newest position, and the follower's
-  next request echoes it, as a heartbeat response would. Like a heartbeat, the leader's response has
-  renewed the lease on that follower. The request confirms no read that the follower had not heard
-  of, however late it arrives.
+
+- It confirms the read that it requests. The follower was in the leader's term when it asked, so it
+  had not voted for a later leader, and neither has the leader. If these two nodes form a quorum, no
+  later term had a leader when the read began. The commit index then covers every write acknowledged
+  by that time, and no heartbeat round is needed.
+- It confirms earlier reads that the follower has heard of. Each MsgReadIndexResp carries the
+  leader's newest position, and the follower's next request echoes that position, as a heartbeat
+  response would. Like a heartbeat, the MsgReadIndexResp has reset the follower's election timer,
+  which renews the leader's lease. However late the request arrives, it confirms no read that the
+  follower had not heard of.
 """
 
 from __future__ import annotations
@@ -30,7 +32,11 @@ from trouped.raft.tracker import TrackerConfig
 class ReadOnly:
     """A leader's queue of ReadIndex requests that are waiting for confirmation by a quorum.
 
+    Reads are numbered in order of arrival; a read's number is its *position*. A member acknowledges
+    all reads up to a position at once.
+
     Invariants:
+
     - The pending reads have the positions confirmed+1 .. confirmed+len(unconfirmed), in order.
     - An acknowledgement never exceeds the last position.
     """
@@ -47,18 +53,18 @@ class ReadOnly:
 
     @property
     def confirmed(self) -> int:
-        """The position up to which reads are confirmed."""
+        """The position (sequence number) of the last read that a quorum has confirmed."""
         return self._confirmed
 
     def check(self) -> None:
-        """Raise InvariantError if an acknowledgement exceeds the last position."""
+        """Raise InvariantError if a member has acknowledged a read that was never queued."""
         last = self._confirmed + len(self._unconfirmed)
         if self._acks and max(self._acks.values()) > last:
             raise InvariantError(f"acknowledged {self._acks}, but the last position is {last}")
 
     @property
     def asked(self) -> int:
-        """The position of the newest read."""
+        """The position (sequence number) of the most recently queued read."""
         return self._confirmed + len(self._unconfirmed)
 
     def add_request(self, index: int, request: MsgReadIndex) -> None:
@@ -66,13 +72,19 @@ class ReadOnly:
         self._unconfirmed.append((request, index))
 
     def newest(self) -> bytes:
-        """Return the newest pending read's position as a message context; empty if none."""
+        """Return the position (sequence number) of the newest pending read, as a message context.
+
+        The result is empty if no read is pending.
+        """
         if not self._unconfirmed:
             return b""
         return (self._confirmed + len(self._unconfirmed)).to_bytes(8, "little")
 
     def recv_ack(self, from_: int, context: bytes) -> None:
-        """Record a member's acknowledgement of reads up to a position; ignore one never sent."""
+        """Record that a member has acknowledged all reads up to the position in `context`.
+
+        A position beyond the newest read was never sent by this leader, and is ignored.
+        """
         position = int.from_bytes(context, "little")
         if position <= self._confirmed + len(self._unconfirmed):
             self._acks[from_] = max(self._acks.get(from_, 0), position)

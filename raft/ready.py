@@ -1,4 +1,4 @@
-"""The batch of work that a Raft node hands to its driver."""
+"""Defines Ready, the batch of writes, messages and applies that Raft asks its caller to do."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from trouped.raft.state import Entry, HardState, Snapshot
 
 @slotted
 class Ready:
-    """Work for the driver, to do in this order: write, send, apply, then call advance().
+    """A batch of work that a Raft node hands to its driver, the code that does the I/O.
 
-    - Write hard_state, snapshot and entries. Sync only if must_sync is set; a change of the commit
-      index alone may be lost.
+    The driver writes, sends and applies, in that order, and then calls advance():
+
+    - Write hard_state, snapshot and entries. Sync only if must_sync is set; it is safe to lose a
+      change of the commit index alone.
     - Send the message types in messages.AFTER_APPEND only after that write. The others, notably
       MsgApp, may be sent before it.
     - Apply committed_entries after the write, because some may be among this Ready's entries.
@@ -21,7 +23,7 @@ class Ready:
     With async_storage_writes, `messages` contains a MsgStorageAppend and a MsgStorageApply that
     describe the same work. Committed entries are then always durable, and advance() is not called.
     Requests of each kind must be processed in order. A snapshot may overtake entries that are
-    waiting to be applied; those at or below its index are skipped but still acknowledged.
+    waiting to be applied; the entries at or below its index are skipped but still acknowledged.
     """
 
     soft_state: SoftState | None = None

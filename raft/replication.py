@@ -38,7 +38,10 @@ def bcast_append(r: Raft) -> None:
 
 
 def maybe_send_append(r: Raft, to: int, *, send_if_empty: bool) -> bool:
-    """Send the next entries, or a snapshot if they are compacted; return whether it sent any."""
+    """Send the follower `to` its next entries, or a snapshot if those entries are compacted.
+
+    Returns whether a message was sent.
+    """
     progress = r.tracker.progress[to]
     if progress.is_paused():
         return False
@@ -91,7 +94,10 @@ def _maybe_send_snapshot(r: Raft, to: int, progress: Progress) -> bool:
 
 
 def bcast_heartbeat(r: Raft) -> None:
-    """Send every peer a heartbeat that carries the position of the newest pending read."""
+    """Send every peer a heartbeat.
+
+    The heartbeat names the newest pending ReadIndex request, so that the responses confirm it.
+    """
     context = r.read_only.newest()
     for id_, progress in r.tracker.progress.items():
         if id_ == r.id:
@@ -103,5 +109,5 @@ def bcast_heartbeat(r: Raft) -> None:
 
 
 def send_timeout_now(r: Raft, to: int) -> None:
-    """Tell the chosen successor to campaign."""
+    """Tell the target of a leadership transfer to start an election immediately."""
     r.send(MsgTimeoutNow(to, r.id, r.term))

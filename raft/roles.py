@@ -45,7 +45,10 @@ class SoftState:
 
 @message
 class ReadState:
-    """A confirmed ReadIndex: the read `context` may be served once `index` is applied locally."""
+    """The answer to a ReadIndex request, which `context` identifies.
+
+    The read may be served once this member has applied the Raft log up to `index`.
+    """
 
     index: int
     context: bytes

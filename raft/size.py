@@ -29,7 +29,10 @@ def entries_size(entries: Sequence[Entry]) -> int:
 
 
 def payload_size(entries: Sequence[Entry]) -> int:
-    """Return the total size of the entries' data, for flow control and the uncommitted limit."""
+    """Return the total size of the entries' data, without their headers.
+
+    The limits on in-flight bytes and on uncommitted bytes are measured this way.
+    """
     size = 0
     for entry in entries:
         size += len(entry.data)

@@ -31,7 +31,10 @@ class Entry:
 
 @message
 class HardState:
-    """The state that must be durable before a dependent message is sent (Raft paper, figure 2)."""
+    """A node's term, vote and commit index.
+
+    They must be durable before a message that depends on them is sent (Raft paper, figure 2).
+    """
 
     term: int = 0
     vote: int = 0
@@ -40,7 +43,7 @@ class HardState:
 
 @message
 class ConfState:
-    """The voters and learners at an index, sorted by id.
+    """A cluster configuration: the ids of the voters and learners, in ascending order.
 
     `voters_outgoing` is non-empty only in a joint configuration.
     """

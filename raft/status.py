@@ -57,7 +57,7 @@ class Status:
 
 
 def status(r: Raft) -> Status:
-    """Return the state of `r` now."""
+    """Return a copy of the current state of the node `r`."""
     progress = {}
     if r.state is LEADER:
         progress = {i: p.clone(inflights=True) for i, p in r.tracker.progress.items()}

@@ -1,12 +1,13 @@
 """Dispatches every message, local or from a peer, after comparing its term with the node's.
 
 1. A message with term 0 is local, and skips the comparison.
-2. A higher term makes the node a follower in that term. The exceptions are pre-votes, and votes
-   that arrive while the leader's lease holds (Raft thesis, 4.2.3 and 9.6).
-3. A lower term is ignored, except that some senders are sent the current term so that they do not
-   stay stuck.
-4. Votes and acknowledgements from local storage are handled the same in every role. Other messages
-   go to the handlers of the current role.
+2. A message with a higher term makes the node a follower in that term. The exceptions are
+   pre-votes, and vote requests that arrive within an election timeout of hearing from the leader
+   (Raft thesis, 4.2.3 and 9.6).
+3. A message with a lower term is ignored. A stale leader or pre-candidate may be answered with the
+   current term, so that it does not stay in its old term.
+4. Vote requests, and acknowledgements from local storage, are handled the same in every role. Other
+   messages go to the handlers of the current role.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ def _tick_heartbeat(r: Raft) -> None:
 
 
 def _on_higher_term(r: Raft, message: Message) -> bool:
-    """Handle a message's higher term; return False if the message must be ignored."""
+    """Handle a message whose term is above the node's; return False if it must be ignored."""
     kind = type(message)
     if isinstance(message, MsgVote | MsgPreVote):
         leased = r.check_quorum and r.lead != NONE and r.election_elapsed < r.election_timeout
@@ -125,8 +126,8 @@ def _on_higher_term(r: Raft, message: Message) -> bool:
 
 def _on_lower_term(r: Raft, message: Message) -> None:
     if isinstance(message, MsgApp | MsgHeartbeat) and (r.check_quorum or r.pre_vote):
-        # With leases or pre-votes we cannot campaign against that leader, so it might never learn
-        # of our higher term. This response makes it step down.
+        # With check-quorum or pre-vote, this node's vote requests cannot depose that stale leader,
+        # so the leader might never learn of the higher term. This response makes it step down.
         r.msgs_after_append.append(MsgAppResp(message.from_, r.id, r.term))
     elif isinstance(message, MsgPreVote):
         # The sender may have the longer log but be stuck at a lower term.
@@ -160,7 +161,11 @@ def on_hup(r: Raft, _: MsgHup) -> None:
 
 
 def on_vote(r: Raft, message: MsgVote | MsgPreVote) -> None:
-    """Grant a vote to the first candidate of a term whose log is at least as new as ours."""
+    """Answer a vote or pre-vote request.
+
+    The vote goes to the first candidate of a term whose log is at least as up to date as this
+    node's.
+    """
     pre = isinstance(message, MsgPreVote)
     response = MsgPreVoteResp if pre else MsgVoteResp
     can_vote = (

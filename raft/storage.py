@@ -28,9 +28,10 @@ class Storage(Protocol):
         ...
 
     def entries(self, lo: int, hi: int, max_size: int) -> tuple[Entry, ...]:
-        """Return entries [lo, hi), limited to `max_size` bytes but at least one.
+        """Return the entries in [lo, hi), cut off at `max_size` bytes.
 
-        Raises CompactedError, UnavailableError.
+        The first entry is returned even if it is larger than that. Raises CompactedError,
+        UnavailableError.
         """
         ...
 
@@ -74,7 +75,11 @@ class MemoryStorage:
         self._offset_term = 0
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Return the last hard state and the configuration of the snapshot, if not overridden."""
+        """Return the saved hard state and configuration.
+
+        The configuration is the snapshot's, unless one was given to the constructor or to
+        `set_conf_state`.
+        """
         return self._hard_state, self._conf_state or self._snapshot.metadata.conf_state
 
     def set_hard_state(self, hard_state: HardState) -> None:
@@ -82,7 +87,7 @@ class MemoryStorage:
         self._hard_state = hard_state
 
     def set_conf_state(self, conf_state: ConfState) -> None:
-        """Override the configuration raft starts with, when it is newer than the snapshot's."""
+        """Set the configuration that `initial_state` returns in place of the snapshot's."""
         self._conf_state = conf_state
 
     def entries(self, lo: int, hi: int, max_size: int) -> tuple[Entry, ...]:

@@ -38,7 +38,7 @@ class TrackerConfig:
     auto_leave: bool = False
 
     def all_voters(self) -> frozenset[int]:
-        """Return the voters of either half."""
+        """Return all voters, including the outgoing voters of a joint configuration."""
         return self.voters | self.voters_outgoing
 
     def conf_state(self) -> ConfState:
@@ -106,7 +106,7 @@ class Tracker:
         return self.vote_result(votes) is VoteResult.WON
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return the outcome of any vote in the present configuration."""
+        """Return whether `votes` wins, loses or is still pending in the active configuration."""
         return joint_vote_result(self.config.voters, self.config.voters_outgoing, votes)
 
     def reset_votes(self) -> None:
@@ -114,11 +114,14 @@ class Tracker:
         self.votes = {}
 
     def record_vote(self, id_: int, granted: bool) -> None:
-        """Count a vote; a second one of the same member is ignored."""
+        """Record a member's vote. A second vote from the same member is ignored."""
         self.votes.setdefault(id_, granted)
 
     def tally_votes(self) -> tuple[int, int, VoteResult]:
-        """Return votes granted, votes rejected (of voters only) and the outcome."""
+        """Return the numbers of granted and rejected votes, and the election's outcome.
+
+        Votes from learners are not counted.
+        """
         voters = [i for i, p in self.progress.items() if not p.is_learner and i in self.votes]
         granted = sum(self.votes[i] for i in voters)
         return granted, len(voters) - granted, self.vote_result(self.votes)

@@ -1,8 +1,8 @@
 """The tail of the Raft log that is not yet known to be durable.
 
-`offset` is the index of the first such entry. Entries below `offset_in_progress` have been handed
-to the driver for writing, but not yet acknowledged. A snapshot that is waiting to be installed
-precedes all of them.
+`offset` is the index of the first entry of this tail. Entries below `offset_in_progress` have been
+handed to the caller for writing, but the write is not yet acknowledged. If a snapshot is waiting to
+be installed, it precedes all entries of the tail.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Unstable:
                 raise InvariantError(f"unstable begins {behind} behind its snapshot")
 
     def maybe_term(self, index: int) -> int | None:
-        """Return the term of an unstable entry, or of the snapshot, else None."""
+        """Return the term of the unstable entry or snapshot at `index`; None if there is none."""
         position = index - self.offset
         if position >= 0:
             return self.entries[position].term if position < len(self.entries) else None
@@ -65,15 +65,15 @@ class Unstable:
         return None
 
     def has_next_entries(self) -> bool:
-        """Return whether entries wait to be handed out for writing."""
+        """Return whether any entries have yet to be handed to the caller for writing."""
         return self.offset_in_progress < self.offset + len(self.entries)
 
     def next_entries(self) -> tuple[Entry, ...]:
-        """Return the entries that were not handed out yet."""
+        """Return the entries that have yet to be handed to the caller for writing."""
         return tuple(self.entries[self.offset_in_progress - self.offset :])
 
     def next_snapshot(self) -> Snapshot | None:
-        """Return the snapshot if it was not handed out yet."""
+        """Return the pending snapshot, unless it was already handed to the caller for writing."""
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
@@ -105,7 +105,7 @@ class Unstable:
             self.offset_in_progress = max(self.offset_in_progress, self.offset)
 
     def stable_snap_to(self, index: int) -> None:
-        """Drop the snapshot at `index`: it is durable."""
+        """Drop the pending snapshot at `index`, which is now durable."""
         if self.snapshot is not None and self.snapshot.metadata.index == index:
             self.snapshot = None
             self.snapshot_in_progress = False

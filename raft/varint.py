@@ -1,10 +1,10 @@
-"""Protobuf's variable-length integers, for what is encoded by hand."""
+"""Encodes protobuf's variable-length integers, for messages built without a protobuf library."""
 
 from __future__ import annotations
 
 
 def varint(value: int) -> bytes:
-    """Encode an integer of up to 64 bits; a negative one as two's complement."""
+    """Encode an integer of up to 64 bits as a varint. Negative values use two's complement."""
     if value < 0:
         value += 1 << 64
     if value < 0x80:

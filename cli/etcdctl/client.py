@@ -1,8 +1,8 @@
 """A small gRPC client of etcd's API, with login and failover.
 
-A read is repeated on another endpoint when its member is unavailable. A write is repeated only
-after an error that proves it was not applied: after any other, such as a lost connection, the
-outcome is unknown and the error goes to the user.
+A read is retried on another endpoint when its member is unavailable. A write is retried only after
+an error that proves that the write was not applied. After any other error, such as a lost
+connection, the write's outcome is unknown and the error is reported to the user.
 """
 
 from __future__ import annotations
@@ -43,17 +43,20 @@ class RpcError(CommandError):
 
 
 class _Inbox:
-    """Queues the messages of one call. It stays short because its reader awaits nothing else."""
+    """Queues the responses and the final status of one gRPC call.
+
+    The queue has no limit. It stays short because its consumer waits for nothing but this queue.
+    """
 
     def __init__(self) -> None:
         self.queue: asyncio.Queue[bytes | tuple[int, str]] = asyncio.Queue()
 
     def on_message(self, message: bytes) -> None:
-        """Queue a message."""
+        """Queue one serialized response of the call."""
         self.queue.put_nowait(message)
 
     def on_end(self, code: int, text: str) -> None:
-        """Queue the call's status."""
+        """Queue the gRPC status with which the call ended."""
         self.queue.put_nowait((code, text))
 
 
@@ -74,7 +77,7 @@ class Client:
         self.disconnect()
 
     async def connect(self) -> None:
-        """Connect and log in, unless connected.
+        """Connect to an endpoint and log in, unless a connection is already open.
 
         Raises DialError, or RpcError if the login fails.
         """
@@ -90,7 +93,7 @@ class Client:
             raise DialError("no member answered the login in time") from None
 
     async def _try_to_connect(self) -> bool:
-        """Return False if the member that answered cannot serve a login now."""
+        """Connect and log in once; return False if the member cannot serve a login right now."""
         self.disconnect()
         config = self.config
         endpoint, self._connection = await dial(config, self._endpoints, config.dial_seconds)
@@ -189,7 +192,10 @@ class Client:
 
 
 def with_client(config: ClientConfig, work: Callable[[Client], Awaitable[T]]) -> T:
-    """Connect and return the result of `work(client)`. Raises CommandError with etcdctl's codes."""
+    """Connect a client and return the result of `work(client)`.
+
+    Raises CommandError, with the exit code that etcdctl uses for the same failure.
+    """
 
     async def run() -> T:
         with Client(config) as client:

@@ -1,8 +1,9 @@
 """Parses and runs a command line by the rules of etcdctl and etcdutl (Go's cobra and pflag).
 
-1. Flags may stand anywhere, also before the command's name. All that follows `--` is positional.
+1. Flags may appear anywhere, even before the command's name. Everything after `--` is positional.
 2. A boolean flag takes a value only after "=", as in `--skip-hash-check=true`.
-3. A command that connects to a cluster reads ETCDCTL_<FLAG> for each global flag that is not given.
+3. A command that connects to a cluster reads the environment variable ETCDCTL_<FLAG> for each
+   global flag that is not given.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ class Command:
     run: Callable[[Arguments], None]
     flags: tuple[Option, ...] = ()
     connects: bool = False
-    """Whether it talks to a cluster; other commands accept the global flags and ignore most."""
+    """Whether the command connects to a cluster.
+
+    A command that does not connect still accepts the global flags, but ignores most of them.
+    """
     abbreviates: bool = False
     """Whether a unique prefix may stand for a flag's name."""
 
@@ -84,7 +88,7 @@ def run_command(program: str, commands: Sequence[Command], argv: Sequence[str]) 
 def _find_command(
     program: str, commands: Sequence[Command], argv: Sequence[str]
 ) -> tuple[Command, list[str]]:
-    """Return the command, which is the first positional argument, and the other arguments."""
+    """Return the command that the first positional argument names, and the other arguments."""
     flags = [*GLOBAL_FLAGS, *(flag for command in commands for flag in command.flags)]
     booleans = {f"--{flag.name}" for flag in flags if flag.kind == "bool"}
     position = 0
@@ -137,7 +141,10 @@ def parse(command: Command, argv: Sequence[str], environ: Mapping[str, str]) -> 
 
 
 def _long_form(word: str) -> str:
-    """Return a flag without its dashes: `write-out=json` for `-wjson`. Raises OptionError."""
+    """Return a flag in its long form, without dashes. Raises OptionError.
+
+    For example, `-wjson` becomes `write-out=json`.
+    """
     if word.startswith("--"):
         if word[2] in "-=":
             raise OptionError(f"bad flag syntax: {word}")
@@ -148,7 +155,10 @@ def _long_form(word: str) -> str:
 
 
 def _completed(prefix: str, command: Command) -> str:
-    """Return the flag that a prefix stands for, preferring the command's own; else the prefix."""
+    """Expand an abbreviated flag name; return `prefix` unchanged if no unique flag matches.
+
+    The command's own flags take precedence over the global flags.
+    """
     for flags in (command.flags, GLOBAL_FLAGS):
         matches = [flag.name for flag in flags if flag.name.startswith(prefix)]
         if len(matches) == 1:

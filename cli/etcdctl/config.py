@@ -21,7 +21,10 @@ from trouped.supervisor.config.errors import StartError
 DEFAULT_PORT: Final = 2379
 REQUEST_BYTES_MAX: Final = 2 * 1024 * 1024
 KEEPALIVE_SECONDS_MIN: Final = 10.0
-"""As in grpc-go: servers disconnect clients that ping too often."""
+"""The shortest keepalive interval, as in grpc-go.
+
+Servers disconnect clients that ping too often.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +58,7 @@ class ClientConfig:
     endpoints: tuple[Endpoint, ...]
     tls: ssl.SSLContext | None
     server_name: str
-    """Replaces the server name of every endpoint unless empty."""
+    """If not empty, the name that every endpoint's TLS certificate must have."""
     user: str
     password: str = field(repr=False)
     token: str = field(repr=False)
@@ -68,7 +71,10 @@ class ClientConfig:
 
 
 def client_config(arguments: Arguments) -> ClientConfig:
-    """Return the settings that the flags describe; may prompt. Raises CommandError."""
+    """Build a client's settings from the command-line flags. Raises CommandError.
+
+    This prompts for a password if a user is given without one.
+    """
     flags = arguments.flags
     server_name = "" if flags["insecure-discovery"] else flags["discovery-srv"]
     prefers_tls = not flags["insecure-transport"] or any(
@@ -149,7 +155,7 @@ def _tls_context(flags: dict[str, Any]) -> ssl.SSLContext:
 
 
 def _credentials(flags: dict[str, Any]) -> tuple[str, str]:
-    """Return user name and password."""
+    """Return the user name and password from the flags, prompting for a missing password."""
     if flags["auth-jwt-token"] or not flags["user"]:
         return "", ""
     user, password = flags["user"], flags["password"]

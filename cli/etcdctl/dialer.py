@@ -12,14 +12,17 @@ from trouped.cli.etcdctl.config import ClientConfig, Endpoint
 from trouped.net.grpc.client import GrpcClientConnection
 
 HEAD_START_SECONDS: Final = 0.1
-"""Each endpoint is dialled this long after the one before it, so a hung member delays little."""
+"""The delay between dialling one endpoint and dialling the next.
+
+The attempts overlap, so a hung member delays the connection by only this much.
+"""
 ATTEMPT_SECONDS: Final = 20.0
 BACKOFF_SECONDS: Final = 0.05
 BACKOFF_SECONDS_MAX: Final = 1.0
 
 
 class DialError(Exception):
-    """No endpoint could be reached; the text has the reason for each."""
+    """No endpoint could be reached. The message gives the reason for each endpoint."""
 
 
 async def dial(
@@ -57,7 +60,11 @@ async def dial(
 async def _retry(
     config: ClientConfig, endpoint: Endpoint, delay: float, reasons: dict[Endpoint, str]
 ) -> GrpcClientConnection | None:
-    """Dial until it succeeds, recording each failure; return None if retrying cannot help."""
+    """Wait `delay` seconds, then dial `endpoint` repeatedly until a connection opens.
+
+    The latest failure is recorded in `reasons`. Returns None if the TLS handshake fails, because
+    retrying cannot help then.
+    """
     await asyncio.sleep(delay)
     backoff = BACKOFF_SECONDS
     while True:

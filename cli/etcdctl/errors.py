@@ -1,4 +1,4 @@
-"""How a command fails: etcdctl's message format and exit codes."""
+"""The errors that end a command, with etcdctl's message format and exit codes."""
 
 from __future__ import annotations
 

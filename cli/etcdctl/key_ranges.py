@@ -1,4 +1,4 @@
-"""The range of keys that a command's arguments select."""
+"""Converts a command's KEY, RANGE_END, --prefix and --from-key into an etcd key range."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from trouped.cli.etcdctl.errors import UsageError
 
 LOWEST_KEY: Final = b"\0"
 NO_END: Final = b"\0"
-"""As `range_end` it selects every key from `key` on."""
+"""The `range_end` value that selects every key from `key` onwards."""
 
 
 def key_range(words: Sequence[str], *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:

@@ -42,7 +42,7 @@ _NEEDS_KEY: Final = "command needs one argument as key and an optional argument 
 def _send(
     arguments: Arguments, method: str, request: Message, response_type: type[Response]
 ) -> None:
-    """Make the request and print its response."""
+    """Send `request` to the cluster and print the response."""
     printer = Printer(arguments)
     is_read = isinstance(request, pb.RangeRequest)
     response: Response = with_client(

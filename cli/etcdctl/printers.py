@@ -119,7 +119,7 @@ class Printer:
 
 
 def _text(data: bytes) -> str:
-    """Decode so that encoding gives the same bytes again."""
+    """Decode bytes as UTF-8, keeping invalid bytes so that encoding restores the original."""
     return data.decode(errors="surrogateescape")
 
 
@@ -128,7 +128,10 @@ def _previous(message: PutResponse | Event) -> list[KeyValue]:
 
 
 def _go_json(value: Any) -> Any:
-    """Convert as Go's encoding/json does: numbers stay numbers, and empty fields are left out."""
+    """Convert a protobuf value to JSON data in the way that Go's encoding/json does.
+
+    64-bit integers stay numbers, and empty fields are left out.
+    """
     if isinstance(value, Message):
         return {field.name: _go_json(each) for field, each in value.ListFields()}
     if isinstance(value, bytes):

@@ -1,4 +1,7 @@
-"""Keeps stored data and servers' messages from controlling the user's terminal."""
+"""Escapes control characters in output, so that stored data cannot control the terminal.
+
+Error messages from servers are escaped in the same way.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from trouped.net.go_syntax import quote
 
 
 def escaped(text: str, keep: str = "") -> str:
-    """Return `text` with its unprintable characters, except those in `keep`, as Go escapes."""
+    """Replace unprintable characters with Go-style escapes, except for the characters in `keep`."""
     if text.isprintable():
         return text
     return "".join(

@@ -1,7 +1,7 @@
 """`troupectl watch`: prints changes until it is interrupted or the server cancels the watch.
 
-When its member is lost or has no leader, the watch resumes on any endpoint at the first revision
-that it has not printed, so no event is skipped or repeated.
+If the connected member becomes unreachable or has no leader, the watch resumes on any endpoint. It
+resumes at the first revision that has not been printed, so no event is skipped or repeated.
 """
 
 from __future__ import annotations
@@ -25,12 +25,16 @@ from trouped.net.go_syntax import quote
 from trouped.proxy.options import Option
 
 RESUME_SECONDS: Final = 0.25
-# Without it, a member that is cut off from the cluster would keep the watch open and silent.
+# Without this header, a member that is cut off from the cluster would keep the watch open but send
+# no events.
 REQUIRE_LEADER: Final = ((b"hasleader", b"true"),)
 
 
 class Watcher:
-    """One watch. `request.start_revision` is always the revision at which it would resume."""
+    """Runs one watch, and resumes it after a lost connection.
+
+    `request.start_revision` is kept up to date, so that it is always the revision to resume from.
+    """
 
     def __init__(self, request: WatchCreateRequest, printer: Printer) -> None:
         self._request = request
@@ -61,7 +65,10 @@ class Watcher:
             warn(f"Warning: the watch was interrupted and will resume: {error}")
 
     async def _follow(self, client: Client) -> None:
-        """Print one stream's events. Raises RpcError, or CommandError if the watch is canceled."""
+        """Open one watch stream and print its events.
+
+        Raises RpcError if the stream fails, or CommandError if the server cancels the watch.
+        """
         request = self._request
         async for response in client.stream(
             "Watch/Watch",

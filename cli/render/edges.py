@@ -28,7 +28,10 @@ COLUMNS: Final = (
 def render(
     rows: list[dict[str, Any]], width: int, links: Sequence[dict[str, Any]] = ()
 ) -> RenderableType:
-    """Render one line per edge, busiest first, followed by one line per peer link."""
+    """Render one line per edge (the messages from one actor to another), busiest first.
+
+    A table of the connections to other members follows.
+    """
     busiest = sorted(rows, key=lambda row: (-row["per_second"], -row["depth"], -row["sent"]))
     return below(table(COLUMNS, [_cells(row) for row in busiest], width), links, width)
 

@@ -17,7 +17,7 @@ TEXT_WIDTH: Final = 60
 
 
 def render(found: dict[str, Any], width: int) -> RenderableType:
-    """Render the requests in the order given."""
+    """Render a waterfall chart for each request in `found["slowest"]`, in that order."""
     if not found["slowest"]:
         return Text("no such request is in the recorders")
     parts: list[RenderableType] = []

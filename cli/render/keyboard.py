@@ -15,7 +15,10 @@ from threading import Event
 
 @contextmanager
 def quits() -> Iterator[Callable[[float], bool]]:
-    """Yield a function that waits up to some seconds and returns whether q was pressed."""
+    """Yield a function that waits for the q key, for at most a given number of seconds.
+
+    The function returns whether q was pressed.
+    """
     if not sys.stdin.isatty():
         yield lambda seconds: Event().wait(seconds)
         return

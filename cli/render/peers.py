@@ -1,4 +1,4 @@
-"""Renders the table of peer links that `troupectl top` and `edges` show."""
+"""Renders the table of connections to other members that `troupectl top` and `edges` show."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from rich.text import Text
 from trouped.base.records import frozen
 
 TIGHT: Final = 100
-"""Columns are separated by one space in narrower tables, and by two in wider ones."""
+"""The table width below which columns are separated by one space instead of two."""
 
 
 @frozen

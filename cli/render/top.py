@@ -62,7 +62,10 @@ def render(
 
 
 def follow(view: MemberView) -> None:
-    """Refresh the table every second until the member exits or the user presses q or Ctrl-C."""
+    """Redraw `troupectl top` every second, until the member exits or the user quits.
+
+    The user quits with q or Ctrl-C.
+    """
     output = console()
     live = Live(console=output, auto_refresh=False, vertical_overflow="crop")
     links = PeerRates(view)
@@ -83,7 +86,7 @@ def _head(view: MemberView) -> Text:
 
 
 def _cells(row: dict[str, Any]) -> tuple[str | Text, ...]:
-    """Return a row's texts in the order of COLUMNS."""
+    """Format one actor's statistics as table cells, in the order of COLUMNS."""
     return (
         row["name"],
         coloured(row["state"]),

@@ -19,9 +19,10 @@ ZYGOTE: Final = {
 
 
 def render(found: dict[str, Any], _width: int) -> Tree:
-    """Render one line per actor, followed by its last exit and the reason for its position.
+    """Render the supervision tree, with one line per actor.
 
-    Names and states are padded so that the remaining fields line up.
+    Below an actor's line come its last exit, if any, and a note on why the actor has its place in
+    the tree. Names and states are padded so that the remaining fields line up.
     """
     head = Text.assemble((found["member"], "bold"), "  supervisor ", coloured(found["state"]))
     shown = Tree(head.append(f"  pid {found['pid']}  {found['data_dir']}"), guide_style="dim")

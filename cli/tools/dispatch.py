@@ -1,6 +1,6 @@
-"""Routes the `troupectl` commands that parse their own arguments.
+"""Routes the `troupectl` commands that parse their own arguments, here called tools.
 
-Each is imported on demand, so that no command pays for the imports of another.
+Each tool is imported on demand, so that no command is slowed down by the imports of another.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ BOOLEAN_FLAGS: Final = (
 
 
 def other_program(argv: Sequence[str]) -> tuple[str, list[str]] | None:
-    """Return the tool that handles a command line and its arguments; None for other commands.
+    """Return the name of the tool that handles `argv`, and the arguments to pass to that tool.
 
-    As with etcdctl and etcdutl, flags may precede the command's name.
+    A tool is a command with its own argument parser, such as `snapshot` or `put`. Returns None for
+    all other commands. As with etcdctl and etcdutl, flags may precede the command's name.
     """
     position = 0
     while position < len(argv) and (word := argv[position]).startswith("-"):

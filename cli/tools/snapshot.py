@@ -61,7 +61,7 @@ RESTORE_FLAGS: Final = (
 
 
 def run(argv: Sequence[str]) -> int:
-    """Run one of the commands; return the exit code."""
+    """Run the `troupectl snapshot` subcommand that `argv` names; return the exit code."""
     commands = (
         _command("save", "save a backup of a running member", _save, connects=True),
         _command("restore", "create a data directory from a backup", _restore, *RESTORE_FLAGS),
@@ -79,7 +79,7 @@ def _command(
     *flags: Option,
     connects: bool = False,
 ) -> Command:
-    """Return a command that works on one backup file."""
+    """Define a `troupectl snapshot` subcommand that takes one backup file as its argument."""
 
     def run_it(arguments: Arguments) -> None:
         try:

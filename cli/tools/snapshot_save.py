@@ -1,7 +1,8 @@
 """`troupectl snapshot save`: downloads a backup from a running member, like etcdctl.
 
-It uses gRPC, so it also works against etcd and proxies. The download is renamed to its final name
-only when it is complete, verified and synced. Until then, any existing file is left intact.
+The command uses gRPC, so it also works against etcd and proxies. The download goes to a temporary
+file, which gets its final name only when it is complete, verified and synced. Until then, any
+existing file is left intact.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from trouped.cli.etcdctl.dialer import DialError
 from trouped.cli.etcdctl.errors import CommandError
 from trouped.etcdpb.rpc_pb2 import SnapshotRequest, SnapshotResponse
 
-# A member copies its database before it sends the first byte.
+# The longest wait for data. It is long because a member copies its database before it sends the
+# first byte.
 ANSWER_SECONDS: Final = 600.0
 SHA_BYTES: Final = 32
 
@@ -26,7 +28,8 @@ SHA_BYTES: Final = 32
 def save(config: ClientConfig, path: Path, seconds: float | None) -> str:
     """Write a backup to `path`; return the server's version. Raises CommandError, OSError.
 
-    `seconds` limits the whole transfer. Without it, only ANSWER_SECONDS without data abort it.
+    `seconds` limits the whole transfer. If it is None, the transfer times out only when no data
+    arrives for ANSWER_SECONDS.
     """
     if len(config.endpoints) != 1:
         several = " ".join(endpoint.text for endpoint in config.endpoints)
