@@ -54,12 +54,14 @@ class Op(IntEnum):
     LEASE_EXPIRE = 11
     """The lessor revokes an expired lease (kv.lease_ops.encode_expiry).
 
-    The request is ignored unless it is committed in the term in which it was proposed.
+    The request carries the proposing leader's term. It is ignored if its Raft entry has a different
+    term.
     """
     LEASE_CHECKPOINT = 12
     """The lessor stores the remaining TTLs of leases (kv.lease_ops.encode_checkpoints).
 
-    The request is ignored unless it is committed in the term in which it was proposed.
+    The request carries the proposing leader's term. It is ignored if its Raft entry has a different
+    term.
     """
     AUTH = 13
     """A change of users, roles or tokens: kv.auth.management.AuthOp and its request."""

@@ -47,10 +47,11 @@ Kind: TypeAlias = Literal["add", "remove", "update", "promote"]
 
 @frozen
 class MemberChange:
-    """One membership change. Only the fields of `member` that `kind` concerns are used.
+    """One membership change: the addition, removal, update or promotion of `member`.
 
-    `request` is the id of the client's request, or 0 if no client asked for the change. `after` is
-    the newest applied request (Past.newest) at the time the change was validated.
+    Only the fields of `member` that matter for this `kind` of change are used. `request` is the id
+    of the client's request, or 0 if no client asked for the change. `after` is the request id of
+    the last applied change (Past.newest) at the time this change was validated.
     """
 
     kind: Kind
@@ -167,7 +168,7 @@ def change_members(members: dict[int, Member], change: MemberChange) -> Member |
 
 
 def remember(past: Past, members: Mapping[int, Member], change: MemberChange) -> Past:
-    """Return the history extended by a change that is about to be applied to `members`."""
+    """Return `past` updated for a change that is about to be applied to `members`."""
     removed, requests = past.removed, past.requests
     gone = members.get(change.member.id) if change.kind == "remove" else None
     if gone is not None:

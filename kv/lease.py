@@ -42,9 +42,12 @@ CHECKPOINTS_MAX: Final = 1000
 SPARE: Final = 1000
 
 UNKNOWN: Final = -1
-"""Result: the lease does not exist, or is being revoked. The caller checks the database."""
+"""A result of `renew` and `remaining`: the lease is unknown or is being revoked.
+
+The caller then looks the lease up in the database.
+"""
 AGAIN: Final = -2
-"""Result: this lessor cannot answer yet. The caller retries."""
+"""A result of `renew` and `remaining`: the lessor cannot answer yet, so the caller retries."""
 HEAP_ITEMS_EXAMINED: Final = 255
 
 
@@ -233,7 +236,7 @@ class Lessor:
     # --- what clients ask -------------------------------------------------------------------------
 
     def renew(self, lease_id: int, now: int) -> int:
-        """Restart a lease's timer; return its TTL in seconds, UNKNOWN or AGAIN."""
+        """Renew a lease; return its TTL in seconds, or the code UNKNOWN or AGAIN (retry)."""
         if not self.primary:
             return AGAIN
         clock = self.clocks.get(lease_id)
@@ -248,7 +251,7 @@ class Lessor:
         return clock.ttl
 
     def remaining(self, lease_id: int, now: int) -> int:
-        """Return the whole seconds that a lease has left, UNKNOWN or AGAIN."""
+        """Return the whole seconds that a lease has left, or the code UNKNOWN or AGAIN (retry)."""
         if not self.primary:
             return AGAIN
         clock = self.clocks.get(lease_id)

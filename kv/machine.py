@@ -159,7 +159,7 @@ class Machine:
 
     @property
     def auth(self) -> int:
-        """The current auth state, as AuthState.packed."""
+        """The auth revision and the enabled flag in one integer (AuthState.packed)."""
         return self._auth.state.packed
 
     @property

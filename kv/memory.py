@@ -45,7 +45,7 @@ class _Data:
 
 
 class MemoryStore:
-    """Implements kv.store.Store. A transaction works on a copy."""
+    """Implements kv.store.Store in memory. Each transaction works on a copy of all data."""
 
     def __init__(self) -> None:
         self._committed = _Data()

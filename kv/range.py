@@ -34,7 +34,7 @@ _TARGET_COLUMN: Final = {
 
 
 def range_bounds(range_end: bytes) -> bytes | None:
-    r"""Return the end of a range: None for b"\0", which means every key from the first on."""
+    """Convert a request's `range_end` to an upper bound; one zero byte means None (no bound)."""
     return None if range_end == b"\0" else range_end
 
 
@@ -131,7 +131,7 @@ def merged(request: RangeRequest, runs: Iterable[Sequence[KV]]) -> Iterator[KV]:
 
 
 def add_kvs(kvs: Any, rows: Sequence[KV], *, keys_only: bool = False) -> None:
-    """Append rows to a repeated field of KeyValue."""
+    """Append key-value tuples to `kvs`, a repeated protobuf field of KeyValue messages."""
     add = kvs.add
     for key, value, create_revision, mod_revision, version, lease in rows:
         add(

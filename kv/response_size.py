@@ -22,7 +22,7 @@ ROW_BYTES: Final = 64
 
 
 class SizeBudget:
-    """The remaining size budget of one response."""
+    """Tracks how many more bytes one response may hold before it is too large."""
 
     __slots__ = ("_left",)
 
@@ -36,7 +36,7 @@ class SizeBudget:
         return self._left < 0
 
     def takes(self, rows: Sequence[KV], *, keys_only: bool = False) -> bool:
-        """Charge rows against the budget; return False if the response is now too large."""
+        """Add the size of key-value pairs to the response; return False if it is now too large."""
         values = 0 if keys_only else sum([len(row[1]) for row in rows])
         self._left -= sum([len(row[0]) for row in rows]) + values + ROW_BYTES * len(rows)
         return self._left >= 0

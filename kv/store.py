@@ -31,10 +31,16 @@ KV: TypeAlias = tuple[bytes, bytes, int, int, int, int]
 """key, value, create revision, mod revision, version, lease: mvccpb.KeyValue as a tuple."""
 
 Latest: TypeAlias = tuple[int, int, int, int]
-"""Row id, create revision, version, lease of a key's newest row; version 0 is a tombstone."""
+"""A key's newest history row: (row id, create revision, version, lease).
+
+Version 0 marks a tombstone.
+"""
 
 HistoryRow: TypeAlias = tuple[int, bytes, int, int, int, int, bytes]
-"""Row id, key, previous row id of the key (0: none), create revision, version, lease, value."""
+"""One change of a key: (row id, key, previous row id, create revision, version, lease, value).
+
+The previous row id points to the key's preceding change, and is 0 if there is none.
+"""
 
 Result: TypeAlias = int | tuple[int, bytes]
 """A request's result, in one of three forms.
@@ -60,7 +66,10 @@ def row_id(revision: int, sub: int = 0) -> int:
 
 @slotted
 class Progress:
-    """The applied index and term, revisions and hash, which every transaction updates."""
+    """How far the state machine has got. Every transaction updates these values.
+
+    `hash` is a running CRC-32 of all rows ever written to the history.
+    """
 
     applied_index: int = 0
     applied_term: int = 0
@@ -140,7 +149,7 @@ class AuthRows(Protocol):
     """Stores users, roles and tokens as named rows (kv.auth.state), within the transaction."""
 
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
-        """Return the rows whose names begin with a prefix."""
+        """Return the stored users, roles or tokens whose row names start with `prefix`."""
         ...
 
     def save_auth(self, name: str, value: bytes) -> None:

@@ -31,7 +31,7 @@ _DELETE: Final = b"\x08\x01"  # Event.type = DELETE
 
 
 class EmptyRangeError(Exception):
-    """A range that ends before it begins; the text is etcd's cancel reason."""
+    """A watch's key range is empty. The message is the cancel reason that etcd sends."""
 
 
 def watched_range(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
@@ -80,7 +80,7 @@ class Event:
         self._previous_kv = b""
 
     def follows(self, key: bytes, row: HistoryRow) -> None:
-        """Set the event's `prev_kv` from the key's previous history row, unless it is a delete."""
+        """Set the event's `prev_kv` from the key's previous history row; ignore a tombstone."""
         _, _, _, create_revision, version, lease, value = row
         if version:
             self._previous_kv = KeyValue(
@@ -115,7 +115,7 @@ class Sink(Protocol):
         """
 
     def flush(self) -> None:
-        """Handle the end of a round of event deliveries."""
+        """Called after a series of `take` calls, when no more events are ready for now."""
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """Cancel a watcher whose next revision has been compacted.
@@ -295,7 +295,7 @@ class WatcherIndex:
         fill(0, len(tree))
 
     def candidates(self, rows: list[HistoryRow]) -> list[HistoryRow]:
-        """Filter history rows cheaply, dropping some or all of those that no watcher matches."""
+        """Return the history rows that may have a watcher, in order; a cheap prefilter."""
         if self._open or self._ranges:
             return rows
         singles = self._singles

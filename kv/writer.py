@@ -25,7 +25,7 @@ from trouped.kv.errors import RevisionOverflowError
 from trouped.kv.store import KV, REVISION_MAX, SUB_BITS, SUB_MAX, HistoryRow, Latest, Store
 
 Change: TypeAlias = tuple[int, bytes, bytes | None, int]
-"""Row id, key, value (None deletes), lease."""
+"""A buffered change: (history row id, key, value, lease). A value of None is a delete."""
 
 NO_ROW: Final[Latest] = (0, 0, 0, 0)
 _HEAD: Final = Struct(">qqqqi")

@@ -1,4 +1,4 @@
-"""A union of key ranges, looked up by bisection."""
+"""A set of key ranges with fast lookups, used for the keys that a user may read or write."""
 
 from __future__ import annotations
 
@@ -60,8 +60,8 @@ class Ranges:
     def covers(self, begin: bytes, end: bytes | None) -> bool:
         """Return whether the set contains the whole range [begin, end).
 
-        For an empty range (end <= begin) only `begin` is checked. etcd does the same, although it
-        sometimes fails to find the key among several ranges.
+        For an empty range (end <= begin), only the key `begin` is checked. etcd checks empty ranges
+        in the same way, except that it sometimes misses the key when the set has several ranges.
         """
         if end is not None and end <= begin:
             return self.holds(begin)

@@ -68,7 +68,7 @@ class Event:
 
     @property
     def removes_directory(self) -> bool:
-        """Whether everything below the node is gone too."""
+        """Whether the event removes a directory, and with it all of its descendants."""
         return self.action in REMOVALS and self.node.is_dir
 
 

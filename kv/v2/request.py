@@ -87,7 +87,7 @@ def fields_of(data: bytes) -> Fields:
 
 
 def request_of(fields: Fields) -> V2Request:
-    """Return the request that has these fields."""
+    """Build a V2Request from the list of fields that `fields_of` returned."""
     verb, *rest = fields[: len(_FIELDS)]
     return V2Request(_VERBS[verb], *rest)
 
@@ -98,7 +98,7 @@ def decode_request(data: bytes) -> V2Request:
 
 
 def sets_value_alone(fields: Fields) -> bool:
-    """Return whether a request only sets a value, like those from `encode_set`."""
+    """Return whether a decoded request is a plain SET, with no TTL, options or conditions."""
     return fields[0] == _SET and fields[4:10] == _ALONE
 
 

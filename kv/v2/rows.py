@@ -38,7 +38,7 @@ class Rows(Reads, Protocol):
     """Read and write access to the v2 tree."""
 
     def index(self) -> int:
-        """Return the store's index."""
+        """Return the v2 store's index, which grows by one with each change."""
         ...
 
     def counts(self) -> list[int]:
@@ -46,7 +46,7 @@ class Rows(Reads, Protocol):
         ...
 
     def save(self, index: int, counts: list[int]) -> None:
-        """Save the store's index and the request counters."""
+        """Save the v2 store's index and the counts of v2 requests by action and outcome."""
         ...
 
     def look_up(self, paths: Sequence[bytes]) -> None:

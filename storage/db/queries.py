@@ -50,7 +50,10 @@ _LATEST_MANY = (
 
 
 def scan_statement(*, bounded: bool, values: bool) -> str:
-    """Return the SQL that reads a range at the newest revision. Parameters: key, [end,] limit."""
+    """Return the SQL that reads a key range at the newest revision.
+
+    The statement's parameters are the first key, the range end if `bounded`, and the limit.
+    """
     return _SCAN.format(
         value="h.value" if values else "x''",
         join=_JOIN if values else "",

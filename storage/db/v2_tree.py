@@ -201,7 +201,10 @@ class TreeReads:
         return self._places[index][2]
 
     def event(self, index: int) -> bytes:
-        """Return an event listed by `events`, in the encoding of kv.v2.text.kept_event."""
+        """Return an event, encoded by kv.v2.text.kept_event.
+
+        The last call of `events` must have listed the event.
+        """
         row, offset, length = self._places[index]
         if row != self._row:
             self._data = self._execute("SELECT events FROM v2_events WHERE last = ?", (row,)).get

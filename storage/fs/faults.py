@@ -73,7 +73,7 @@ class FaultyDisk:
             self._freed_bytes += count
 
     def room(self) -> int | None:
-        """Return how many bytes files may grow by, None if the disk is not full."""
+        """Return the free bytes on the simulated full disk; None if no full disk is simulated."""
         return self._freed_bytes if self._faults().get("growth_errno") else None
 
     def _faults(self) -> dict[str, Any]:

@@ -37,7 +37,7 @@ FRAME: Final = struct.Struct("<II")
 
 
 class Kind(IntEnum):
-    """The kinds of events."""
+    """The kinds of disk operations and other events that the journal records."""
 
     OPEN = 1
     WRITE = 2
@@ -78,7 +78,7 @@ class Journal:
         return self._salt + next(self._numbers)
 
     def opened(self, path: Path | str, created: bool) -> int:
-        """Record that a file was opened; return its handle."""
+        """Record that a file was opened; return the unique number by which later events name it."""
         handle = self.number()
         self.record(Kind.OPEN, handle, os.path.abspath(path), created)
         return handle
@@ -263,7 +263,7 @@ _registered: list[_RecordingVfs] = []
 
 
 def recording_vfs(journal: Journal) -> str:
-    """Register an SQLite VFS that records; return its name, for apsw.Connection(vfs=...)."""
+    """Register an SQLite VFS that records its disk operations in `journal`; return its name."""
     name = f"recording-{journal.number()}"
     _registered.append(_RecordingVfs(journal, name))
     return name

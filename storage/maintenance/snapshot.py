@@ -275,7 +275,7 @@ class Leftovers:
 
 
 def sort_leftovers(directory: Path, files: Files) -> Leftovers:
-    """Remove leftover snapshot files that cannot be resumed, and return the rest."""
+    """Clean up the snapshot files of an earlier process; return those that can be resumed."""
     outgoing: dict[tuple[int, int], str] = {}
     incoming: dict[tuple[int, int], Announced] = {}
     for name in files.list(directory):

@@ -62,7 +62,7 @@ _PROGRESS: Final = (
 
 
 def never() -> bool:
-    """Return False; the default for `rests`, so that scans never pause."""
+    """Return False. This is the default `rests` callback, with which scans never pause."""
     return False
 
 
@@ -80,9 +80,9 @@ class ScanPool:
         self.running: set[SlicedRead] = set()
 
     def take(self, *, whole: bool = False) -> apsw.Connection | None:
-        """Return a connection; None if none is available or file descriptors have run out.
+        """Lend a connection; return None if none is available or file descriptors have run out.
 
-        `whole` marks a read that must keep its connection until it finishes.
+        `whole` means that the read cannot be preempted, and keeps the connection until it finishes.
         """
         if whole and self._lent >= POOL_MAX // 2:
             return None

@@ -400,7 +400,7 @@ class Wal:
         return batch, place.stop
 
     def _write(self, body: Body) -> int:
-        """Write one record and return its offset, in a new segment if it does not fit."""
+        """Append one record and return its offset, starting a new segment if the last is full."""
         if self._error is not None:
             raise self._error
         length = record_bytes(len(body.content))
@@ -434,7 +434,7 @@ class Wal:
         self._files.begin_reading(self._descriptor, start, end)
 
     def _roll(self) -> None:
-        """Roll over to the next segment. If it is not ready, prepare it here, with one sync.
+        """Start a new segment. If its file is not preallocated yet, do that first, with one sync.
 
         Unsynced records of the previous segment are left to the next sync.
         """

@@ -96,7 +96,10 @@ class Body(NamedTuple):
 
 
 class SegmentHeader(NamedTuple):
-    """A segment's first record. It summarizes what replay needs from the earlier segments."""
+    """A segment's first record, with the Raft state at the time the segment was started.
+
+    Replay can therefore start at this segment without reading earlier ones.
+    """
 
     number: int
     metadata: bytes
@@ -221,7 +224,7 @@ def _snapshot(columns: tuple[int, int, tuple[Any, ...]]) -> SnapshotMetadata:
 def encode_record(
     body: Body, *, seed: int, sequence: int, doubted: int, previous: int
 ) -> tuple[tuple[bytes, ...], int]:
-    """Return the parts of a record, to be written one after the other, and its CRC."""
+    """Serialize a record; return (byte strings to write consecutively, the record's CRC)."""
     record_type, flags, first, count, content = body
     length = len(content)
     rest = _REST.pack(

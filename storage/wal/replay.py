@@ -355,9 +355,10 @@ class Opening:
         raise WalCorruptError(found.path, 0, f"the segments from index {newest.index + 1} are gone")
 
     def _read_inner(self, position: int, state: LogState) -> None:
-        """Replay a segment other than the last. Any bad record in it is corruption.
+        """Replay a segment other than the last into `state`. Any bad record in it is corruption.
 
-        Records that must be rewritten into a new segment are not added to the state.
+        After a failed sync, records that may not be durable are left out, because they will be
+        rewritten into a new segment.
         """
         found, follower = self._found[position], self._found[position + 1]
         until = follower.header.sequence
