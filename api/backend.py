@@ -43,7 +43,7 @@ class View(Protocol):
         """Return the target version of the downgrade in progress, or "" if there is none."""
 
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
-        """Return the user, role or token rows whose names start with `prefix`."""
+        """Return the stored users, roles or tokens whose record names start with `prefix`."""
 
     def v2(self) -> Any:
         """Return a reader for the v2 API's key tree."""
@@ -102,7 +102,8 @@ class Backend(Protocol):
     def soon(self, callback: Callable[[], None]) -> None:
         """Run `callback` after the current event-loop iteration.
 
-        Read views cannot be nested, so code that runs inside one uses this to open another.
+        Read views cannot be nested, so code that runs inside a view uses `soon` to open another
+        view.
         """
 
     def later(self, seconds: float, callback: Callable[[], None]) -> None:
@@ -226,7 +227,10 @@ class MemberStatus(Protocol):
 
     @property
     def lowest_release(self) -> int:
-        """The oldest release that any member runs, plus one; 0 while a member's is unknown."""
+        """The oldest trouped release that any member runs, plus one.
+
+        It is 0 while the release of some member is unknown.
+        """
 
     @property
     def no_space(self) -> bool:

@@ -41,7 +41,10 @@ class HeaderWriter:
         return self(revision)
 
     def _field_start(self, size: int) -> bytes:
-        """Return the header field up to and including the IDs; `size` more bytes will follow."""
+        """Return the start of a serialised header: its tag, length, cluster ID and member ID.
+
+        `size` is the number of bytes that the caller will append for the revision and the term.
+        """
         size += len(self._prefix)
         assert size < 0x80
         return b"\x0a" + bytes((size,)) + self._prefix

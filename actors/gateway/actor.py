@@ -49,7 +49,11 @@ CURSORS_SHOWN: Final = 5
 
 
 class Gateway(LoopActor):
-    """One gateway process. It ignores messages until the database lists its member."""
+    """The actor that serves a member's clients, in one process.
+
+    It ignores messages until the database can be opened and lists this member as part of the
+    cluster.
+    """
 
     def __init__(self, context: ActorContext) -> None:
         super().__init__(context)
@@ -61,7 +65,11 @@ class Gateway(LoopActor):
         self._timers: Timers | None = None
 
     def have(self, sender: str) -> int:
-        """Give the applier the session id, so that it sends this session's results here."""
+        """Return the value that this gateway reports to `sender` when their message stream opens.
+
+        The applier gets the id of the gateway's session, so that it sends the results of that
+        session's proposals here. Other senders get 0.
+        """
         return self._resources.session_id if sender == "applier" else 0
 
     # --- start and stop ---------------------------------------------------------------------------
@@ -69,7 +77,8 @@ class Gateway(LoopActor):
     def begin(self) -> None:
         """Wait until the database lists this member, then start to serve."""
         resources = self._resources
-        # Read before the CURRENT file, so that a snapshot installed in between is noticed.
+        # Read the generation before the CURRENT file, which names the database file. A snapshot
+        # that is installed between the two reads is then noticed later.
         self._generation = self._status.applier.generation
         reader = open_database(resources)
         if reader is None:
@@ -83,9 +92,10 @@ class Gateway(LoopActor):
         serving.session.try_open(time.monotonic())
 
     def _start_pause(self, now: float) -> float:
-        """Return the polling interval during start-up.
+        """Return the seconds to wait before checking again whether start-up can proceed.
 
-        It grows with the time already spent, because without a quorum start-up may take hours.
+        The wait grows with the time already spent, because without a quorum start-up may take
+        hours.
         """
         return min(TICK_SECONDS, max(START_SECONDS, (now - self._resources.started) / 20))
 
@@ -118,7 +128,11 @@ class Gateway(LoopActor):
         return min(pause, max(START_SECONDS, (self.links.next_hello() or inf) - now))
 
     def flush_iteration(self) -> float:
-        """Send the requests that this iteration has queued, and write the responses."""
+        """End an event-loop iteration: send the queued requests, and write responses to clients.
+
+        Returns the delay in seconds until the next flush if requests are being held back to form a
+        larger batch, and otherwise 0.0.
+        """
         serving = self._serving
         if serving is None:
             return 0.0
@@ -205,7 +219,10 @@ class Gateway(LoopActor):
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """Resend unanswered requests after a neighbour has restarted or its stream had a gap."""
+        """Resend unanswered requests, because a message stream from another actor has reopened.
+
+        A Welcome arrives after that actor has restarted or messages from it were lost.
+        """
         if self._serving is None:
             return
         backend, session = self._serving.backend, self._serving.session
@@ -219,7 +236,11 @@ class Gateway(LoopActor):
             backend.lease_calls.ask_again(time.monotonic())
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """When the stream to the raft node reopens, resend lost requests after the Welcome."""
+        """Prepare the Welcome message that reopens the message stream to the actor `receiver`.
+
+        Requests to the raft node may have been lost, so they are resent once its Welcome has gone
+        out.
+        """
         if receiver == "raft-node":
             self.loop.call_soon(self._resend_to_raft_node)
         return super().welcome(receiver, have)

@@ -54,7 +54,10 @@ from trouped.transport.peers.frame import MembershipStatus
 UNAPPLIED_MAX: Final = 5000
 """New writes are refused while more committed entries than this are waiting to be applied."""
 UNREAD_BYTES_MAX: Final = 256 << 20
-"""Past this many unread bytes, a client loses write responses above SMALL_RESPONSE_BYTES."""
+"""The most unread bytes that a client may have before it loses responses to its writes.
+
+Beyond this, an error replaces each such response that is larger than SMALL_RESPONSE_BYTES.
+"""
 NEEDS_CALLER: Final = frozenset(
     (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.AUTH)
 )
@@ -152,7 +155,10 @@ class GatewayBackend:
         self._overloaded = status.committed_index - status.applied_index > UNAPPLIED_MAX
 
     def check_log_stall(self) -> None:
-        """Record whether the Raft log has stalled, which `read` takes into account."""
+        """Record whether writes to the Raft log have stalled.
+
+        During a stall, `read` uses ReadIndex even if this member is the only voter.
+        """
         self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
 
     def finish_physical_compactions(self) -> None:
@@ -203,7 +209,8 @@ class GatewayBackend:
     def _propose_again(self, op: int, request: bytes, answer: Any) -> None:
         """Retry a request that was refused because users or roles changed while it was in flight.
 
-        A signed token names the auth revision at which it was issued, and is valid for no other.
+        The retry fails if the caller has a signed token (JWT) from before the change, because that
+        token is valid only for the auth revision at which it was issued.
         """
 
         def check(caller: Caller) -> None:
@@ -278,9 +285,9 @@ class GatewayBackend:
     def hash_kv(
         self, call: Call, revision: int, finished: Callable[[int, int, int, int], None]
     ) -> None:
-        """Hash the key history in slices.
+        """Hash the key history up to `revision`, in short steps, and call `finished`.
 
-        It reads locally, because it serves to compare members.
+        The read is serializable, because the hash is used to compare the members' own databases.
         """
         began = time.monotonic()
 
@@ -302,7 +309,7 @@ class GatewayBackend:
         self.read(call, serve, serializable=True)
 
     def hash_state(self, call: Call, finished: Callable[[int, int], None]) -> None:
-        """Hash all replicated state, in slices."""
+        """Hash all replicated state in short steps, and call `finished(revision, hash)`."""
         began = time.monotonic()
 
         def hashed(revision: int, digest: int, *_: int) -> None:
@@ -323,7 +330,7 @@ class GatewayBackend:
         self._physical.append((revision, call, done))
 
     def lease_expiries(self) -> Mapping[int, int]:
-        """Return each lease's expiry time, or nothing if this member is not the leader."""
+        """Return each lease's expiry time by lease id. It is empty unless this member is leader."""
         if not self._status.is_leader:
             return {}
         return read_expiries(self._actor.context.run_dir / "leases", self._status.term)
@@ -346,7 +353,7 @@ class GatewayBackend:
         return self._status
 
     def fresh_status(self) -> SharedMemberStatus:
-        """Return the status, with the database size measured again if it was just defragmented."""
+        """Return the member's status. After a defragmentation, first remeasure the database."""
         if self._defragments.have_ended():
             self._status.refresh(self.reader)
         return self._status

@@ -32,7 +32,11 @@ STARTUP_GRACE_SECONDS: Final = 2.0  # how long a standby lets the other gateways
 
 @slotted
 class _Other:
-    """Another gateway, with the last value seen of its tick counter and the time it changed."""
+    """Another gateway of this member, as observed in shared memory.
+
+    `turns` is the last value seen of its heartbeat counter, and `changed_at` is when that value
+    changed.
+    """
 
     state: GatewayState
     process: ProcessState
@@ -42,12 +46,19 @@ class _Other:
 
 
 class Balance:
-    """Decides from shared memory whether one gateway should accept. It uses no clock."""
+    """Decides whether one gateway should accept new connections.
+
+    It compares the gateways' connection counts and heartbeats in shared memory. The caller supplies
+    the time.
+    """
 
     def __init__(
         self, shm: SharedTable, name: str, standbys: Collection[str] = (), *, shares: bool = False
     ) -> None:
-        """`standbys` names all standby gateways. With `shares`, they take a share of heavy load."""
+        """`standbys` names the standby gateways, which take clients when no regular one is alive.
+
+        With `shares`, the standbys also take some of the clients under heavy load.
+        """
         self._shared = GatewayStateWriter(shm, name)
         self._others = [
             _Other(GatewayState(shm, other), ProcessState(shm, other), other in standbys)
@@ -66,8 +77,8 @@ class Balance:
     def tick(self, now: float) -> None:
         """Publish this gateway's heartbeat and check the others'. Called ten times a second.
 
-        The actor's general loop counter cannot serve as the heartbeat, because it also advances
-        during a long, legitimate wait.
+        The heartbeat has its own counter. The loop counter that every actor publishes also advances
+        during a long, legitimate wait, in which the gateway accepts no clients.
         """
         self._shared.turns += 1
         if self._grace_until is None:

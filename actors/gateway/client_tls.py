@@ -16,7 +16,10 @@ from trouped.net.tls.protocol import Handshakes, TlsProtocol
 from trouped.transport.local.log import Logger
 
 REFUSALS_LOGGED: Final = (50, 5)
-"""The burst size and rate per second of these log lines, so that a flood cannot fill the log."""
+"""The rate limit for logging rejected connections, as (burst size, lines per second).
+
+It keeps a flood of connections from filling the log.
+"""
 
 
 def tls_protocols(
@@ -55,7 +58,11 @@ class Refusals:
         self._suppressed = 0
 
     def report(self, peer: str, why: str) -> None:
-        """Log a rejection. Above the rate limit, count it and report the count in the next line."""
+        """Log a rejected connection.
+
+        Above the rate limit the rejection is only counted, and the next line that is logged
+        includes the count.
+        """
         if not self._rate_limit.take(self._clock()):
             self._suppressed += 1
             return

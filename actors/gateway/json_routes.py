@@ -1,6 +1,7 @@
-"""The HTTP routes of the JSON gateway, which is imported on the first request.
+"""The HTTP routes of the JSON gateway, which serves the v3 API as JSON over HTTP.
 
-A request that arrives before the member is ready waits, as a gRPC request does.
+The implementation (api/json) is imported on the first request. A request that arrives before the
+member is ready waits, as a gRPC request does.
 """
 
 from __future__ import annotations
@@ -39,9 +40,9 @@ class JsonRoutes:
         is_held: Callable[[], bool],
         has_users: Callable[[], bool] = bool,
     ) -> None:
-        """Requests wait for `release` while `is_held()`.
+        """While `is_held()` returns True, requests are queued until `release` is called.
 
-        `has_users()` is whether auth is enabled.
+        `has_users()` returns whether authentication is enabled.
         """
         self._loop = loop
         self._router = router
@@ -85,7 +86,7 @@ class JsonRoutes:
         self._gateway.handle(request)
 
     def release(self) -> None:
-        """Handle the requests that were held."""
+        """Handle the requests that were queued while the member was not ready."""
         waiting, self._waiting = self._waiting, []
         for request in waiting:
             request.on_close = None

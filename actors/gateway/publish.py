@@ -1,15 +1,17 @@
 """Publishes the member's name and client URLs through Raft, which makes the gateway ready.
 
-Gateway 0 proposes these attributes, and the other gateways wait to see them applied. `ready to
-serve client requests` is logged after that, so it implies a quorum and a leader. A single-member
-cluster also waits for the cluster version (admin/cluster_version.py), which it decides at the same
-moment. In a larger cluster, an unreachable member does not delay readiness. Once all members have
-reported their versions, readiness also waits for the leader to record the cluster version and the
-common release, so that the first requests find every feature enabled.
+The name and URLs are the member's *attributes*. Gateway 0 proposes them, and the other gateways
+wait to see them applied. `ready to serve client requests` is logged after that, so the line implies
+a quorum and a leader.
 
-As in etcd, gRPC clients that connect earlier are held, because they would otherwise see an outdated
-or missing name and URLs. A member whose attributes are unchanged serves them at once, even without
-a leader.
+A single-member cluster also waits for the cluster version (admin/cluster_version.py), which it
+decides at the same moment. In a larger cluster, an unreachable member does not delay readiness. If
+all members have reported their versions, readiness also waits for the leader to record the cluster
+version and the lowest trouped release, so that the first requests find every feature enabled.
+
+As in etcd, gRPC clients that connect before the gateway is ready must wait, because they would
+otherwise see an outdated or missing name and URLs. A member whose attributes are unchanged serves
+clients at once, even without a leader.
 """
 
 from __future__ import annotations
@@ -29,11 +31,17 @@ from trouped.kv.version import RELEASE
 from trouped.storage.read.reader import Reader
 
 AGREEMENT_SECONDS: Final = 2.0
-"""The longest wait for the leader to record the versions, as it may not reach every member."""
+"""How long readiness waits for the leader to record the cluster version and release.
+
+The wait is bounded because the leader may be unable to reach every member.
+"""
 
 
 class Publisher:
-    """Publishes the member's attributes once. The state machine ignores duplicates."""
+    """Publishes the member's name and client URLs (its attributes) through Raft, once.
+
+    The state machine ignores duplicates.
+    """
 
     def __init__(
         self,
@@ -47,9 +55,10 @@ class Publisher:
         lowest_release: Callable[[], int],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`lowest_release()` returns TransportState.lowest_release.
+        """`ready()` is called once the member's name and client URLs have been published.
 
-        `ready()` is called when done.
+        `lowest_release()` returns TransportState.lowest_release, the lowest release among the
+        members.
         """
         self._lowest_release = lowest_release
         self._clock = clock
@@ -78,9 +87,9 @@ class Publisher:
         return data
 
     def start(self, *, publish: bool) -> None:
-        """Become ready if the attributes are applied.
+        """Call `ready` if the database holds this member's current name and client URLs.
 
-        If they are not and `publish`, propose them.
+        If it does not, and `publish` is set, propose them.
         """
         if self.done or self._in_flight:
             return
@@ -111,9 +120,10 @@ class Publisher:
         return self._clock() < self._agreement_deadline
 
     def proposal_finished(self, *, refused: bool) -> None:
-        """Check again after the proposal has been applied.
+        """Handle the outcome of proposing the member's name and client URLs.
 
-        A refused one waits for the next `start`.
+        After a success, check at once whether the gateway is ready. A refused proposal is repeated
+        by the next `start`.
         """
         self._in_flight = False
         if not refused:

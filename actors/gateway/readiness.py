@@ -1,8 +1,9 @@
-"""Whether the member is ready, answered the same way by all of its gateways.
+"""Decides whether the member is ready, so that all of its gateways give the same answer.
 
-The member is ready as soon as one gateway is (publish.py). That is when the ready line is logged at
-the earliest and the init daemon is notified. A gateway that is a moment behind, or was restarted,
-queues its clients' requests until its own session is open, so it reports the member as ready too.
+The member is ready as soon as one gateway is (publish.py). The line `ready to serve client
+requests` is never logged before that moment, at which the init daemon is notified. Another gateway
+may be a moment behind, or may have been restarted. It reports the member as ready too, because it
+queues its clients' requests until its own session is open.
 """
 
 from __future__ import annotations
@@ -21,7 +22,11 @@ POLL_SECONDS: Final = 0.02
 
 
 class Readiness:
-    """Reads the gateways' `ready` slots. Create it before this gateway clears its own."""
+    """Tells whether the member is ready, from the `ready` flag of each gateway in shared memory.
+
+    Create it before this gateway clears its own flag, so that a restarted gateway sees that the
+    member was already ready.
+    """
 
     def __init__(
         self, shm: SharedTable, later: Callable[[float, Callable[[], None]], None], timeout: float
@@ -41,7 +46,11 @@ class Readiness:
         return any(gateway.ready for gateway in self._gateways)
 
     def gated(self, read: Callable[..., None]) -> Callable[..., None]:
-        """Wrap the read behind /readyz and /health so that it passes only on a ready member."""
+        """Wrap the database read of /readyz and /health so that it waits for a ready member.
+
+        A linearizable read is repeated until the member is ready or the timeout passes. A
+        serializable read does not wait.
+        """
 
         def probe(call: Any, serve: Serve, *, serializable: bool) -> None:
             deadline = time.monotonic() + self._timeout

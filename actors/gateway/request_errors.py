@@ -10,9 +10,10 @@ CORE_PACKAGES: Final = ("trouped.raft.", "trouped.kv.", "trouped.storage.")
 
 
 def is_fatal(error: Exception) -> bool:
-    """Whether storage has failed, or an invariant of Raft, the state machine or storage is broken.
+    """Whether an exception in one client's request must crash the gateway.
 
-    Answers to other clients could be wrong after either, so the gateway must not go on.
+    It must if storage has failed, or if an assertion has failed in Raft, the state machine or
+    storage. Responses to other clients could then be wrong too.
     """
     if isinstance(error, UNUSABLE):
         return True

@@ -27,7 +27,11 @@ OPENING_SECONDS: Final = 0.2
 
 
 class Session:
-    """Opens the session, routes its results, and resends what may have been lost."""
+    """Manages a gateway's session, by which the state machine recognises duplicate proposals.
+
+    It opens the session, delivers the results of proposals, and resends proposals that may have
+    been lost.
+    """
 
     def __init__(
         self, resources: Resources, backend: GatewayBackend, on_open: Callable[[], None]
@@ -45,7 +49,7 @@ class Session:
         self._next_attempt = 0.0
 
     def try_open(self, now: float) -> None:
-        """Propose the session, unless there is no leader or the last attempt was too recent."""
+        """Propose to open the session, unless there is no leader or the last try is too recent."""
         if now < self._next_attempt or not self._status.leader or self._proposals.stopped:
             return
         links = self._actor.links

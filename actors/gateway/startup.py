@@ -46,12 +46,15 @@ class Startup:
         )
 
     def session_opened(self) -> None:
-        """Make the first proposals of the new session."""
+        """Propose the cluster version and the member's name and URLs, once the session is open."""
         self.update_cluster_version(time.monotonic())
         self.publish()
 
     def publish(self) -> None:
-        """Publish the member, or wait for gateway 0 to do so. Does nothing once that is done."""
+        """Publish the member's name and client URLs, or check whether gateway 0 has done so.
+
+        Does nothing once they are published.
+        """
         self.publisher.start(publish=self._resources.slot == 0)
 
     def update_cluster_version(self, now: float) -> None:

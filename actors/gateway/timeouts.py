@@ -70,7 +70,10 @@ class Timeouts:
         return LEADER_CHANGED if start < self._elected_at else TIMEOUT
 
     def _is_connected(self, start: float) -> bool:
-        """Whether the link to the leader, or the leader's links to a quorum, held since `start`."""
+        """Whether this member has been connected to the leader without interruption since `start`.
+
+        On the leader itself, whether it has been connected to a quorum.
+        """
         since = self._status.peers.active_since()
         if self._leader != self._status.member_id:
             return 0 < since.get(self._leader, 0) <= start * 1e9

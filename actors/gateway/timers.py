@@ -26,7 +26,7 @@ class Timers:
         self._next_sizes = 0.0
 
     def tick(self, now: float) -> None:
-        """Do everything that is due."""
+        """Run one round of the gateway's periodic work: retries, timeouts, watches and metrics."""
         backend = self._components.backend
         backend.check_member()
         backend.check_log_stall()

@@ -63,7 +63,10 @@ class Components:
 
 
 def open_database(resources: Resources) -> Reader | None:
-    """Open the database if it lists this member. A joining member has nothing to serve before."""
+    """Open the database, or return None if it does not exist or does not list this member yet.
+
+    A member that is joining a cluster has nothing to serve until its database lists it as a member.
+    """
     status = resources.status
     if not (status.member_id and status.cluster_id and exists(resources.directory)):
         return None

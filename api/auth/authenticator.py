@@ -33,8 +33,9 @@ _UNKNOWN: Final = -1
 class Identity:
     """The cached result of a token lookup, shared by all calls that carry the token.
 
-    `caller` and `reads` (the readable keys) are valid for the auth state `packed`, and until the
-    time `ends`, in seconds on the clock `Authenticator.now`.
+    `caller` is the token's user and auth revision, and `reads` holds the keys that the user may
+    read. They are valid while users and roles are at the version `packed` (see `AuthState.packed`),
+    and until the time `ends`, in seconds on the clock `Authenticator.now`.
     """
 
     __slots__ = ("caller", "ends", "header", "packed", "reads", "token", "used")
@@ -56,7 +57,10 @@ class Authenticator:
     """
 
     def __init__(self, tokens: Tokens, *, by_certificate: bool = False) -> None:
-        """With `by_certificate`, a call without a token acts as its certificate's Common Name."""
+        """With `by_certificate`, a call without a token is authenticated by its certificate.
+
+        The certificate's Common Name is then the user name.
+        """
         self.tokens = tokens
         self.state = AuthState()
         self.packed = self.state.packed
@@ -70,7 +74,7 @@ class Authenticator:
         self._usage_taken_at = 0.0  # when `take_used` was last called
 
     def refresh(self, source: Users) -> None:
-        """Load users and roles from a read transaction, unless the cached state is as new."""
+        """Load users and roles from a read transaction if they are newer than the cached ones."""
         packed = source.auth
         if packed is not None and packed > self.packed:
             rows = source.auth_rows(USERS_AND_ROLES) if packed & 1 else None
@@ -79,7 +83,10 @@ class Authenticator:
             self.changed()
 
     def full_state(self, source: Source) -> AuthState:
-        """Return all users and roles, even with authentication disabled, when none are cached."""
+        """Return all users and roles.
+
+        While authentication is disabled they are not cached, so they are read from `source`.
+        """
         return self.state if self.on else AuthState(self.packed, source.auth_rows(USERS_AND_ROLES))
 
     # --- callers ----------------------------------------------------------------------------------
@@ -125,7 +132,8 @@ class Authenticator:
         identity.reads = self.state.readable(identity.caller)
         identity.packed, identity.used = self.packed, self.now
         cached = self._identities.setdefault(identity.header, identity)
-        # The cache was cleared. Update the new entry too, because `take_used` sees only that.
+        # The cache was cleared and has a new Identity for this token. Update that one too, because
+        # `take_used` sees only cached entries.
         if cached is not identity:
             cached.caller, cached.reads, cached.ends = (
                 identity.caller,
@@ -151,7 +159,11 @@ class Authenticator:
         return callers
 
     def take_used(self) -> list[str]:
-        """Return the tokens used since the last call; unused tokens must be looked up again."""
+        """Return the tokens that were used since this method was last called.
+
+        The cache entries of all other tokens are invalidated, so their next use looks them up
+        again.
+        """
         since, self._usage_taken_at = self._usage_taken_at, self.now
         used = []
         for identity in self._identities.values():

@@ -50,7 +50,8 @@ class _AnySecretHmac(HMACAlgorithm):
     """HMAC that takes any bytes as its secret, as etcd's does.
 
     PyJWT refuses secrets that look like asymmetric keys, which protects verifiers that accept
-    several algorithms with one key. Only the configured algorithm is accepted here.
+    several algorithms with one key. trouped does not need that protection, because it accepts only
+    the configured algorithm.
     """
 
     def prepare_key(self, key: str | bytes) -> bytes:
@@ -83,7 +84,10 @@ class JwtTokens:
             self._check_key()
 
     def _check_key(self) -> None:
-        """Raise ValueError at startup, not at a login, if the key does not fit the method."""
+        """Sign and verify a trial token. Raises ValueError if the key does not fit sign-method.
+
+        A wrong key thus fails at start-up, and not at the first login.
+        """
         try:
             self._jws.decode(self.sign("", 0), self._verifying_key, [self.method])
         except (jwt.PyJWTError, ValueError) as error:

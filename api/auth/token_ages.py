@@ -17,7 +17,11 @@ from math import inf
 
 
 class TokenAges:
-    """Records when one gateway first saw each token stamp. `now` is CLOCK_BOOTTIME in seconds."""
+    """Measures the ages of simple auth tokens on one gateway's own clock.
+
+    A token's *stamp* is the logical time that was stored with it when it was issued or renewed. Its
+    age is the time since this gateway first saw that stamp. `now` is CLOCK_BOOTTIME in seconds.
+    """
 
     def __init__(self) -> None:
         self.wall_clock: Callable[[], float] = time.time
@@ -25,7 +29,8 @@ class TokenAges:
         self.inheriting = False
         """Whether unknown stamps were left by release 0.2, which kept no record of their ages.
 
-        They are read as wall-clock times once, so that an upgrade revives no expired token.
+        If so, the age of such a stamp is computed once by reading the stamp as a wall-clock time,
+        so that an upgrade revives no expired token.
         """
         self._offset = -inf  # the logical clock minus `now`
 
@@ -41,7 +46,7 @@ class TokenAges:
         self._offset = max(self._offset, stamp - seen)
 
     def next_stamp(self, now: float) -> int:
-        """Return the stamp for tokens that are issued or renewed now."""
+        """Return the logical timestamp to store with tokens that are issued or renewed now."""
         return int(max(self.wall_clock(), now + self._offset))
 
     def forget(self, stamps: Iterable[int]) -> None:

@@ -22,10 +22,10 @@ from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 LETTERS: Final = 16
 TTL_SECONDS: Final = 300
 KEEP_ALL: Final = 1 << 40
-"""The TTL sent in requests that add or renew tokens.
+"""The TTL sent in requests that add or renew tokens. It is so long that no token exceeds it.
 
 With the real TTL, the state machine would delete other tokens by comparing their stamps with the
-proposer's (see token_ages.py).
+proposer's. That would compare the clocks of different members (see token_ages.py).
 """
 
 
@@ -34,10 +34,13 @@ class Users(Protocol):
 
     @property
     def auth(self) -> int | None:
-        """The packed auth state (`AuthState.packed`), or None if it has never been changed."""
+        """The auth revision and the enabled flag in one integer (`AuthState.packed`).
+
+        It is None if users, roles and the flag have never been changed.
+        """
 
     def auth_rows(self, prefix: str) -> Mapping[str, bytes]:
-        """Return the user, role or token rows whose names start with `prefix`."""
+        """Return the stored users, roles or tokens whose record names start with `prefix`."""
 
 
 class Source(Users, Protocol):
@@ -74,7 +77,11 @@ class SimpleTokens:
         self.ages = TokenAges()
 
     def find(self, token: str, source: Source, now: float) -> tuple[str, int | None, float]:
-        """Look up a token (see `Tokens.find`). Raises TokenAheadError if it may be too new."""
+        """Look up a token (see `Tokens.find`).
+
+        Raises TokenAheadError if the token names a Raft log entry that `source` has not applied
+        yet.
+        """
         letters, _, index = token.partition(".")
         if not (index.isascii() and index.isdigit()) or len(index) > 20:
             raise EtcdError(INVALID_AUTH_TOKEN)

@@ -123,10 +123,10 @@ class JsonCall(Call):
             self.cut_off(INTERNAL_ERROR)
 
     def reserve_capacity(self, size: int) -> bool:
-        """Grant buffer space for a response, unless the call is closed.
+        """Return whether a response may be produced, which is true unless the call is closed.
 
-        No reservation is needed: a connection's responses are produced one at a time and are
-        written as the client reads them.
+        Unlike a gRPC call, this reserves no buffer space: a connection's responses are produced one
+        at a time and are written as the client reads them.
         """
         return not self.closed
 

@@ -28,11 +28,17 @@ PIECE_BYTES: Final = 4096  # a larger message is encoded field by field
 
 
 class MalformedError(Exception):
-    """A request body is not JSON or does not match its message type. Most texts are etcd's."""
+    """A request body is not JSON or does not match its message type.
+
+    In most cases the exception's text is the one that etcd would send.
+    """
 
 
 class _ObjectWithDuplicates(dict[str, Any]):
-    """A JSON object with duplicate keys. They are an error only if they name a known field."""
+    """A JSON object with duplicate keys, which are listed in `names`.
+
+    A duplicate is an error only if it names a known field of the protobuf message.
+    """
 
     names: frozenset[str]
 
@@ -49,7 +55,11 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 class _FloatLiteral(float):
-    """A JSON number with a fraction or exponent. Keeps its text: floats are exact only to 2**53."""
+    """A JSON number with a fraction or an exponent.
+
+    It keeps the original text, because the number may be a 64-bit integer and floats are exact only
+    up to 2**53.
+    """
 
     def __init__(self, text: str) -> None:
         self.text = text

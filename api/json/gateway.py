@@ -95,7 +95,8 @@ PARTS_MAX: Final = 10_000
 PARTS_PER_OP: Final = 16
 """A body may have PARTS_MAX parts, plus PARTS_PER_OP for each operation that a txn may have.
 
-Parts are commas and opening braces. Braces count because top-level values need no separator.
+The number of parts estimates the number of JSON values without parsing: it counts commas and
+opening braces. Braces count because top-level values need no separator.
 """
 NOT_FOUND: Final = failure(Code.NOT_FOUND, "Not Found")
 Later = Callable[[float, Callable[[], None]], Any]
@@ -103,9 +104,9 @@ Later = Callable[[float, Callable[[], None]], Any]
 
 @frozen
 class _Target:
-    """A gRPC method and its message types.
+    """The gRPC method that an HTTP path maps to, with its request and response types.
 
-    `has_many` means that the client streams requests, `is_stream` that the server streams
+    `has_many` means that the client streams requests. `is_stream` means that the server streams
     responses.
     """
 
@@ -180,7 +181,8 @@ class JsonGateway:
                     request.body = message
                     self._call(request, target)
 
-            # Set first: `accept` may already start the call, which then replaces it.
+            # Set `on_drain` before `accept`, which may already start the call. The call then
+            # replaces this callback with its own.
             request.on_drain = lambda: request.reply(failure(STOPPED.code, STOPPED.text))
             accept(request, receive)
             return
@@ -222,10 +224,10 @@ class JsonGateway:
         return messages if messages or target.has_many else [b""]
 
     def begin(self, request: Request, target: _Target) -> JsonCall | None:
-        """Create the call for a request. Return None if it was rejected, as it would be over gRPC.
+        """Create the gRPC call for an HTTP request, or send an error and return None.
 
-        The interceptor and the authenticator see the same metadata that etcd's JSON gateway
-        forwards.
+        A request is rejected for the same reasons as over gRPC. The interceptor and the
+        authenticator see the same metadata that etcd's JSON gateway forwards.
         """
         method = self._router.get(target.path)
         if method is None:

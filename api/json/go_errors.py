@@ -78,7 +78,10 @@ def _is_in_array(text: str) -> bool:
 
 
 def _invalid(text: str, at: int, where: str) -> str:
-    """Return Go's "invalid character" message for offset `at`. Go shows only the first byte."""
+    """Return Go's "invalid character" message for the character at offset `at`.
+
+    Like Go, it shows only the first byte of a multi-byte character.
+    """
     if at >= len(text):
         return TOO_SOON
     character = chr(text[at].encode("utf-8", "surrogateescape")[0])

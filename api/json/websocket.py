@@ -119,7 +119,10 @@ def accept(request: Request, on_message: Callable[[bytes], None]) -> bool:
 
 
 def _metadata(headers: dict[str, str], protocols: str) -> dict[str, str]:
-    """Return the call's headers, which contain at most the client's token (rule 2)."""
+    """Return the headers to pass on to the gRPC call, which hold at most the client's token.
+
+    The token comes from the cookie `token`, or else from the WebSocket subprotocol list.
+    """
     found = {}
     if protocols:
         offered = protocols.partition("Bearer,")[2].strip()

@@ -40,10 +40,17 @@ from trouped.net.http.messages import Request, Response
 
 SHORT_PIECES: Final = 300
 SHORT_CHARACTERS: Final = 1 << 20
-"""A response within both limits (about one piece per node) is sent at once, not incrementally."""
+"""The limits for sending a response at once. A larger one is built incrementally.
+
+A piece is a fragment of the JSON text, and there is about one per key or directory.
+"""
 JSON: Final = "application/json"
 VALUE_BYTES_MAX: Final = 128 << 20
-"""An event also holds the previous value, and a database row is limited to a gigabyte."""
+"""The size limit of a v2 value.
+
+A write's event is stored in one database row together with the previous value, and a row is limited
+to a gigabyte.
+"""
 TIME_MAX: Final = (1 << 63) - 1
 """The last time that Go can represent, in the year 2262. A later expiry time means never."""
 V2_RELEASE: Final = 2
@@ -84,11 +91,11 @@ class Listings(Protocol):
         found: Callable[[int], bytes],
         refused: Callable[[V2Error, int], None],
     ) -> None:
-        """Answer `request` with the text that `write(reads)` yields.
+        """Answer `request` with the JSON text that `write(reads)` yields.
 
-        `reads` reflects at least the applied index `floor`. `found` (on success) or `refused` (on
-        error) is called with the store's index. `found` returns the header lines
-        (`Response.lines`).
+        `reads` is a reader of the v2 key tree that reflects at least the applied index `floor`. On
+        success, `found(index)` is called with the v2 store's index, and returns the header lines
+        (`Response.lines`). On an error, `refused(error, index)` is called.
         """
 
 
@@ -111,7 +118,7 @@ class PendingRequest:
         request.on_close = self.close
 
     def close(self) -> None:
-        """Stop waiting."""
+        """Stop waiting for the read or the proposal, whose result is then ignored."""
         self.closed = True
         self.request.on_close = None
 
@@ -226,7 +233,11 @@ class KeysService:
             )
 
     def put(self, request: Request, result: bytes) -> None:
-        """Respond like `done`, with a fast path for a put that replaced an existing key's value."""
+        """Send the response for an applied put.
+
+        If the put replaced an existing key's value, the response takes a fast path. Otherwise
+        `done` sends it.
+        """
         index, code, rest = decode_result(result)
         is_text = code == DONE and rest.startswith(b"{")
         answer = request.connection.answer_as
@@ -244,7 +255,10 @@ class KeysService:
             self._refuse(request, error, 0 if code == V2Code.UNAUTHORIZED else index)
 
     def _brief_done(self, request: Request, result: bytes) -> None:
-        """Respond like `done`, but on success send only the action (noValueOnSuccess)."""
+        """Send the response for an applied write that has noValueOnSuccess.
+
+        A successful response then contains only the `action` field.
+        """
         index, code, rest = decode_result(result)
         if code <= MADE:
             result = encode_result(index, brief_line(event_line(rest)), made=code == MADE)

@@ -127,7 +127,7 @@ class MembersService:
     def users(self, request: Request, *, enabled: bool) -> None:
         """Serve /v2/auth: report v2 authentication as disabled, and reject everything else.
 
-        `enabled` is true if the request is for the endpoint that reports whether it is enabled.
+        `enabled` is true if the request's path is /v2/auth/enable.
         """
         if enabled and request.method == "GET":
             request.reply(Response(200, b'{"enabled":false}\n', JSON, self._headers))
@@ -156,7 +156,10 @@ class MembersService:
         self._read(request, serve)
 
     def _read(self, request: Request, answer: Any) -> None:
-        """Respond with `answer(members)`; in a new cluster, first wait for a client URL."""
+        """Read the cluster's members, and respond with `answer(members)`.
+
+        In a new cluster, first wait up to START_SECONDS for some member to publish a client URL.
+        """
         waiting: Any = _PendingRequest(self, request, 0)
         until = time.monotonic() + START_SECONDS
 

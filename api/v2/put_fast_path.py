@@ -1,8 +1,9 @@
 """Fast path for the most common v2 request: a PUT that only sets the value of a key.
 
-If the request's headers are already in the header cache, the put is proposed directly from the
-received bytes. This skips HTTP parsing, routing and parameter validation, which cost more than the
-rest of such a request. Any unusual request takes the normal path. KeysService writes all responses.
+If an earlier request had the same headers, so that they are in the cache of parsed headers, the put
+is proposed directly from the received bytes. This skips HTTP parsing, routing and parameter
+validation, which cost more than all other work on the request. Any unusual request takes the normal
+path. KeysService writes all responses.
 """
 
 from __future__ import annotations

@@ -44,7 +44,8 @@ PREFIX: Final = b"/etcdserverpb.Auth/"
 FIRST_RELEASE: Final = 1
 """The value of `lowest_release` while a member runs the first release, which has no auth.
 
-It overrides whatever release the cluster recorded earlier.
+While such a member runs, auth changes are refused, even if the cluster earlier recorded that all
+members run a newer release.
 """
 OLD_MEMBERS: Final = (
     "trouped: not all members are known to check permissions: "
@@ -150,7 +151,7 @@ class AuthService:
         check()
 
     def disable(self, call: Call, data: bytes) -> None:
-        """Disable authentication. If auth was never configured, reply without proposing."""
+        """Disable authentication. If it was never configured, reply without a Raft proposal."""
         if parsed(pb.AuthDisableRequest, call, data) is None:
             return
 
@@ -361,7 +362,7 @@ class _Authentication:
         self._reply(revision, f"{self._letters}.{body.decode()}")
 
     def fail(self, status: Status) -> None:
-        """Start again if users changed after the password was verified; otherwise fail the call."""
+        """Fail the call, or verify the password again if users changed after it was verified."""
         if status == PASSWORD_CHECKED_EARLY:
             self.begin()
         else:

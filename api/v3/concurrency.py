@@ -46,11 +46,14 @@ OPS_MAX: Final = 2  # operations per txn branch; no recipe needs more
 
 
 class CallEndedError(Exception):
-    """Raised inside a recipe when its caller has disconnected or cancelled the call."""
+    """Raised inside a Lock or Election procedure (a recipe) when its client has gone.
+
+    The client has either disconnected or cancelled the call.
+    """
 
 
 class RecipeError(Exception):
-    """Raised by a recipe to fail its call with the exception's text."""
+    """Raised by a Lock or Election procedure (a recipe) to fail its call with this text."""
 
 
 @frozen
@@ -85,7 +88,11 @@ Recipe: TypeAlias = Generator[Step, Any, None]
 
 
 class RecipeRunner:
-    """Executes the steps of one recipe for one call."""
+    """Runs one recipe: a generator that implements a Lock or Election call.
+
+    The runner executes each step that the recipe yields (a write, a read or a wait), and resumes
+    the recipe with the result.
+    """
 
     def __init__(self, backend: Backend, hub: Hub, call: Call, recipe: Recipe) -> None:
         self._backend = backend
@@ -169,7 +176,10 @@ class RecipeRunner:
 
 
 class _StepAnswer:
-    """Stands in for a Call, to receive the result of a recipe's write or read."""
+    """Receives the result of a write or read made by a Lock or Election procedure (a recipe).
+
+    The backend uses it in place of a client's Call.
+    """
 
     path = b""  # not a client request, so its latency is not reported
 
@@ -273,9 +283,11 @@ def session(lease: int, new_id: Callable[[], int]) -> Generator[Step, Any, int]:
 def if_created(
     key: bytes, revision: int, then: list[RequestOp], otherwise: list[RequestOp]
 ) -> Generator[Step, Any, tuple[int, TxnResponse]]:
-    """Run a txn: `then` if `key` was created at `revision` (0: is absent), else `otherwise`.
+    """Run a txn that executes `then` if `key` was created at `revision`, and else `otherwise`.
 
-    Raises EtcdError if the txn is invalid, for example because the caller supplied an empty key.
+    A `revision` of 0 tests that the key does not exist. Returns the store's revision and the
+    response. Raises EtcdError if the txn is invalid, for example because the caller supplied an
+    empty key.
     """
     request = TxnRequest(success=then, failure=otherwise)
     request.compare.add(

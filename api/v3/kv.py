@@ -50,7 +50,10 @@ from trouped.net.grpc.frames import MALFORMED_MESSAGE, MALFORMED_REQUEST
 
 M = TypeVar("M", bound=Message)
 SMALL_RESPONSE_BYTES: Final = 1024
-"""Responses up to this size ignore backpressure: the client's requests cost it just as much."""
+"""Responses up to this size are sent without regard to backpressure.
+
+A client must spend about as many bytes on a request as such a response takes.
+"""
 NO_CUSTOM_SORT = "RangeStream does not support custom sort orders"
 NO_FILTERS = "RangeStream does not support revision filters"
 
@@ -141,10 +144,11 @@ class KvService:
         self._backend.read(call, serve, serializable=request.serializable, found=speculative)
 
     def range_stream(self, call: Call, data: bytes) -> None:
-        """Stream a range in chunks, all at one revision. Together they equal `range`'s response.
+        """Stream a range in chunks that are all read at one revision.
 
-        This differs from etcd if the request has a sort target but no sort order. etcd then sorts
-        each chunk separately, so it repeats and loses keys when there are more than ten.
+        Together the chunks equal the response of Range. This differs from etcd if the request has a
+        sort target but no sort order. etcd then sorts each chunk separately, so it repeats and
+        loses keys when the range has more than ten keys.
         """
         request = self._parse_and_check(RangeRequest, call, data, check_range_request)
         if request is None:
@@ -232,11 +236,11 @@ def check_space(view: Any) -> None:
 
 
 def refused(backend: Backend, call: Call, status: Status) -> None:
-    """Fail a call whose proposal the state machine has rejected.
+    """Fail a call whose proposal the state machine has rejected with `status`.
 
-    If a txn has several errors, etcd reports the first, so the txn is checked again against a read
-    view. The rejected txn changed nothing, so an error found in this slightly later state is
-    equally valid.
+    A txn may have several errors, and etcd reports the first. To report the same one, a rejected
+    txn is checked again against a read view. The txn changed nothing, so an error found in this
+    slightly later state is equally valid.
     """
     request = call.context
     if not isinstance(request, TxnRequest) or status not in CHECKS:

@@ -104,10 +104,10 @@ class LeaseService:
             self._require_user(call, partial(self._backend.propose, Op.LEASE_REVOKE, data, call))
 
     def _require_user(self, call: Call, proceed: Callable[[], None]) -> None:
-        """Call `proceed` if authentication is disabled or this member knows the caller's user.
+        """Call `proceed` if authentication is disabled or the caller is a known user.
 
-        The state machine would trust the user name in the token, because a lease without keys gives
-        it no permission to check.
+        The state machine checks a user only through the permissions on a lease's keys. For a lease
+        without keys it would accept any user name in a token, so the check is made here.
         """
         guard = self._backend.guard
         if not guard.on:
@@ -189,7 +189,10 @@ def _reply(call: Call, answer: bytes) -> None:
 
 
 class _TimeToLive:
-    """Completes a TimeToLive call once the lessor reports the remaining TTL. A `LeaseAnswer`."""
+    """Completes a TimeToLive call once the lessor reports the remaining TTL.
+
+    It implements the `LeaseAnswer` protocol.
+    """
 
     def __init__(
         self,

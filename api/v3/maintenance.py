@@ -142,9 +142,10 @@ class MaintenanceService:
             self._backend.defragment(call)
 
     def downgrade(self, call: Call, data: bytes) -> None:
-        """Validate, enable or cancel a downgrade of the cluster version. No file format changes.
+        """Validate, enable or cancel a downgrade of the cluster version.
 
-        As in etcd, cancelling succeeds even if no downgrade is in progress.
+        A downgrade changes no file format. As in etcd, cancelling succeeds even if no downgrade is
+        in progress.
         """
         request = parsed(DowngradeRequest, call, data)
         if request is None:

@@ -73,8 +73,9 @@ def check_compact_request(request: CompactionRequest) -> None:
 def check_txn_request(request: TxnRequest, max_ops: int) -> None:
     """Reject a Txn with too many operations, an invalid operation, or a key written twice.
 
-    The checks run in that order. Each level of nesting uses up as much of `max_ops` as its longest
-    list, and a nested transaction may use the remainder.
+    The checks run in that order. `max_ops` is a budget shared by all levels of nesting. A txn uses
+    as much of it as the longest of its `compare`, `success` and `failure` lists, and each nested
+    txn may use the remainder.
     """
     _check_budget(request, max_ops)
     # Check for overlaps only now, when the number of operations is known to be bounded.

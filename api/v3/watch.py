@@ -223,7 +223,11 @@ class WatchStream:
         self._live = 0
 
     def _resolve_caller(self, message: bytes) -> bool:
-        """Return True if the caller is resolved. Otherwise hold `message` and look up the token."""
+        """Return whether the stream's user is identified well enough to handle `message` now.
+
+        If not, start to look up the stream's token, and queue `message` until the lookup has
+        finished.
+        """
         guard, call = self._service.backend.guard, self.call
         self._hub.revision_now()  # also refreshes the cached users and roles
         if not guard.on or self._token_error is not None or guard.known(call) is not None:
@@ -249,7 +253,7 @@ class WatchStream:
         self.call.abort()
 
     def fail(self, status: Status) -> None:
-        """Record that the token lookup failed, so that the held create requests are rejected."""
+        """Record that the token lookup failed, so that the queued create requests are rejected."""
         self._token_error = status
         self._service.backend.soon(guarded(self.call, self._replay_held))
 
@@ -399,7 +403,10 @@ class WatchStream:
     # --- progress -----------------------------------------------------------------------------
 
     def _request_progress(self) -> None:
-        """Queue a progress request for the end of the hub's next pass. Repeats are coalesced."""
+        """Queue a progress request, to be answered after the watch hub has next read events.
+
+        Several pending requests get one response.
+        """
         if self._live:
             self._service.waiting[self] = None
             self._hub.hurry()

@@ -57,7 +57,7 @@ class Backups:
         return len(self._running) + len(self._waiting)
 
     def start(self, call: Call, version: str) -> None:
-        """Stream a backup as SnapshotResponses. It is queued if too many are already running."""
+        """Stream a backup as SnapshotResponses, or queue the call if too many are running."""
         if len(self._waiting) >= WAITING_MAX:
             self._waiting = deque(each for each in self._waiting if not each[0].closed)
         if len(self._waiting) >= WAITING_MAX:
@@ -126,9 +126,9 @@ class _Backup:
         self._file: IO[bytes] = TemporaryFile(dir=directory, prefix="snapshot.")  # noqa: SIM115
         command = [sys.executable, "-P", "-m", PROGRAM, os.fspath(directory), str(os.getpid())]
         try:
-            # Linux may divide CPU time by session (autogroup), and niceness counts only within a
-            # session. In ours the child would use up the actors' share, which doubles the latency
-            # of puts.
+            # Start the child in its own process session. Linux may divide CPU time by session
+            # (autogroup), and niceness counts only within one. In the actors' session the child
+            # would use up their share, which doubles the latency of puts.
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,

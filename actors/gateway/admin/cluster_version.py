@@ -1,14 +1,16 @@
-"""Maintains the cluster version. The leader's gateway 0 sets it, and raises it after an upgrade.
+"""Maintains the cluster version: the etcd version that all members of the cluster support.
 
-The version is lowered during a downgrade, and raised again if the downgrade is cancelled.
+Gateway 0 of the leader sets the version, and raises it after an upgrade. It lowers the version
+during a downgrade, and raises it again if the downgrade is cancelled.
 
 Every member reports its version to its peers (transport/peers/manager.py), so the leader knows the
 lowest. If a member has not reported and no version is set yet, the leader waits briefly and then
-sets the oldest version, as etcd does. A later poll raises it. A new leader continues where the
-previous one stopped.
+sets the oldest version, as etcd does. A later poll raises the version. A new leader continues where
+the previous one stopped.
 
-The leader also records the lowest trouped release (kv.version.RELEASE), which determines the
-features that all members support. It does so once every member has reported.
+The leader also records the *common release*: the lowest trouped release (kv.version.RELEASE) that
+any member runs. It determines the features that all members support, and is recorded once every
+member has reported.
 """
 
 from __future__ import annotations
@@ -28,7 +30,10 @@ SILENCE_SECONDS: Final = 1.0
 
 
 class ClusterVersion:
-    """Proposes the cluster version and the common release. Times are monotonic seconds."""
+    """Proposes the cluster version and the lowest trouped release that any member runs.
+
+    Times are monotonic seconds.
+    """
 
     def __init__(
         self,
@@ -40,9 +45,11 @@ class ClusterVersion:
         lowest_release: Callable[[], int],
         attributes: Callable[[int], bytes],
     ) -> None:
-        """`lowest()` and `lowest_release()` return TransportState's lowest version and release.
+        """Take the callbacks that supply the members' versions.
 
-        `attributes(release)` encodes this member's attributes together with the common release.
+        `lowest()` and `lowest_release()` return the lowest version and release among the members,
+        as published in TransportState. `attributes(release)` encodes this member's name and client
+        URLs together with the release to record.
         """
         self._lowest_release = lowest_release
         self._attributes = attributes
@@ -69,7 +76,7 @@ class ClusterVersion:
             alone = len(view.members()) == 1
             release = view.release()
             target = view.downgrade()
-        if decided is not None and release:  # until then, clients may be waiting
+        if decided is not None and release:  # until both are set, clients may be waiting
             self._next_poll = now + POLL_SECONDS
         lowest = packed(VERSION) if alone else self._lowest()
         if not lowest and now - self._led_since < SILENCE_SECONDS:
@@ -94,7 +101,10 @@ class ClusterVersion:
         self._proposals.add(Op.CLUSTER_VERSION, wanted.encode(), _Update(self, wanted))
 
     def release_finished(self) -> None:
-        """Allow the next proposal. The next poll reads this one's outcome from the database."""
+        """Note that proposing the members' lowest release has finished, so another may start.
+
+        The next `poll` reads from the database whether the release was recorded.
+        """
         self._in_flight = False
 
     def version_finished(self, version: str, refused: Status | None) -> None:
@@ -107,7 +117,11 @@ class ClusterVersion:
 
 
 class _Release:
-    """Receives the result of proposing the release. The next poll notices a failure."""
+    """Receives the result of proposing the lowest release that any member runs.
+
+    A failure needs no handling here: the next poll finds the release unrecorded and proposes it
+    again.
+    """
 
     def __init__(self, owner: ClusterVersion) -> None:
         self._owner = owner

@@ -1,7 +1,8 @@
-"""Serves the Defragment RPC: each call waits until shared memory shows that a run has ended.
+"""Serves the Defragment RPC: each call waits until a defragmentation run has ended.
 
-The gateway requests a run by setting its `defrag_awaited` slot, which the compactor polls. A run
-needs neither a leader nor the Raft log, and continues if its callers disconnect.
+The gateway requests a run by setting `defrag_awaited` in shared memory, which the compactor polls.
+The end of the run is also reported in shared memory. A run needs neither a leader nor the Raft log,
+and continues if its callers disconnect.
 """
 
 from __future__ import annotations
@@ -39,18 +40,21 @@ class Defragments:
         return len(self._waiting)
 
     def have_ended(self) -> bool:
-        """Whether any run has ended since the last call, even one requested by another gateway."""
+        """Whether a defragmentation has ended since this method was last called.
+
+        Defragmentations that another gateway requested count too.
+        """
         before, self._seen = self._seen, self._compactor.defrags_ended
         return self._seen != before
 
     def begin(self, call: Call) -> None:
-        """Answer the call when the current run ends. If there is none, request one."""
+        """Answer `call` when the running defragmentation ends. If none is running, request one."""
         run = self._compactor.defrags_ended + 1
         self._shared.defrag_awaited = run
         self._waiting.append((run, call))
 
     def poll(self) -> None:
-        """Answer the calls whose run has ended, and drop those that have closed."""
+        """Answer the calls whose defragmentation has ended, and drop the calls that have closed."""
         ended, outcome = self._compactor.last_defrag()
         pending = []
         for run, call in self._waiting:
@@ -68,9 +72,10 @@ class Defragments:
 
 
 class DefragHealth:
-    """Implements the feature gate StopGRPCServiceOnDefrag: health is NOT_SERVING during a run.
+    """Reports the gRPC health status NOT_SERVING while the database is being defragmented.
 
-    Clients that check health use another member meanwhile. Calls that arrive anyway are served.
+    This implements the feature gate StopGRPCServiceOnDefrag. Clients that check health use another
+    member meanwhile. Calls that arrive anyway are served.
     """
 
     def __init__(self, shm: SharedTable, log: Logger, changed: Callable[[], None]) -> None:
@@ -80,7 +85,7 @@ class DefragHealth:
         self.active = False
 
     def poll(self) -> None:
-        """Notify the health service when a run has started or ended. Call this frequently."""
+        """Notify the health service if a defragmentation has started or ended. Call frequently."""
         active = bool(self._compactor.defrag_inflight)
         if active == self.active:
             return

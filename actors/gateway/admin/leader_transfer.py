@@ -44,7 +44,10 @@ class Transfers:
         return len(self._waiting)
 
     def begin(self, call: Call, target: int, now: float) -> None:
-        """Ask the raft node to transfer leadership to the voter `target`, and wait for that."""
+        """Ask the raft node to transfer leadership to the voter `target`.
+
+        `poll` answers the call once `target` is the leader.
+        """
         status = self._status
         if not status.is_leader:
             call.fail(NOT_LEADER)

@@ -56,7 +56,11 @@ def proposal_for(change: MemberChange) -> ProposeChange:
 
 @slotted
 class _Waiting:
-    """A pending change. `ask_at`, the time of the next send, is infinite until it is validated."""
+    """A pending membership change and the call that requested it.
+
+    `ask_at` is the time at which to send the change to the raft node next. It is infinite until the
+    change has been validated.
+    """
 
     call: Call
     change: MemberChange
@@ -81,7 +85,11 @@ class MemberChanges:
         strict: bool,
         learners_max: int,
     ) -> None:
-        """`read(call, serve)` queues a linearizable read. `timed_out(began)` chooses the error."""
+        """Take the callbacks through which changes are validated and proposed.
+
+        `read(call, serve)` queues a linearizable read. `timed_out(began)` returns the error for a
+        change that began at that time and has timed out.
+        """
         self._reader = reader
         self._read = read
         self._send = send
@@ -97,9 +105,9 @@ class MemberChanges:
         return len(self._waiting)
 
     def begin(self, call: Call, kind: Kind, member: Member, done: Changed) -> None:
-        """Validate and propose a change. `done(members, member)` answers the call once it applies.
+        """Validate and propose a membership change. A new member is assigned its id here.
 
-        A new member is assigned its id here.
+        Once the change has been applied, `done(members, member)` is called to answer the call.
         """
         if kind == "add":
             member = replaced(member, id=member_id(member.peer_urls, "", int(time.time())))
@@ -123,7 +131,11 @@ class MemberChanges:
         self._read(call, serve)
 
     def _check(self, view: View, change: MemberChange) -> MemberChange:
-        """Validate a change and tie it to this view's membership. Raises EtcdError if invalid."""
+        """Validate a change against the membership in `view`. Raises EtcdError if it is invalid.
+
+        Returns the change with `after` set to the newest change in the view, which records the
+        membership that was checked.
+        """
         members, past = {member.id: member for member in view.members()}, view.past()
         check_member_change(members, past, change, self._learners_max)
         status = self._status
@@ -147,7 +159,7 @@ class MemberChanges:
         index = self._status.applied_index
         if index != self._seen_index or any(pending.ask_at == inf for pending in self._waiting):
             with self._reader.view() as view:
-                self._seen_index = min(index, view.applied_index)  # the slot may be ahead
+                self._seen_index = min(index, view.applied_index)  # shared memory may be ahead
                 self._waiting = [
                     pending for pending in self._waiting if not self._try_finish(pending, view, now)
                 ]

@@ -1,4 +1,4 @@
-"""Hashes and verifies passwords with bcrypt, in a child process because each takes about 0.1 s.
+"""Hashes and verifies passwords with bcrypt, in a child process because a hash takes about 0.1 s.
 
 The child runs at the lowest priority, and its queue is bounded. Successful verifications are
 cached, so many clients that reconnect at once cost one hash per user. The cache holds only keyed
@@ -34,7 +34,11 @@ DEFAULT_COST: Final = 10
 
 Done = Callable[[bytes], None]
 Job = tuple[bytes, Done, Asker, bytes]
-"""The frame for the hasher, its callback, the caller, and a check's digest (else empty)."""
+"""One bcrypt job: (request for the child process, result callback, waiting call, cache key).
+
+The key identifies the password in the cache of verified ones. It is empty if the job creates a
+hash.
+"""
 
 
 class Passwords:

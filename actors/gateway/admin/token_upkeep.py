@@ -1,11 +1,16 @@
-"""Background work on simple tokens: renews those in use, ages the others, deletes expired ones.
+"""Background work on simple auth tokens: renews those in use, and deletes expired ones.
 
-Every gateway scans the token rows, a slice per tick, so that a token's age counts from when it was
-written and not from when a client first presents it here (api/auth/token_ages.py). The ages are
-saved in the data directory and survive restarts. The leader deletes tokens at twice their TTL,
-which leaves time for renewals in flight and keeps old tokens from members that join later.
+Each token is a row in the database. The row holds a *stamp*, a number that changes when the token
+is renewed. A member measures a token's age from the moment it first saw that stamp
+(api/auth/token_ages.py).
 
-Only requests that release 0.2 applies the same way are proposed, so mixed clusters do not diverge.
+Every gateway scans the token rows, a few per tick, so that a token's age counts from when it was
+written and not from when a client first presents it here. The ages are saved in the data directory
+and survive restarts. The leader deletes tokens at twice their TTL, which leaves time for renewals
+in flight and keeps old tokens from members that join later.
+
+This module proposes only requests that release 0.2 applies in the same way, so members of different
+releases do not diverge.
 """
 
 from __future__ import annotations
@@ -31,7 +36,11 @@ RENEW_SECONDS_MIN: Final = 0.5
 
 
 class AgesFile:
-    """A file, shared by the gateways, of the wall-clock time at which each token stamp was seen."""
+    """The file that preserves the ages of auth tokens across restarts. All gateways share it.
+
+    It maps each stamp (the number stored with a token when it is issued or renewed) to the
+    wall-clock time at which this member first saw the stamp.
+    """
 
     def __init__(self, data_dir: Path, gateway: str, log: Logger) -> None:
         self._path = data_dir / "member" / "token-ages"
@@ -46,7 +55,7 @@ class AgesFile:
         return self._writer is not None and self._writer.is_alive()
 
     def load(self) -> dict[int, float] | None:
-        """Return what was saved; None if there is no usable file."""
+        """Return when each token stamp was first seen, or None if there is no usable file."""
         try:
             saved = msgpack.unpackb(self._path.read_bytes())
             return {int(stamp): float(seen) for stamp, seen in saved}
@@ -87,7 +96,10 @@ class _Outcome:
 
 
 class TokenUpkeep:
-    """The token timers of one gateway. Times are the authenticator's: seconds of CLOCK_BOOTTIME."""
+    """The periodic work of one gateway on simple auth tokens: ageing, renewal and deletion.
+
+    Times are seconds of CLOCK_BOOTTIME, as in the authenticator.
+    """
 
     def __init__(
         self,
@@ -110,7 +122,10 @@ class TokenUpkeep:
         self._unseen: set[int] = set()  # known stamps that this pass has not found yet
 
     def restore(self, now: float, *, has_run: bool) -> None:
-        """Load the saved ages. `has_run`: the member has served from this data before."""
+        """Load the saved ages of the tokens.
+
+        `has_run` says whether the member has served clients from this data directory before.
+        """
         ages, saved = self._ages, self._file.load()
         for stamp, seen in (saved or {}).items():
             ages.note(stamp, now - max(0.0, ages.wall_clock() - seen))
@@ -118,7 +133,10 @@ class TokenUpkeep:
         ages.inheriting = has_run and saved is None
 
     def run(self, *, deletes: bool) -> None:
-        """Do one tick's work; with `deletes`, also propose to delete expired tokens."""
+        """Scan some token rows, save the tokens' ages, and renew the tokens that are in use.
+
+        Called once per tick. With `deletes`, it also proposes to delete expired tokens.
+        """
         now, ages = self._guard.now, self._ages
         stamps = self._scan(now)
         if ages.first_seen.keys() != self._saved and not self._file.busy:
@@ -131,7 +149,10 @@ class TokenUpkeep:
             self._delete_expired(stamps, now)
 
     def _scan(self, now: float) -> dict[str, int]:
-        """Note the stamps of the next slice of rows, and return them by row name."""
+        """Read the next SCAN_ROWS token rows, and record when each row's stamp was first seen.
+
+        Returns the stamps by row name.
+        """
         ages = self._ages
         if not self._cursor:
             self._unseen = set(ages.first_seen)
@@ -169,11 +190,12 @@ class TokenUpkeep:
 
 
 def deletion(bucket: int, below: int) -> bytes:
-    """Return a request that deletes tokens whose digests begin with the byte `bucket`.
+    """Return a request that deletes old tokens whose digests begin with the byte `bucket`.
 
-    It deletes all with stamps under `below - 1`, and none with a stamp of `below` or more. A
-    TOKENS_USED request sweeps the bucket `now % 256` for stamps under `now - 2 * ttl`, so both
-    arguments are chosen to that end.
+    A token's stamp is the number stored when it was issued or last renewed. The request deletes all
+    tokens with stamps under `below - 1`, and none with a stamp of `below` or more. It is a
+    TOKENS_USED request, which sweeps the bucket `now % 256` for stamps under `now - 2 * ttl`. Its
+    `now` and `ttl` are chosen to select this bucket and limit.
     """
     now = below + (bucket - below) % 256
     return encode_tokens_used((), now, (now - below + 1) // 2)

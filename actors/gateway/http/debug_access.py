@@ -47,8 +47,8 @@ def _refusal(status: int, text: str, *headers: tuple[str, str]) -> Response:
     return Response(status, body, "application/json", headers, closes=True)
 
 
-# Not Basic: a browser would open its own dialog, and then attach the password to the requests that
-# other sites make it send.
+# The challenge is Bearer, not Basic. With Basic a browser would open its own login dialog, and then
+# attach the password to the requests that other sites make it send.
 _CHALLENGE: Final = ("WWW-Authenticate", 'Bearer realm="trouped"')
 _NEEDS_ROOT: Final = "debug routes need the password or token of a user with the root role"
 NEEDS_CERTIFICATE: Final = _refusal(403, "debug routes need a client certificate: use an https URL")
@@ -84,7 +84,10 @@ class _Client:
         return self.request.closed
 
     def fail(self, status: Status) -> None:
-        """Refuse the request. An overload or a timeout says nothing about the credentials."""
+        """Refuse the request: with 401 or 403 for bad credentials, and otherwise with 503.
+
+        An overload or a timeout gets 503 because it does not show that the credentials are wrong.
+        """
         self.request.reply(_REFUSALS.get(status) or _refusal(503, status.text))
 
 
@@ -112,7 +115,11 @@ class DebugAccess:
     def admit(
         self, request: Request, handle: Callable[[Request], None], *, on_metrics_url: bool
     ) -> None:
-        """Refuse a request, or pass it to `handle`. A stream ends when it would be refused."""
+        """Check a debug request's credentials, and either refuse it or pass it to `handle`.
+
+        A streaming response is checked again periodically, and is ended once its credentials no
+        longer suffice.
+        """
         client = _Client(request, self._guard, on_metrics_url=on_metrics_url)
 
         def admitted() -> None:
@@ -123,7 +130,8 @@ class DebugAccess:
         self._check_soon(client, admitted)
 
     def _check_soon(self, client: _Client, handle: Callable[[], None]) -> None:
-        # Reads retries with a linearizable read if the token is newer than this member's database.
+        # If the token is newer than this member's database, the `Reads` queue repeats this as a
+        # linearizable read.
         self._read(client, partial(self._check, handle), serializable=True)
 
     def _check(self, handle: Callable[[], None], view: Source, client: _Client) -> None:
@@ -160,7 +168,7 @@ class DebugAccess:
         return True
 
     def _listener_refusal(self, client: _Client) -> Response | None:
-        """Return the refusal if the request's listener may not serve debug routes."""
+        """Return an error response if the URL that the client used may not serve debug routes."""
         if client.on_metrics_url:
             is_protected = self._guard.on or self._needs_certificate
             return NOT_FOUND if is_protected and not self._metrics_are_exempt else None

@@ -87,7 +87,10 @@ Handler = Callable[[Request], Response | None]
 
 
 class Rates(Generic[T]):
-    """Keeps recent samples, so that rates cover about a second however often clients poll."""
+    """Keeps recent samples of counters, from which the debug routes compute rates.
+
+    A rate then covers about a second, however often clients poll.
+    """
 
     def __init__(self, take: Callable[[], T]) -> None:
         self._take = take
@@ -249,7 +252,7 @@ class DebugRoutes:
             return _json(work())
         except (ObserveError, ControlTimeoutError) as error:
             return _failed(str(error) or "no answer")
-        # it has only read state, so the gateway can go on
+        # The handler changes no state, so the gateway can keep serving.
         except Exception as error:  # noqa: BLE001
             return _failed(report_failure(error), 500)
 
@@ -282,7 +285,7 @@ class DebugRoutes:
         return crash.load(crash.crash_directory(Path(self._view().info["data_dir"])), name)
 
     def _tap(self, name: str) -> list[dict[str, Any]]:
-        """Return the messages that an actor handles within one second, without values."""
+        """Return the messages that an actor handles within one second, omitting stored values."""
         seen: list[dict[str, Any]] = []
         tap.tap(
             self._view(), name, seen.append, limit=TAP_MESSAGES, seconds=TAP_SECONDS, remote=True

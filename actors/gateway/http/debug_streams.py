@@ -47,14 +47,15 @@ def format_event(data: Any, *, event: str = "", number: str = "") -> str:
 def report_failure(error: Exception) -> str:
     """Report a debug route's unexpected exception, and return the error text for the client.
 
-    The route has only read state, so the exception is never fatal. Any thread may call this.
+    The route changes no state, so the exception never crashes the gateway. Any thread may call
+    this.
     """
     containment.report(error)
     return redact_bytes(f"{type(error).__name__}: {error}")
 
 
 class EventStreams:
-    """The open streams of one gateway. Only the event loop's thread calls it."""
+    """The open server-sent event streams of one gateway. Use it only on the event loop's thread."""
 
     def __init__(
         self,
@@ -99,7 +100,7 @@ class EventStreams:
             produce(stream)
         except (ObserveError, ControlTimeoutError) as error:
             stream.send(format_event({"error": str(error) or "no answer"}, event="failed"))
-        # it has only read state, so the gateway can go on
+        # A stream changes no state, so the gateway can keep serving.
         except Exception as error:  # noqa: BLE001
             stream.send(format_event({"error": report_failure(error)}, event="failed"))
         stream.finish()
@@ -176,7 +177,10 @@ class _Heartbeat:
         self._last_sent = time.monotonic()
 
     def filled(self, text: str) -> str:
-        """Return `text`, or a heartbeat if it is empty and the stream has been idle too long."""
+        """Return `text`.
+
+        If `text` is empty and the stream has been idle, return a heartbeat event.
+        """
         now = time.monotonic()
         if not text and now - self._last_sent < ALIVE_SECONDS:
             return ""
@@ -185,7 +189,10 @@ class _Heartbeat:
 
 
 def _stream_events(stream: _Stream, view: MemberView, after: str) -> None:
-    """Send the supervisor's events until the stream ends. None come while it does not answer."""
+    """Send the supervisor's events until the stream ends.
+
+    While the supervisor does not respond, the client receives only heartbeats.
+    """
     heartbeat = _Heartbeat()
     with events.EventReader(view, after=after) as reader:
         while not stream.ended:

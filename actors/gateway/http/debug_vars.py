@@ -10,7 +10,11 @@ from trouped.observe.state import state
 
 
 def expvars(view: MemberView) -> dict[str, Any]:
-    """Return the variables. Blocks on the raft node, and raises ObserveError if it is silent."""
+    """Return the content of `/debug/vars`.
+
+    Blocks while it asks the raft node for its status, and raises ObserveError if there is no
+    response.
+    """
     status = state(view, "raft-node")["state"].get("status")
     if status is None:  # frozen, dead or still starting
         raise ObserveError("the raft node does not answer")

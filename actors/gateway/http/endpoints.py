@@ -39,7 +39,10 @@ ANY_METHOD: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
 
 
 class _Probe:
-    """A health-check read. It reports an error text, which is empty on success."""
+    """Stands in for a client's call in the database read of a health check.
+
+    It calls `done` with the error text, which is empty on success.
+    """
 
     closed = False
 

@@ -1,4 +1,7 @@
-"""Explains a gateway's slow requests while the flight recorders still hold them, and keeps that.
+"""Finds a gateway's slow requests, and stores an explanation of where each spent its time.
+
+An explanation is built from the actors' flight recorders (ring buffers of recent messages), so it
+must be made before those records are overwritten.
 
 Each tick scans the gateway's new records, which takes tens of microseconds. A request that took
 longer than the threshold is explained at once. Explaining reads all recorders and takes
@@ -46,10 +49,10 @@ class SlowRequests:
     def __init__(
         self, context: ActorContext, shm: SharedTable, log: Logger, *, first_sample: float = 0.0
     ) -> None:
-        """The threshold is --warning-unary-request-duration. If it is 0, only samples are kept.
+        """A request is slow if it takes longer than --warning-unary-request-duration.
 
-        `first_sample` is the earliest time for a sample, which excludes the member's own start-up
-        requests.
+        If that flag is 0, only periodic samples are explained. `first_sample` is the earliest time
+        for a sample, which excludes the member's own start-up requests.
         """
         # open now: file descriptors may run out later
         self._view = MemberView(context.run_dir, shm)
@@ -64,7 +67,7 @@ class SlowRequests:
         self._credit = CREDIT_SECONDS_MAX
         self._credited = 0.0
         self.answered: Callable[[list[Answered]], None] = lambda found: None
-        """Called with the requests answered since the last tick that the recorder still holds."""
+        """Called each tick with the newly answered requests found in the flight recorder."""
         self._slow: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         self._samples: deque[dict[str, Any]] = deque(maxlen=KEPT_MAX)
         rate = context.config.distributed_tracing_sampling_rate
@@ -107,7 +110,10 @@ class SlowRequests:
         return explanations
 
     def _explain_some(self, slow: list[Record], now: float) -> list[dict[str, Any]]:
-        """Explain the slowest requests while the time budget, in seconds, lasts."""
+        """Return timing breakdowns of the first requests in `slow`, which is sorted slowest first.
+
+        It stops when explaining has used up its share of the gateway's time (SHARE_MAX).
+        """
         earned = (now - self._credited) * SHARE_MAX
         self._credit = min(CREDIT_SECONDS_MAX, self._credit + earned)
         self._credited = now
@@ -131,7 +137,11 @@ class SlowRequests:
         return {"slow": list(self._slow), "samples": list(self._samples)}
 
     def _note(self, record: Record, found: list[tuple[Record, int]]) -> None:
-        """Match a response record to its request. A resent request counts from its first send."""
+        """Process one flight recorder record: remember a request, or match a response to it.
+
+        Answered requests are appended to `found` with their duration in nanoseconds. The duration
+        of a resent request counts from its first send.
+        """
         if record.kind == Kind.OUT and record.tag in (PROPOSE, READ_INDEX):
             if len(self._open) >= OPEN_MAX:
                 del self._open[next(iter(self._open))]
@@ -155,7 +165,10 @@ class SlowRequests:
 
 
 def _stats(explained: dict[str, Any]) -> dict[str, Any]:
-    """Return the known fields of etcd's "request stats" log line, plus trouped's verdict."""
+    """Return the fields of etcd's "request stats" log line that are available here.
+
+    The extra field `verdict` summarises why the request was slow.
+    """
     return {
         "time spent": f"{explained['total_ns'] / 1e9:.6f}s",
         "operations": explained["operations"],

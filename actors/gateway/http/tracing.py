@@ -29,7 +29,7 @@ Explained = Mapping[str, Any]
 
 
 class Sampler:
-    """Decides which samples become traces, aiming at `rate` per million requests."""
+    """Chooses the sampled requests to export as traces, aiming at `rate` per million requests."""
 
     def __init__(self, rate: int, chance: Callable[[], float]) -> None:
         """`chance()` returns a random number between 0 and 1."""
@@ -42,14 +42,20 @@ class Sampler:
         self._requests += requests
 
     def wants(self) -> bool:
-        """Whether to export the latest sample, which stands for all requests counted so far."""
+        """Decide at random whether to export the latest sampled request as a trace.
+
+        The probability grows with the number of requests counted since the previous decision.
+        """
         likelihood = self._requests * self._rate / MILLION
         self._requests = 0
         return likelihood > 0 and self._chance() < likelihood
 
 
 class TraceExporter:
-    """Exports explanations as traces. `send` never blocks, and must be called from one thread."""
+    """Exports the timing breakdowns of requests (observe.explain) as OpenTelemetry traces.
+
+    `send` never blocks, and must be called from one thread.
+    """
 
     def __init__(self, config: ActorConfig, name: str, log: Logger) -> None:
         """`name` is the gateway's name. The settings are etcd's --distributed-tracing-* flags."""

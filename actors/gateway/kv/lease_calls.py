@@ -33,7 +33,11 @@ WAITING_MAX: Final = 200_000
 
 
 class LeaseAnswer(Protocol):
-    """The receiver of responses from the lessor. `token` is the value it passed to `ask`."""
+    """The receiver of the lessor's responses to keep-alive and TTL requests.
+
+    Each response comes with the `token` that was passed to `LeaseCalls.ask`, which identifies the
+    request.
+    """
 
     closed: bool
 
@@ -44,13 +48,15 @@ class LeaseAnswer(Protocol):
         """Receive the error with which the request failed."""
 
     def settle(self) -> None:
-        """Flush: all responses that arrived together have now been delivered."""
+        """Called after each batch of responses, so that the receiver can send them together."""
 
 
 class _Request:
-    """One pending request to the lessor. It can stand in for a call in a database read.
+    """One pending keep-alive or TTL request to the lessor.
 
-    It is never `closed`, so every such read ends in either `_check_database` or `fail`.
+    If the lessor does not know the lease, this object takes the place of a client's call in a
+    database read. Its `closed` is always False, so that read is never skipped: it ends in either
+    `_check_database` or `fail`.
     """
 
     closed = False
@@ -104,7 +110,7 @@ class LeaseCalls:
         return self._waiting
 
     def ask(self, kind: int, lease: int, answer: LeaseAnswer, token: Any) -> None:
-        """Queue a request of a messages.LeaseKind for the next `flush`."""
+        """Queue a request about `lease` for the next `flush`. `kind` is a messages.LeaseKind."""
         if self._waiting >= WAITING_MAX:
             answer.refused(token, REQUEST_TOO_MANY_REQUESTS)
             return

@@ -1,13 +1,14 @@
 """A gateway's write path: batches requests, proposes them, and matches results to their calls.
 
-The session makes each request take effect exactly once, as in RIFL (Lee et al., SOSP 2015).
-Requests are numbered from 1 and travel in batches. A batch never changes its content or its
-numbers, so it is safe to propose it again: the state machine answers a duplicate with the first
-result. The session's *mark* (low-water mark) is the lowest unanswered number. The state machine may
-forget the results below it.
+Each gateway process has a *session*, which makes each request take effect exactly once, as in RIFL
+(Lee et al., SOSP 2015). The session's requests are numbered from 1 and travel in batches. A batch
+never changes its content or its numbers, so it is safe to propose it again: the state machine
+answers a duplicate with the first result. The session's *mark* (low-water mark) is the lowest
+unanswered number. The state machine may forget the results below the mark.
 
-Lease revocations have a queue of their own. They do not wait behind other requests, and are
-accepted when the main queue is full.
+The *credit* (CREDIT_REQUESTS and CREDIT_BYTES) limits how much may be in flight. Further requests
+wait in a queue. Lease revocations have a queue of their own. They do not wait behind other
+requests, and are accepted when the main queue is full.
 
 Invariants: the numbers of unanswered batches ascend; the requests and bytes in flight never exceed
 the credit; a call is answered at most once.
@@ -49,7 +50,10 @@ URGENT: Final = frozenset((Op.LEASE_REVOKE,))
 
 
 class SessionClosedError(Exception):
-    """The session was closed through the Raft log, because another gateway has taken its slot."""
+    """The state machine has closed this gateway's session.
+
+    That happens when another process opens a session for the same member and gateway number.
+    """
 
 
 class Answer(Protocol):
@@ -58,9 +62,9 @@ class Answer(Protocol):
     closed: bool
 
     def answered(self, revision: int, body: bytes) -> None:
-        """Receive the result.
+        """Receive the result of the proposed request.
 
-        `revision` is the store's, and `body` is the response without header.
+        `revision` is the store's revision, and `body` is the encoded response without its header.
         """
 
     def fail(self, status: Status) -> None:
@@ -112,7 +116,10 @@ class _Queue:
         self.bytes += len(request)
 
     def take_into(self, batch: _Draft, limit: int) -> None:
-        """Move requests into `batch` until it has `limit` or is full. Skip closed calls."""
+        """Move requests into `batch` until it holds `limit` requests or BATCH_BYTES_MAX bytes.
+
+        Requests whose call has closed are dropped.
+        """
         items, ops, requests, answers = self._items, batch.ops, batch.requests, batch.answers
         size, before, queued_bytes = batch.size, len(items), self.bytes
         if not requests and before <= limit and queued_bytes < BATCH_BYTES_MAX:  # usually, all fit
@@ -137,7 +144,7 @@ class _Queue:
         self._taken += before - len(items)
 
     def take_all(self) -> list[Answer]:
-        """Empty the queue and return its waiters."""
+        """Empty the queue, and return the Answer of each request that was in it."""
         answers = [answer for _, _, answer in self._items]
         self._taken += len(answers)
         self._items.clear()
@@ -243,10 +250,11 @@ class Proposals:
         (self._urgent if op in URGENT else self._queue).add(op, request, answer)
 
     def flush(self, now: float, spacing: float = 0.0) -> float:
-        """Propose queued requests as far as the credit allows, dropping those of closed calls.
+        """Propose queued requests, up to the limits on requests and bytes in flight.
 
-        Returns the seconds after which to call it again if requests are being held back to form a
-        larger batch, and otherwise 0.0. batch_window.py explains that delay and `spacing`.
+        Requests whose call has closed are dropped. If requests are being held back to form a larger
+        batch, returns the delay in seconds until the next `flush` is due, and otherwise 0.0.
+        batch_window.py explains that delay and `spacing`.
         """
         if self.stopped:
             self._fail_all()
@@ -293,14 +301,18 @@ class Proposals:
         self._send(Propose(self.session, first_id, count, payload, operations))
 
     def open_session(self, member_id_and_slot: bytes) -> None:
-        """Propose to open the session. The caller sets `open` once that has been applied."""
+        """Propose the request that opens this gateway's session in the state machine.
+
+        The caller sets `self.open` once that request has been applied.
+        """
         batch = encode_batch(self.session, 0, 0, bytes([Op.OPEN_SESSION]), [member_id_and_slot])
         self._send(Propose(self.session, 0, 1, batch))
 
     def check(self, results: Sequence[Any]) -> None:
-        """Stop the session if these results report that it is closed.
+        """Check whether a batch's results say that the state machine has closed this session.
 
-        Raises SessionClosedError, unless it was closed because the member was removed.
+        If so, and the member was removed from the cluster, all requests fail from now on. If the
+        session was closed for another reason, raises SessionClosedError.
         """
         if results and results[0] == CLOSED:
             if not self._is_removed():
@@ -308,7 +320,10 @@ class Proposals:
             self.stop()
 
     def stop(self) -> None:
-        """Fail all requests from now on. As after a timeout, those in flight may be applied."""
+        """Fail all pending and future requests.
+
+        A request that is already in flight may still be applied, just as after a timeout.
+        """
         self.stopped, self.open = True, False
         self._fail_all()
 
@@ -321,12 +336,11 @@ class Proposals:
                 answer.fail(STOPPED)
 
     def applied(self, first_id: int, results: list[Result | list[int | bytes] | None]) -> None:
-        """Deliver the results of a batch.
+        """Deliver the results of the batch whose first request has the number `first_id`.
 
-        Results for a batch that was already answered are ignored.
-
-        Raises SessionClosedError without answering any call, because it is then unknown whether a
-        request was applied before the session closed.
+        Results for a batch that was already answered are ignored. If the results say that another
+        gateway has closed the session, raises SessionClosedError and answers no call, because it is
+        unknown whether a request was applied before the session closed.
         """
         batch = self._batches.get(first_id)
         if batch is None:
@@ -379,9 +393,10 @@ class Proposals:
         )
 
     def check_overdue(self, now: float) -> list[tuple[int, int]]:
-        """Fail the calls that have timed out, and return the batches whose retry is due.
+        """Fail the calls that have timed out, and return (first id, count) of each batch to retry.
 
-        Call it regularly, because these calls also measure the age of queued requests.
+        Call this method regularly: queued requests have no timestamps, so their age is measured
+        from one invocation to the next.
         """
         for queue in (self._urgent, self._queue):
             for answer, start in queue.take_older(now, self._timeout):
@@ -410,7 +425,11 @@ class Proposals:
             self._resend(batch, now)
 
     def propose_mark_if_idle(self, now: float) -> None:
-        """Propose the low-water mark after one idle second, so that old results are deleted."""
+        """After one idle second, propose an empty batch that carries the current low-water mark.
+
+        The mark is the lowest unanswered request number. The state machine deletes the stored
+        results below it.
+        """
         if self._batches or self._queued or self._mark_sent == self._next_id or not self.open:
             self._idle_since = None
             return

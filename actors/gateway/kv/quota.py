@@ -49,11 +49,15 @@ class SpaceQuota:
         self._raising = False
 
     def seen(self, used: int) -> None:
-        """Reset the estimate from a measurement of the database bytes in use."""
+        """Reset the estimate of the remaining quota, given that the database uses `used` bytes."""
         self._free_estimate = self._limit + EMPTY_BYTES - used - NEAR_BYTES
 
     def refuses(self, op: int, request: bytes, answer: Answer) -> bool:
-        """Whether a request that adds data exceeds the quota. If so, this object will answer it."""
+        """Whether a request that adds data would exceed the quota.
+
+        If so, the caller must not answer the request: this object fails it once the NOSPACE alarm
+        has been raised.
+        """
         if self._limit < 0:
             return False
         self._free_estimate -= len(request) + KV_OVERHEAD
@@ -87,7 +91,10 @@ class SpaceQuota:
             return (self._member_id, AlarmType.NOSPACE) in view.alarms()
 
     def raised(self) -> None:
-        """Fail the refused requests, now that proposing the alarm has succeeded or failed."""
+        """Fail the requests that exceeded the quota and were waiting for the NOSPACE alarm.
+
+        Called when the proposal of the alarm has finished, whether or not it succeeded.
+        """
         self._raising = False
         waiting, self._waiting = self._waiting, []
         for answer in waiting:
@@ -96,7 +103,7 @@ class SpaceQuota:
 
 
 class _AlarmResult:
-    """Receives the result of proposing the alarm."""
+    """Receives the result of proposing the NOSPACE alarm."""
 
     def __init__(self, quota: SpaceQuota) -> None:
         self._quota = quota

@@ -1,8 +1,9 @@
-"""A gateway's read path: one ReadIndex per batch of reads, and one view for all that are due.
+"""A gateway's read path: queues reads, and serves them once the database is fresh enough.
 
-A linearizable read waits until the raft node has confirmed an index and a *view* (one SQLite read
-transaction) has applied that index. Messages about progress are only wake-ups. The applied index
-that counts is read in the same transaction as the data, so a read can be late but never stale.
+A batch of linearizable reads shares one ReadIndex request. The reads wait until the raft node has
+confirmed an index and a *view* (one SQLite read transaction) has applied that index. One view
+serves all reads that are due. Messages about progress are only wake-ups. The applied index that
+counts is read in the same transaction as the data, so a read can be late but never stale.
 speculative_read.py adds a shortcut for a single read.
 
 Invariants:
@@ -105,7 +106,11 @@ class Reads:
     def add(
         self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None
     ) -> None:
-        """Queue a read for the next `flush`. `found(view)` allows it to run speculatively."""
+        """Queue a read for the next `flush`. `serve(view, call)` will answer it.
+
+        If `found` is given, the read may run speculatively: `found(view)` computes the response
+        while the ReadIndex is still in flight.
+        """
         (self._now if serializable else self._new).append((call, serve))
         if not serializable:
             self._speculation.query = found
@@ -113,8 +118,8 @@ class Reads:
     def flush(self, now: float, spacing: float = 0.0) -> float:
         """Send one ReadIndex for the new linearizable reads, and serve the serializable ones.
 
-        Returns the seconds after which to call it again if reads are being held back to form a
-        larger batch, and otherwise 0.0. batch_window.py explains that delay and `spacing`.
+        If reads are being held back to form a larger batch, returns the delay in seconds until the
+        next `flush` is due, and otherwise 0.0. batch_window.py explains that delay and `spacing`.
         """
         pause = self._window.pause(len(self._new), now, spacing)
         if self._new and not pause:
@@ -132,7 +137,11 @@ class Reads:
 
     @property
     def can_speculate(self) -> bool:
-        """Whether to speculate: exactly one read awaits its index, and no other is queued."""
+        """Whether to execute a read speculatively, before its ReadIndex is confirmed.
+
+        That requires that exactly one read is waiting for confirmation, and that no other is
+        queued.
+        """
         if (
             self._speculation.query is None
             or len(self._rounds) != 1
@@ -151,7 +160,10 @@ class Reads:
             only.found = result
 
     def operations(self) -> int:
-        """Return the kv.operations bit mask of the first reads in the newest round."""
+        """Return the kinds of read in the newest ReadIndex batch, as a kv.operations bit mask.
+
+        The mask is for the flight recorder, and covers only the first NAMED_MAX reads.
+        """
         found = 0
         for call, _ in self._rounds[-1].reads[:NAMED_MAX]:
             method = getattr(call, "method", None)
@@ -159,7 +171,10 @@ class Reads:
         return found or int(Operation.OTHER)
 
     def confirmed(self, read_id: int, index: int) -> None:
-        """Confirm all rounds up to `read_id`: any view that has applied `index` may serve them."""
+        """Handle the raft node's confirmation of every ReadIndex request up to `read_id`.
+
+        Their reads are served as soon as the database has applied `index`.
+        """
         reads: list[Read] = []
         deadline = 0.0
         was_behind = False
@@ -178,7 +193,7 @@ class Reads:
             self._speculation.pays_off = not (self._parked or was_behind)
 
     def wake(self) -> None:
-        """Serve the parked reads whose index the database has applied."""
+        """Serve the waiting reads whose confirmed index the database has now applied."""
         if not self._parked:
             return
         with self.reader.view() as view:
@@ -188,10 +203,10 @@ class Reads:
                 self._window.answered(len(due))
 
     def serve_all(self, view: View, reads: list[Read]) -> list[Read]:
-        """Serve reads from one view. A read that raises fails alone.
+        """Serve reads from one view. An exception in one read fails only that read.
 
-        Returns the reads whose auth token may be newer than this view. A linearizable read is
-        certain to find such a token if it exists.
+        Returns the reads that were not served because their auth token may be newer than this view.
+        If such a token exists, a linearizable read is certain to find it.
         """
         self.on_view(view)
         token_too_new: list[Read] = []
@@ -207,7 +222,7 @@ class Reads:
         return token_too_new
 
     def ask_again(self) -> None:
-        """Resend the ReadIndex for all unconfirmed rounds, under a new id, in case it was lost."""
+        """Send a new ReadIndex that covers all unconfirmed reads, in case the last one was lost."""
         if self._rounds:
             self._next_id += 1
             self._rounds[-1].id = self._next_id
@@ -223,9 +238,10 @@ class Reads:
         fail_all(reads, status)
 
     def check_overdue(self, now: float) -> int:
-        """Fail the rounds that have timed out, retry a slow ReadIndex, and return the retry count.
+        """Fail the reads that have timed out, and resend a ReadIndex whose response is overdue.
 
-        It also polls the database for the parked reads, in case the applier's message was lost.
+        Returns the number of ReadIndex requests resent. It also polls the database for reads that
+        wait for an index to be applied, in case the applier's message was lost.
         """
         self.wake()
         while self._rounds and self._rounds[0].deadline <= now:

@@ -20,10 +20,11 @@ Found = Callable[[int, int], None]
 
 
 def applier_is_busy(applier: ProcessState, now: float) -> bool:
-    """Whether the applier has been handling one message for a while. `now` is CLOCK_MONOTONIC.
+    """Whether the applier has been handling one message for at least BUSY_SECONDS.
 
-    A lack of progress would be the wrong test. The last entries may have been lost on their way to
-    the applier, and only a later entry reveals that gap.
+    `now` is in seconds of CLOCK_MONOTONIC. An applied index that does not advance would be the
+    wrong test, because the applier may be idle: the last entries may have been lost on their way to
+    it, and only a later entry, such as a retry, reveals that gap.
     """
     since = applier.since_ns / 1e9
     return bool(applier.tag) and now - since >= BUSY_SECONDS
@@ -57,10 +58,11 @@ def recover(reader: Reader, proposals: Proposals, now: float, found: Found) -> i
 def retry_late(
     reader: Reader, proposals: Proposals, now: float, found: Found, *, applier_busy: bool
 ) -> int:
-    """Answer or resend the overdue batches, and return how many were due for resending.
+    """Answer the overdue batches from the database or resend them. Return how many were due.
 
-    Nothing is resent while the applier is busy. It may be working on these batches or on earlier
-    ones, and a duplicate of a txn over a large range would cost it as much time again.
+    While the applier is busy, nothing is resent and the result is 0. The applier may be working on
+    these batches or on earlier ones, and a duplicate of a txn over a large range would cost it as
+    much time again.
     """
     due = proposals.check_overdue(now)
     answer_from_database(reader, proposals, due, found)

@@ -1,9 +1,12 @@
 """Runs large reads (ranges and hashes) in slices, so that they do not block the event loop.
 
-A job whose client is not reading is stalled. It gets no slices and holds no database connection
+The work for one call is a *job*, and a *slice* is about a millisecond of that work.
+
+A job whose client is not reading is *stalled*. It gets no slices and holds no database connection
 until the client is writable again. A stream stalls when its own queue is full, and a unary call
 when its whole connection has too much unsent data. A job that has stalled once counts only against
-its own connection's limit, so slow clients cannot take the places of others.
+its own connection's limit, and not against SCANS_MAX, so slow clients cannot keep other clients'
+jobs from running.
 """
 
 from __future__ import annotations
@@ -35,7 +38,11 @@ Finished = Callable[[int, int, int, int], None]
 
 
 def slice_scheduler(backend: Backend, reader: Reader) -> Callable[[Callable[[], None]], None]:
-    """Return a function that schedules the next slice, with a delay while long reads are paused."""
+    """Return a function that schedules the next step of a long read on the event loop.
+
+    The step runs in the next iteration, or after a short delay while `reader` is pausing long
+    reads.
+    """
 
     def schedule(callback: Callable[[], None]) -> None:
         if reader.rests():
@@ -47,12 +54,12 @@ def slice_scheduler(backend: Backend, reader: Reader) -> Callable[[Callable[[], 
 
 
 class Job(Protocol):
-    """The work for one call, divided into slices."""
+    """A large read for one call, divided into short steps so that other calls run in between."""
 
     def ready(self) -> bool:
-        """Whether the client can take a step's output.
+        """Whether the client's connection has room for the output of another step.
 
-        If not, the call's `on_drain` fires later.
+        If not, the call's `on_drain` callback runs once there is room.
         """
 
     def step(self) -> bool:
@@ -66,7 +73,7 @@ class Job(Protocol):
 
 
 class Scans:
-    """Schedules jobs round robin, one slice per event-loop iteration."""
+    """Runs a gateway's large reads round robin, one short step per event-loop iteration."""
 
     def __init__(
         self, reader: Reader, header: HeaderWriter, call_soon: Callable[[Callable[[], None]], Any]
@@ -159,7 +166,10 @@ class Scans:
                 del self._slow_of[connection]
 
     def _stall(self, call: Call, job: Job) -> None:
-        """Suspend a job until its client reads or disconnects. Fail it if too many are stalled."""
+        """Suspend a job until its client reads or disconnects.
+
+        The call fails instead if its connection already has too many suspended jobs.
+        """
         if call not in self._slow:
             connection = call.connection
             if self._slow_of[connection] >= BACKLOG_MAX:

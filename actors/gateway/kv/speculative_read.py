@@ -29,13 +29,17 @@ class SpeculativeRead:
     query: Found | None = None
     """Computes the response from a view. None if there is no candidate."""
     pays_off: bool = False
-    """Whether the database already held the last index when it was confirmed.
+    """Whether the last ReadIndex confirmed an index that the database had already applied.
 
-    If it did not, writes are in flight and the next result would probably be discarded.
+    If not, writes are in flight and the next speculative result would probably be discarded.
     """
 
     def execute(self, view: View, call: Call) -> SpeculativeResult | None:
-        """Execute the candidate, once. Return None if this view cannot decide its response."""
+        """Run the pending `query` on `view` and clear it, so that it runs only once.
+
+        Returns the response with the view's applied index. Returns None if the query fails or
+        produces no response from this view.
+        """
         query, self.query = self.query, None
         assert query is not None, "there is no read to execute speculatively"
         try:

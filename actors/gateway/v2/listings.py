@@ -52,9 +52,10 @@ class V2Listings:
     def start(
         self, request: Request, floor: int, write: Write, found: Found, refused: Refused
     ) -> None:
-        """Start a listing as of applied index `floor` or later.
+        """Start to build a directory listing from a state whose applied index is at least `floor`.
 
-        `found(index)` returns its headers.
+        `found(index)` returns the HTTP header lines of the response. `refused(error, index)` is
+        called if the listing fails.
         """
         if len(self._waiting) >= WAITING_MAX:
             refused(_failure(REQUEST_TOO_MANY_REQUESTS), 0)

@@ -82,7 +82,10 @@ class V2Routes:
         return self._status.auth_enabled and not self._unguarded
 
     def add_to(self, routes: HttpRoutes) -> None:
-        """Register /v2/. Paths arrive uncleaned, and `handle` redirects them as etcd does."""
+        """Register the handler for /v2/.
+
+        It receives paths that are not normalised, so that `handle` can redirect them as etcd does.
+        """
         routes.add_unclean("/v2/", self.handle, *VERBS)
         routes.quick = PutFastPath(self._keys, routes.heads).take
 

@@ -85,7 +85,10 @@ class V2Watches:
     def add(
         self, request: Request, view: Any, path: bytes, parameters: Parameters, lines: bytes
     ) -> None:
-        """Start a watch and replay the history that it asks for. Raises V2Error if that is gone."""
+        """Start a watch, and first send it the past events that it asks for.
+
+        Raises V2Error if those events are no longer available.
+        """
         self._asked()
         reads = view.v2()
         index = reads.index()
@@ -153,7 +156,7 @@ class V2Watches:
         return found
 
     def _end_late(self, oldest: int) -> None:
-        """End the watches that may have missed an event."""
+        """End the watches that still need an event before index `oldest`, the oldest one stored."""
         if self._seen + 1 < oldest:
             for watch in [watch for watch in self._watches if watch.since < oldest]:
                 self._end(watch)

@@ -24,7 +24,11 @@ class V2Watchers(Protocol):
 
 
 class CommitSubscription:
-    """Maintains the shared flag GatewayState.follows, which the applier reads after each commit."""
+    """Subscribes a gateway to notifications of all commits, for as long as it needs them.
+
+    The subscription is the flag GatewayState.follows in shared memory, which the applier reads
+    after each commit.
+    """
 
     def __init__(self, shared: GatewayStateWriter, reads: Reads, hub: WatchHub) -> None:
         self._shared = shared
@@ -40,11 +44,12 @@ class CommitSubscription:
         return self._reads.parked or len(self._hub) > 0 or (v2 is not None and len(v2) > 0)
 
     def subscribe_if_needed(self) -> None:
-        """Subscribe if anything waits for commits. Called at the end of each event-loop iteration.
+        """Subscribe to all commits if a watcher or a read is waiting for one.
 
-        The applier loads the flag after COMMIT, and the gateway reads the database after storing
-        it. Without a memory fence both may miss the other's store. That only costs time: the
-        gateway's tick checks for new commits regardless.
+        Called at the end of each event-loop iteration. The applier reads the subscription flag
+        after COMMIT, and the gateway reads the database after setting the flag. Without a memory
+        fence, the applier may miss the flag while the gateway misses the commit. That only causes a
+        delay, because the gateway's tick checks for new commits regardless.
         """
         if not self._follows and self._is_needed:
             self._follows = True

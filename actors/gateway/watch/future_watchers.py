@@ -14,7 +14,10 @@ CANCELLED_SPARE: Final = 64
 
 
 class FutureWatchers:
-    """A heap of watchers with lazy deletion: a cancelled entry stays until it is popped."""
+    """The watchers that start at a future revision, in a heap ordered by that revision.
+
+    Deletion is lazy: the entry of a cancelled watcher stays until it is popped.
+    """
 
     def __init__(self, active: Container[Watcher]) -> None:
         """`active` is the hub's set of watchers. An entry that is not in it is cancelled."""
@@ -48,7 +51,10 @@ class FutureWatchers:
         return heap[0][0] if heap else default
 
     def pop_through(self, end: int) -> list[WatchCursor]:
-        """Remove the watchers that start at or before revision `end`, grouped into cursors."""
+        """Remove and return the watchers that start at or before revision `end`.
+
+        Watchers with the same start revision are returned in one cursor.
+        """
         cursors: dict[int, WatchCursor] = {}
         heap = self._heap
         while heap and heap[0][0] <= end:

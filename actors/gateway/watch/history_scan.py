@@ -1,8 +1,9 @@
 """A scan of the key history for a set of watchers: reads rows, matches them, delivers events.
 
-A scan delivers only whole revisions. It usually reads a single slice of rows. A revision with more
-rows than a slice (such as the deletion of a large range) is read in several slices, and is
-delivered once it is complete.
+A *row* of the history table is one change to one key. A *slice* is a limited number of rows that
+are read in one step. A scan usually reads a single slice, and delivers only whole revisions. A
+revision with more rows than a slice (such as the deletion of a large range) is read in several
+slices, and is delivered once it is complete.
 """
 
 from __future__ import annotations
@@ -25,10 +26,11 @@ SLICE_ROWS_MIN: Final = 16
 
 
 class WatchCursor:
-    """A set of watchers that all need revision `next`. `rows` is the size of their next slice.
+    """A position in the key history, shared by the watchers that all need revision `next`.
 
-    A row's fan-out is known only after it has been read. A slice is therefore cut short once it has
-    produced enough bytes, and the next slice reads no more rows than that one used.
+    `rows` is how many history rows to read in the next step. How many watchers a row matches is
+    known only after it has been read. A step is therefore cut short once it has produced enough
+    bytes, and the next step reads no more rows than that one used.
     """
 
     __slots__ = ("index", "next", "rows")
@@ -66,9 +68,9 @@ class HistoryScan:
         self._bytes = LIVE_BYTES if live else CURSOR_BYTES
 
     def step(self, reader: EventReader, to: int | None) -> bool:
-        """Read one slice, up to revision `to` or else the newest.
+        """Read the next slice of history rows, and return True if the scan is done.
 
-        Return True if the scan is done.
+        The scan ends at revision `to`, or at the newest revision if `to` is None.
         """
         with reader.slice() as part:
             self.newest = part.revision
@@ -94,9 +96,9 @@ class HistoryScan:
         return done
 
     def _cut(self, rows: list[HistoryRow], following: int) -> bool:
-        """Drop the rows of the incomplete last revision.
+        """Drop from the end of `rows` those of revision `following`, which was read only in part.
 
-        Return False if it fills the whole slice.
+        If all rows belong to that revision, keep them and return False: the next step continues it.
         """
         if rows[0][0] >> SUB_BITS == following:
             self._split_revision = following
@@ -143,11 +145,11 @@ class HistoryScan:
             cursor.rows = max(SLICE_ROWS_MIN, taken) if enough else min(SLICE_ROWS, 2 * cursor.rows)
 
     def _is_enough(self, rows: int, size: int) -> bool:
-        """Whether `rows` rows that produce `size` bytes for all watchers fill one slice."""
+        """Whether one step has read enough, if its `rows` rows produce `size` bytes of events."""
         return size >= (self._bytes if rows >= SLICE_ROWS_MIN else FEW_ROWS_BYTES)
 
     def deliver(self) -> tuple[list[tuple[WatchCursor, Watcher]], list[Sink], int]:
-        """Give the collected events to each watcher's sink.
+        """Give the collected events to each watcher's sink (the stream to its client).
 
         Returns the watchers whose sinks were full, the sinks that accepted events and need a flush,
         and the number of events delivered.

@@ -54,14 +54,15 @@ class WatcherState(Enum):
 
 
 class WatchHub:
-    """Delivers events to the watchers of one gateway. It uses no clock and no socket.
+    """Reads events from the database and delivers them to the watchers of one gateway.
 
-    `call_later(seconds, callback)` returns a cancellable handle. The hub uses it for two pauses.
-    While new writes match no watcher, it reads them less often and in larger batches. While cursors
-    are gaining on the writers, they pause between slices to leave time to those writers.
+    The hub uses no clock and no socket. `call_later(seconds, callback)` returns a cancellable
+    timer, with which the hub makes two kinds of pause. While new writes match no watcher, it reads
+    them less often and in larger batches. While lagging watchers catch up faster than new revisions
+    are written, it pauses between their reads to leave time for writes.
 
     Callbacks:
-    - `turned()` runs after each event-loop iteration in which the hub has read.
+    - `after_read()` runs after each event-loop iteration in which the hub has read.
     - `users_changed(reader)` runs when users or roles have changed, before any later event is
       delivered.
     - `hold_pruning(revision)` reports the next revision that synced watchers need, which must not
@@ -195,7 +196,10 @@ class WatchHub:
         return revision
 
     def _check_users(self) -> None:
-        """Report a change of users or roles before delivering any event written after it."""
+        """Call `users_changed` if users or roles have changed since the last check.
+
+        This must run before any event that was written after the change is delivered.
+        """
         if self._reader.auth != self._auth:
             self._auth = self._reader.auth
             self.users_changed(self._reader)
@@ -237,19 +241,19 @@ class WatchHub:
     # --- reading ------------------------------------------------------------------------------
 
     def notice(self) -> None:
-        """Schedule a read, because the database may hold new revisions."""
+        """Schedule a read of new events, because the database may hold new revisions."""
         if self._all:
             self._has_unread = True
             if self._pause is None:
                 self._schedule()
 
     def hurry(self) -> None:
-        """Schedule a read as `notice` does, and end any pause, because a client is waiting."""
+        """Schedule a read of new events without any batching delay, because a client waits."""
         self._wake()
         self.notice()
 
     def _wake(self) -> None:
-        """End the pause of live reading."""
+        """End the pause by which the hub batches its reads of new events."""
         if self._pause is not None:
             self._pause.cancel()
             self._pause = None
@@ -262,7 +266,7 @@ class WatchHub:
             self.hurry()
 
     def read_now(self) -> None:
-        """Deliver new events to the synced watchers, reading at most LIVE_STEPS slices."""
+        """Deliver new events to the synced watchers, in at most LIVE_STEPS database reads."""
         if not self._has_unread or self._pause is not None:
             return
         self._has_unread = False
@@ -293,7 +297,7 @@ class WatchHub:
             self._schedule()
 
     def _catch_up(self) -> None:
-        """Read one slice for the watchers that are catching up."""
+        """Read the next part of the history for the watchers that are catching up."""
         if self._catch_up_scan is None:
             self._catch_up_scan = self._next_catch_up_scan()
         scan = self._catch_up_scan
@@ -314,7 +318,7 @@ class WatchHub:
         self._schedule()
 
     def _step_live(self) -> bool:
-        """Read one slice for the synced watchers. Return True if nothing is left to read."""
+        """Read the next events for the synced watchers. Return True if none are left to read."""
         synced = self._synced
         scan = self._live_scan
         if scan is None:
@@ -347,7 +351,10 @@ class WatchHub:
         return scan.complete
 
     def _skip(self) -> bool:
-        """With no synced watchers, skip to the first waiting one. Return False if none is due."""
+        """Skip the revisions that no watcher needs. Call it only when no watcher is synced.
+
+        Returns whether the start revision of any WAITING watcher has been written.
+        """
         synced = self._synced
         self._newest = self._reader.revision()
         first = self._waiting.first_revision(self._newest + 1)
@@ -356,7 +363,11 @@ class WatchHub:
         return first <= self._newest
 
     def _settle(self, cursors: list[WatchCursor]) -> None:
-        """Sync the cursors that joined a live scan, and the watchers whose revision is next."""
+        """Move watchers to SYNCED after the synced position has advanced.
+
+        This covers the watchers of `cursors`, which shared a scan with the synced watchers, and the
+        WAITING watchers whose revision is next. A watcher that starts later goes back to WAITING.
+        """
         synced = self._synced
         for cursor in (*cursors, *self._waiting.pop_through(synced.next)):
             start = max(cursor.next, synced.next)
@@ -366,7 +377,7 @@ class WatchHub:
                 self._sync_or_wait(watcher)
 
     def _next_catch_up_scan(self) -> HistoryScan | None:
-        """Start a scan for the cursor that has waited longest."""
+        """Start a history scan for the group of lagging watchers that has waited longest."""
         for revision in list(self._cursors):
             cursor = self._cursors.pop(revision)
             if not cursor.index:
@@ -378,7 +389,10 @@ class WatchHub:
         return None
 
     def _join(self, end: int) -> list[WatchCursor]:
-        """Remove and return the cursors that lie between the current scan's start and `end`."""
+        """Dequeue and return the cursors that can share the running catch-up scan.
+
+        Those are the cursors whose next revision lies between the scan's start and `end`.
+        """
         assert self._catch_up_scan is not None
         start = self._catch_up_scan.cursors[0].next
         return [
@@ -409,7 +423,7 @@ class WatchHub:
         _notify(sinks, cancelled, compact)
 
     def _requeue(self, cursor: WatchCursor) -> None:
-        """Merge a cursor into the synced one if it has caught up, and otherwise queue it again."""
+        """Queue a cursor's watchers for another scan, or mark them SYNCED if they caught up."""
         if not cursor.index:
             return
         if cursor.next == self._synced.next and self._live_scan is None:
@@ -427,7 +441,10 @@ class WatchHub:
             other.index.add(watcher)
 
     def _deliver(self, scan: HistoryScan) -> list[Sink]:
-        """Deliver a scan's events, block watchers whose sinks are full, return sinks to flush."""
+        """Deliver a scan's events, and return the client streams (sinks) that need a flush.
+
+        A watcher whose sink is full becomes BLOCKED.
+        """
         failpoints.hit("beforeSendWatchResponse")
         slow, sinks, delivered = scan.deliver()
         self.events += delivered
@@ -446,7 +463,10 @@ class WatchHub:
 
 
 def _notify(sinks: list[Sink], cancelled: list[Watcher], compact_revision: int) -> None:
-    """Flush sinks and report compactions. This runs last, as sinks may add and remove watchers."""
+    """Flush the client streams (sinks), and tell cancelled watchers about the compaction.
+
+    Call this last in a step, because a sink may add and remove watchers.
+    """
     for sink in sinks:
         sink.flush()
     for watcher in cancelled:
