@@ -115,7 +115,7 @@ class Sink(Protocol):
         """
 
     def flush(self) -> None:
-        """Called after a series of `take` calls, when no more events are ready for now."""
+        """Called at the end of each round of `take` calls, after all its events are delivered."""
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """Cancel a watcher whose next revision has been compacted.
