@@ -1,9 +1,9 @@
-"""Converts actor messages to and from JSON, for prompts, scripts and replays.
+"""Converts actor messages to and from JSON, for interactive prompts, scripts and replays.
 
 A message is an object whose only key is its class name: `{"Propose": {"session": 9, ...}}`. Bytes
-are written as a string if they are printable text, and otherwise as `{"base64": "..."}`. An encoded
-batch of requests is written as
-`{"batch": {"session", "mark", "first_id", "requests": [{"put": {"key": "a", "value": "b"}}]}}`.
+are written as a string if they are printable text, and otherwise as `{"base64": "..."}`. Bytes that
+encode a batch of client requests (kv/batch.py) are written as `{"batch": {"session", "mark",
+"first_id", "requests": [{"put": {"key": "a", "value": "b"}}]}}`.
 
 The conversion is lossless and redacts nothing, so check `replayable` before showing a message that
 may hold secrets. This module is not for hot paths.
@@ -43,7 +43,7 @@ SHOWN: Final[dict[int, type[Any]]] = {
     Op.LEASE_GRANT: pb.LeaseGrantRequest,
     Op.LEASE_REVOKE: pb.LeaseRevokeRequest,
 }
-"""The requests that may be shown when the user asks for values."""
+"""The protobuf class of each request type whose fields are written out in the JSON form."""
 PACKED: Final = frozenset({Op.OPEN_SESSION, Op.MEMBER_ATTRIBUTES})
 """The requests that are encoded as msgpack lists."""
 PUBLIC: Final = frozenset(
@@ -95,7 +95,10 @@ def from_json(source: Mapping[str, Any]) -> Any:
 
 
 def fields_from_json(cls: type[Any], fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert some of a message class's fields from JSON. Raises MessageFormError."""
+    """Convert the given JSON fields to values for the message class `cls`.
+
+    `fields` need not contain every field of the class. Raises MessageFormError.
+    """
     hints = _hints(cls)
     known = field_names(cls)
     found = {}

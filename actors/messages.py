@@ -1,10 +1,11 @@
 """The messages that the actors of a member exchange.
 
-Commands have imperative names and facts have participles. Each docstring starts with the route,
-`sender -> receiver`, which `troupectl isolate` parses to find the sender.
+A message that asks for an action has an imperative name (`Apply`). A message that reports an event
+is named with a participle (`Applied`). Each docstring starts with the route, `sender -> receiver`,
+which `troupectl isolate` parses to find the sender.
 
-Messages on hot paths are columnar: one message per batch and one list per field, never one object
-per request. Raft's own messages travel as opaque bytes in PeerMessages.
+Messages on hot paths are columnar: one message covers many requests and has one list per field,
+instead of one object per request. Raft's own messages travel as opaque bytes in PeerMessages.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ class Propose:
     """gateway -> raft-node: append one entry that holds a batch of `count` requests.
 
     `batch` is encoded by kv.batch and becomes Entry.data without being decoded. `session` and
-    `first_id` identify the batch. `operations` is a kv.operations mask for the flight recorder.
+    `first_id` identify the batch. `operations` is a bit mask of the kinds of request in the batch
+    (kv.operations), which the flight recorder stores.
     """
 
     session: int
@@ -48,8 +50,8 @@ class ProposeChange:
 class ReadIndex:
     """gateway -> raft-node: confirm leadership for the reads of one event-loop iteration.
 
-    `id` always increases. `operations` is a kv.operations mask for the flight recorder; it may
-    cover only some of the reads.
+    `id` increases with each ReadIndex that a gateway sends. `operations` is a bit mask of the kinds
+    of read (kv.operations), which the flight recorder stores. The mask may omit some of the reads.
     """
 
     gateway: str
@@ -59,7 +61,10 @@ class ReadIndex:
 
 @message
 class ReadStates:
-    """raft-node -> gateway: reads up to and including `id` may be served at `index`."""
+    """raft-node -> gateway: leadership is confirmed for every ReadIndex up to and including `id`.
+
+    The gateway may serve those reads once the database has applied `index`.
+    """
 
     id: int
     index: int
@@ -69,9 +74,12 @@ class ReadStates:
 class Apply:
     """raft-node -> applier: apply these entries, which start at `first_index`.
 
-    Entries above `committed` are not durable yet. The applier may execute them speculatively in an
-    open transaction, and commits that when a later Apply or CommittedTo covers them. If they are
-    `contested`, a new leader may overwrite them; a TakeBack then precedes any other message.
+    Entries above the index `committed` are not durable yet. The applier may execute them
+    speculatively in an open transaction. It commits the transaction when a later Apply or
+    CommittedTo reports those entries as committed.
+
+    `contested` means that a new leader may overwrite the speculative entries. If that happens, the
+    raft node sends a TakeBack before any other message.
     """
 
     committed: int
@@ -152,7 +160,10 @@ class Durable:
 
 @message
 class CompactionScheduled:
-    """applier -> compactor: history up to `revision` may be pruned; `pruned_to` is the progress."""
+    """applier -> compactor: history up to `revision` is compacted, and may be deleted from disk.
+
+    It has already been deleted up to the revision `pruned_to`.
+    """
 
     revision: int
     pruned_to: int
@@ -211,9 +222,10 @@ class Vacuumed:
 class Grant:
     """raft-node -> lessor, compactor: a leader lease for `term`, valid until `deadline_ns`.
 
-    The deadline is a CLOCK_BOOTTIME value; 0 means that this member is not the leader.
-    `first_index` is the term's first entry. The receiver must have seen the state up to that index
-    before it acts as leader.
+    A leader lease allows the receiver to act for the leader. The deadline is a CLOCK_BOOTTIME
+    value; 0 means that this member is not the leader. `first_index` is the index of the term's
+    first entry. The receiver must have seen the state up to that index before it acts for the
+    leader.
     """
 
     term: int
@@ -225,8 +237,9 @@ class Grant:
 class PeerMessages:
     """raft-node, snapshotter, lessor, compactor -> transport: send `payloads[i]` to `to[i]`.
 
-    `lanes[i]` is the payload's Lane (transport.peers.lanes). It selects the receiving actor on that
-    member, and keeps the payload from queueing behind the traffic of other lanes.
+    `lanes[i]` is the payload's lane, or class of traffic (transport.peers.lanes). The lane selects
+    the receiving actor on the peer, and keeps the payload from queueing behind other classes of
+    traffic.
     """
 
     to: list[int]
@@ -238,8 +251,8 @@ class PeerMessages:
 class PeerReceived:
     """transport -> raft-node, snapshotter, lessor, compactor: payloads that arrived from peers.
 
-    They belong to the receiver's lanes. `senders[i]` is the member whose link delivered
-    `payloads[i]`.
+    Each actor is sent only the lanes (classes of traffic) that it handles. `senders[i]` is the
+    member whose connection delivered `payloads[i]`.
     """
 
     senders: list[int]
@@ -263,7 +276,7 @@ class PeerLinks:
 class PeerPlaces:
     """transport -> raft-node: the addresses at which the peers' raft nodes can be dialled.
 
-    The raft node opens no new connection to a peer that is not listed.
+    The raft node opens no new connection to a peer that is missing from `members`.
     """
 
     members: list[int]
@@ -282,7 +295,10 @@ class PeersChanged:
 
 @message
 class TransferLeader:
-    """gateway -> raft-node: transfer leadership to `to`. The result appears in shared memory."""
+    """gateway -> raft-node: transfer leadership to the member `to`.
+
+    There is no reply: the gateway reads the current leader from shared memory.
+    """
 
     to: int
 
@@ -320,7 +336,10 @@ class SnapshotReceived:
 
 @message
 class InstallSnapshot:
-    """raft-node -> applier: switch to this snapshot's file, which the Raft log now records."""
+    """raft-node -> applier: replace the database with the snapshot at `index` and `term`.
+
+    The snapshot's file is on disk, and the Raft log has already recorded the snapshot.
+    """
 
     index: int
     term: int
@@ -343,10 +362,11 @@ class LeaseKind(IntEnum):
 
 @message
 class LeaseFacts:
-    """applier -> lessor: the lease changes made by entries up to `index`, in order, as columns.
+    """applier -> lessor: the changes to leases that entries up to `index` have made, in order.
 
-    `events` are kv.lease_ops.LeaseEvent values. A lease is identified by its ID in `leases`
-    together with its entry in `granted_indexes`.
+    The lists are parallel, with one element per change. `events` are kv.lease_ops.LeaseEvent
+    values. A lease is identified by its ID (`leases`) together with the index of the Raft entry
+    that granted it (`granted_indexes`).
     """
 
     index: int
@@ -358,10 +378,10 @@ class LeaseFacts:
 
 @message
 class LeaseAsk:
-    """gateway -> lessor: renew leases or get their remaining TTLs, as columns.
+    """gateway -> lessor: renew leases, or get their remaining TTLs.
 
-    One message holds the requests of one event-loop iteration. `ids` identify the requests, and
-    `kinds` has one LeaseKind byte for each.
+    One message holds the requests of one event-loop iteration, as parallel lists. `ids` identify
+    the requests, and `kinds` has one LeaseKind byte for each.
     """
 
     gateway: str
@@ -372,7 +392,11 @@ class LeaseAsk:
 
 @message
 class LeaseTold:
-    """lessor -> gateway: a TTL for each request, or kv.lease's negative UNKNOWN or AGAIN."""
+    """lessor -> gateway: the answers to LeaseAsk requests.
+
+    `seconds[i]` is the TTL for request `ids[i]`, or one of the negative codes UNKNOWN and AGAIN
+    that kv.lease defines.
+    """
 
     ids: list[int]
     seconds: list[int]

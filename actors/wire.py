@@ -1,18 +1,25 @@
-"""The wire tags of actor messages, and which actors are neighbours. Never reuse a tag.
+"""Defines the numeric tag of each actor message, and which actors exchange messages.
 
-Every edge has a bounded queue. This is how each one avoids or survives overflow:
+A tag identifies a message's class on the wire, so a tag must never be reused. Two actors that
+exchange messages are *neighbours*. The one-way stream from one actor to another is an *edge*.
 
-- gateway -> raft-node: cannot overflow, because requests are admitted against the gateway's credit.
-  Membership changes may be dropped, and are retried.
-- raft-node -> applier: cannot overflow, because the applier pulls and the bytes in flight are
-  bounded.
-- applier -> gateway: results fit the gateway's credit. A dropped notification leaves a gap in the
-  sequence, and the gateway then reads the database.
-- raft-node -> gateway: after a gap, the gateway repeats its ReadIndex.
-- Facts, leader leases and progress reports may be dropped. The receiver detects the gap and reads
-  the database. Only the latest leader lease matters.
+Every edge has a bounded queue. Its messages are numbered, so the receiver sees a gap in the numbers
+if one is dropped. Each edge avoids or survives a full queue as follows:
+
+- gateway -> raft-node: client requests cannot overflow the queue, because a gateway limits the
+  requests that it has in flight. A membership change may be dropped, and the gateway retries it.
+- raft-node -> applier: the queue cannot overflow, because the raft node limits the bytes that it
+  has sent and that the applier has not applied yet.
+- applier -> gateway: results cannot overflow the queue, because each answers one of the gateway's
+  limited requests in flight. A notification of progress may be dropped. The gateway then sees a
+  gap, and reads the database.
+- raft-node -> gateway: a message may be dropped. After a gap, the gateway repeats its ReadIndex.
 - raft-node -> transport: messages are dropped, and the peer is reported to Raft as unreachable.
 - snapshotter, lessor, compactor -> transport: messages are dropped, and the sender retries.
+
+Reports of state changes (such as LeaseFacts) and of progress may also be dropped. Their receiver
+sees the gap, and reads the current state from the database. A dropped leader lease (Grant) does no
+harm, because the next one replaces it.
 """
 
 from __future__ import annotations

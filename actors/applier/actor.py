@@ -65,9 +65,9 @@ from trouped.transport.local.streams import Welcome
 from trouped.transport.shm.table import Cell
 
 APPLY_SECONDS_MAX: Final = 1.0
-"""The time limit of one transaction. The remaining entries wait for the next one.
+"""The time limit of one transaction. The remaining entries wait for the next transaction.
 
-An applier that is killed in the middle of a transaction has to repeat all of it.
+The limit bounds the work that is repeated if the applier is killed in the middle of a transaction.
 """
 LARGE_BYTES_MAX: Final = 64 << 20
 """The limit on the total size of the large responses that one transaction holds in memory."""
@@ -110,7 +110,10 @@ class Applier(Actor):
         return self._applied_index if sender == "raft-node" else 0
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Register a gateway, whose `have` is its session id, or a new compactor."""
+        """Handle a new stream to a gateway or the compactor, and return the applied index for it.
+
+        For a gateway, `have` is its session id, by which results are routed to it.
+        """
         if receiver.startswith("gateway-"):
             self._publisher.add_gateway(receiver, have)
         elif receiver == "compactor":
@@ -132,7 +135,7 @@ class Applier(Actor):
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """Drop uncommitted work when the raft node opens a new stream: it will be sent again."""
+        """Drop uncommitted entries when the raft node opens a new stream, which resends them."""
         if message.sender == "raft-node":
             self._waiting.clear()
             if self._transaction is not None:
@@ -140,7 +143,10 @@ class Applier(Actor):
 
     @handles(Apply)
     def apply(self, message: Apply) -> None:
-        """Queue entries for the next Flush. After a gap, ask the raft node for a new stream."""
+        """Queue entries for the next Flush.
+
+        If earlier entries are missing, ask the raft node for a new stream instead.
+        """
         self._speculation.committed_to(message.committed)
         self._speculation.contested = message.contested
         last = self._waiting[-1].index if self._waiting else self._machine.applied_index
@@ -170,12 +176,12 @@ class Applier(Actor):
 
     @handles(Prune)
     def prune(self, message: Prune) -> None:
-        """Queue one slice of pruning, to run after this batch."""
+        """Queue one step of deleting compacted history, to run after the waiting entries."""
         self._maintenance.pending_prune = message
 
     @handles(Vacuum)
     def vacuum(self, message: Vacuum) -> None:
-        """Queue one slice of defragmentation, to run as soon as no transaction is open."""
+        """Queue one step of defragmentation, to run as soon as no transaction is open."""
         self._maintenance.pending_vacuum = message
 
     @handles(Checkpointed)
@@ -339,7 +345,7 @@ class Applier(Actor):
             self._maintenance.between_transactions()
 
     def _begin_operations(self, ops: bytes) -> None:
-        """Record the operations that the state machine is about to execute."""
+        """Record the kinds of request that are about to execute, for tracing and timing."""
         self._record_operations(operations_of(ops))
         self._times.begins(ops)
 
@@ -353,8 +359,9 @@ class Applier(Actor):
     def install_snapshot(self, message: InstallSnapshot) -> None:
         """Switch to a received snapshot, unless the database has already reached its index.
 
-        The snapshot's record is in the Raft log by now. A member that dies from here on repeats
-        the installation on every restart, until the CURRENT file names the new database.
+        The raft node has already recorded the snapshot in the Raft log. If the member dies during
+        the switch, it therefore repeats the installation on every restart, until the CURRENT file
+        names the new database.
         """
         if message.index <= self._applied_index:
             return
@@ -365,7 +372,8 @@ class Applier(Actor):
             incoming_leader_snapshot_term=message.term,
         )
         self._transaction = None
-        # The snapshot covers these entries, or Raft has discarded them, or they will be sent again.
+        # No waiting entry is needed any more. Each is either covered by the snapshot, discarded by
+        # Raft, or going to be sent again.
         self._waiting.clear()
         failpoints.hit("applyBeforeOpenSnapshot")
         self.metric(ApplierMetric.INSTALLING, 1)

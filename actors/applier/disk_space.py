@@ -1,7 +1,7 @@
-"""Keeps the applier alive on a full disk: frees the ballast file, and retries with backoff.
+"""Keeps the applier working on a full disk, by freeing reserved space and retrying with backoff.
 
-The ballast is a preallocated file (runtime/disk_reserve.py). While it is missing, the `no_space`
-slot in shared memory is set.
+The space is reserved by a preallocated file, the *ballast* (runtime/disk_reserve.py). While the
+ballast is missing, the `no_space` flag in shared memory is set.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ RETRY_SECONDS_MAX: Final = 1.0
 
 
 class DiskSpace:
-    """Owns the ballast, and the time at which a write that found the disk full is retried."""
+    """Manages the ballast file, which reserves disk space, and the retries on a full disk."""
 
     def __init__(self, actor: Actor, shared: ApplierStateWriter, directory: Path) -> None:
         self._actor = actor
@@ -44,11 +44,14 @@ class DiskSpace:
             self._reserve_wal_space(store)
 
     def publish(self) -> None:
-        """Set the `no_space` slot if the ballast is missing, and clear it otherwise."""
+        """Set `no_space` in shared memory if the ballast file is missing, or else clear it."""
         self._shared.no_space = not self.ballast.present
 
     def free_or_sleep(self, error: Exception) -> None:
-        """Free the ballast for work that cannot be postponed; if it is gone already, sleep."""
+        """Handle a full disk during work that cannot be postponed, before the caller retries.
+
+        Deletes the ballast file to free its space. If the file is already gone, sleeps instead.
+        """
         self._shared.no_space = 1
         freed = self.ballast.release()
         self._log_full(freed, error)
@@ -57,7 +60,7 @@ class DiskSpace:
             time.sleep(RETRY_SECONDS_MAX)
 
     def schedule_retry(self, store: SqliteStore, error: Exception) -> None:
-        """Free the ballast after a transaction was rolled back, and schedule the next attempt."""
+        """Delete the ballast file after a transaction failed on a full disk; schedule a retry."""
         self._shared.no_space = 1
         freed = self.ballast.release()
         self._reserve_wal_space(store)

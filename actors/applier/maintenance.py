@@ -1,7 +1,7 @@
 """Database upkeep that the applier performs between transactions.
 
-The applier is the only writer, so it does this work for other actors. Each step is a short slice,
-so that client writes never wait long.
+The applier is the only writer, so it does this work for other actors. The work is divided into
+short steps, called slices, so that client writes never wait long.
 
 - Pruning deletes compacted history. The compactor requests each slice.
 - Vacuuming defragments the database file. The compactor requests each slice.
@@ -47,7 +47,7 @@ class Maintenance:
     def __init__(
         self, actor: Actor, shared: ApplierStateWriter, record_operations: Callable[[int], None]
     ) -> None:
-        """`record_operations(bits)` adds Operation bits to the flight recorder's current batch."""
+        """`record_operations(bits)` tells the flight recorder which operations are running."""
         self._actor = actor
         self._shared = shared
         self._record_operations = record_operations
@@ -89,7 +89,10 @@ class Maintenance:
             self.schedule_pruning()
 
     def prune(self) -> None:
-        """Prune the requested slice, and answer the compactor. No transaction may be open."""
+        """Delete the requested amount of compacted history, and answer the compactor.
+
+        No transaction may be open.
+        """
         request, self.pending_prune = self.pending_prune, None
         assert request is not None
         actor, store = self._actor, self._store
@@ -120,7 +123,10 @@ class Maintenance:
     # --- vacuuming --------------------------------------------------------------------------------
 
     def _move_pages(self) -> Vacuuming:
-        """Move one slice of pages, unless the SQLite WAL is so long that it needs a checkpoint."""
+        """Run one step of defragmentation, which moves some database pages into free ones.
+
+        If the SQLite WAL has grown too long, request a checkpoint instead.
+        """
         if self._store.wal_bytes() >= 2 * LOG_BYTES_MAX:
             self._request_checkpoint()
             return Vacuuming.WAITS
@@ -134,7 +140,11 @@ class Maintenance:
             return Vacuuming.NO_SPACE if full else Vacuuming.DISK_FAILED
 
     def _truncate_file(self) -> Vacuuming:
-        """Truncate the file to the database's size, once a checkpoint has left little to copy."""
+        """Truncate the database file to the pages in use, as the last step of defragmentation.
+
+        This needs a reset of the SQLite WAL. While too much of the WAL remains to be copied into
+        the file, a checkpoint is requested instead.
+        """
         store = self._store
         if not store.is_file_shrunk():
             size, copied = store.wal_bytes(), self._checkpointed_bytes

@@ -1,8 +1,8 @@
 """Announces what the applier has committed: in shared memory first, and then by message.
 
 The order matters. A client that has been answered may send its next request to another gateway,
-which reads the revision from shared memory. So the slots are written after COMMIT, and before any
-result is sent.
+which reads the current revision from shared memory. That revision must already include the client's
+write. Shared memory is therefore updated after COMMIT, and before any result is sent.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from trouped.kv.machine import Machine
 from trouped.raft.size import payload_size
 
 UNREPORTED_BYTES_MAX: Final = 1 << 20
-"""The raft node is sent an AppliedTo at once when this much has been applied since the last."""
+"""After applying this many bytes without an AppliedTo, send the raft node one at once."""
 
 
 class Publisher:
@@ -60,8 +60,9 @@ class Publisher:
         """Record how long a committed transaction took, and notify the raft node if needed.
 
         The raft node polls the applied index in shared memory, so most transactions need no
-        message. One is sent at once after a configuration change, or when much of the raft node's
-        flow-control credit has become free.
+        message. An AppliedTo is sent at once after a configuration change. It is also sent after
+        UNREPORTED_BYTES_MAX of entries, because the raft node limits the unapplied bytes that it
+        sends and may be waiting to send more.
         """
         self._commit_times.observe(transaction.took_ns)
         if transaction.took_ns > self._slow_ns:
@@ -111,7 +112,10 @@ class Publisher:
         )
 
     def _send_lease_facts(self, index: int, facts: list[LeaseFact]) -> None:
-        """Send lease changes to the lessor. The `lease_index` slot reveals a lost message."""
+        """Send the lessor the changes to leases that entries up to `index` have made.
+
+        The index is also written to shared memory, so that the lessor can detect a lost message.
+        """
         self._shared.lease_index = index
         self._lease_counts.note(facts)
         if self._actor.links.is_open("lessor"):

@@ -36,7 +36,8 @@ class Speculation:
         self.contested = False
         """Whether another leader may replace the uncommitted entries.
 
-        If so, the commit index in shared memory may refer to the replacements, and is not used.
+        If so, the commit index in shared memory is not used, because it may refer to that leader's
+        entries instead of the ones that were executed here.
         """
 
     def committed_to(self, index: int) -> None:
@@ -51,9 +52,10 @@ class Speculation:
         """Busy-wait briefly on the commit index in shared memory, if the transaction is small.
 
         A CommittedTo message would wake this process 75 us after the Raft log is durable, whereas
-        the slot is visible at once. That matters to a single client, which waits for nothing else.
-        The slot only grows, and covers only durable, committed entries. The loop yields the CPU, so
-        that other threads with work, such as the raft node's and the gateway's, run first.
+        shared memory shows the commit at once. That delay matters to a single client, which waits
+        for nothing else. The shared index only grows, and covers only durable, committed entries.
+        The loop yields the CPU, so that other threads with work, such as the raft node's and the
+        gateway's, run first.
         """
         if transaction.requests > WATCHED_REQUESTS_MAX or self.contested:
             return

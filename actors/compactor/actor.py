@@ -106,7 +106,7 @@ class Compactor(Actor):
 
     @handles(Pruned)
     def pruned(self, message: Pruned) -> None:
-        """Record a finished pruning slice, and schedule the next one after a pause."""
+        """Record a finished step of pruning, and schedule the next step after a pause."""
         now = time.monotonic()
         if self._in_flight:
             self._pauses.observe(now - self._slice_sent_at)
@@ -130,7 +130,7 @@ class Compactor(Actor):
 
     @handles(Vacuumed)
     def vacuumed(self, message: Vacuumed) -> None:
-        """Record a finished defragmentation slice, and schedule the next one after a pause."""
+        """Record a finished step of defragmentation, and schedule the next step after a pause."""
         due = self._defragmentation.vacuumed(Vacuuming(message.outcome), time.monotonic())
         self.actor_inbox.wake_at(due)
 
@@ -168,14 +168,20 @@ class Compactor(Actor):
         self.send("raft-node", Propose(session=0, first_id=0, count=1, batch=batch))
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Forget the slices in flight when the stream to the applier opens: they may be lost."""
+        """Stop awaiting replies to Prune and Vacuum when a new stream to the applier opens.
+
+        The requests may have been lost with the old stream.
+        """
         if receiver == "applier":
             self._forget_in_flight()
         return []
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """Forget the slices in flight when the applier reconnects: it may never answer them."""
+        """Stop awaiting replies to Prune and Vacuum when the applier opens a new stream.
+
+        The applier may have restarted, in which case it will never answer them.
+        """
         if message.sender == "applier":
             self._forget_in_flight()
 
@@ -185,7 +191,7 @@ class Compactor(Actor):
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
-        """Request the next slices, and run the compaction policy and corruption checks if due."""
+        """Run whatever is due: pruning, defragmentation, auto-compaction and corruption checks."""
         if self._pruning and not self._in_flight and message.now >= self._next_slice:
             compact = self._compact_revision
             if self._has_unread_events(compact):
@@ -218,11 +224,11 @@ class Compactor(Actor):
         slots[self._notes] = len(kept)
 
     def _has_unread_events(self, compact: int) -> bool:
-        """Return whether a gateway still has to read events that pruning to `compact` would delete.
+        """Return whether a gateway has yet to read events that pruning to `compact` would delete.
 
-        The gateway's watchers existed when those events happened, so a compaction immediately
-        afterwards must not take the events from them. The wait is short: the gateway either reads
-        them soon, or exits and takes its watchers with it.
+        The gateway's watchers existed when those events happened, so they must receive the events
+        even if a compaction follows immediately. Pruning therefore waits, but not for long: the
+        gateway either reads the events soon, or exits, which ends its watchers.
         """
         return any(0 < gateway.unread_revision < compact for gateway in self._gateways)
 

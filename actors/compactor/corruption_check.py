@@ -95,7 +95,10 @@ class CorruptionChecks:
                 self._round.receive(sender, received, now)
 
     def poll(self, now: float, *, leads: bool) -> float:
-        """Advance hashing and the current check; return the time at which to be called again."""
+        """Do a little work on the pending hashes and on the current corruption check.
+
+        Returns the time at which to call this method again.
+        """
         busy = self._hasher.work()
         self._responder.send_finished()
         if self._check is None and self._schedule:

@@ -1,8 +1,9 @@
-"""Requests hashes from peers, and answers their requests.
+"""Exchanges hashes of the MVCC history with peers, for the corruption checks.
 
 Peer links may drop messages, so a request is resent until its response arrives. A peer that is
-still computing the hash says so in reply. A peer that is silent for the request timeout is skipped.
-That includes members of the first release, which never receive these requests.
+still computing the hash replies that it is in progress. A peer that is silent for the request
+timeout is skipped. Members that run trouped's first release are always skipped in this way, because
+they never receive these requests.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ Send = Callable[[int, bytes], None]
 
 
 class Round:
-    """One hash request, sent to all peers. `answers` holds None for each peer that was skipped."""
+    """Sends one hash request to all peers, and collects their responses in `answers`.
+
+    A peer that was skipped, for example because it stayed silent, has the answer None.
+    """
 
     def __init__(
         self,
@@ -80,7 +84,10 @@ class HashResponder:
         self._working: set[int] = set()
 
     def handle(self, sender: int, request: PeerHashRequest) -> None:
-        """Start hashing for a new request. For a repeated one, send the result or "in progress"."""
+        """Start hashing for a peer's new request, or answer a request that the peer has resent.
+
+        The answer is the hash if it is ready, and otherwise IN_PROGRESS.
+        """
         job = self._jobs.get(sender)
         if job is not None and job.request.number == request.number:
             response = job.response or PeerHashResponse(request.number, Outcome.IN_PROGRESS)

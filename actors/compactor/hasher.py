@@ -1,7 +1,8 @@
 """Hashes this member's MVCC history in the background, using at most half a CPU core.
 
-As in etcd, hashes at compacted revisions are cached. The next compaction deletes the history that
-they were computed from, and a peer may not have got any further yet.
+As in etcd, the hashes at compacted revisions are cached. The next compaction deletes the history
+that such a hash was computed from, so the hash cannot be computed again. It may still be needed for
+a comparison with a peer that has not reached that next compaction.
 """
 
 from __future__ import annotations
@@ -37,7 +38,10 @@ class Job:
         self._began = time.monotonic()
 
     def work(self, reader: Reader) -> bool:
-        """Hash for up to WORK_SECONDS. Return False if the member is still behind the request."""
+        """Compute the hash for up to WORK_SECONDS.
+
+        Returns False if this member has not yet reached the requested revision and applied index.
+        """
         wanted = self.request
         scan = self._scan = self._scan or reader.hash_history(wanted.revision, wanted.floor)
         now = time.monotonic()

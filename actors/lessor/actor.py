@@ -1,6 +1,7 @@
 """The lessor actor: tracks lease expiry and, on the leader, serves the cluster's keep-alives.
 
-Owns      the lease clocks (kv.lease), which it mirrors to a file in the run directory.
+Owns      the lease clocks (kv.lease), which hold each lease's expiry time and are mirrored to a
+          file in the run directory.
 Receives  Grant (the leader lease) from the raft node; LeaseFacts (committed lease changes) from the
           applier; LeaseAsk from gateways; PeerReceived (requests and responses of other lessors)
           from the transport; Flush, Tick.
@@ -9,8 +10,10 @@ Sends     Propose (expiries and checkpoints) to the raft node; LeaseTold to gate
 Crashes   on a message of any other type. The restarted lessor reads the leases from the database
           and, if the term is unchanged, their clocks from the file.
 
-The lessor acts as *primary* only while its leader lease is valid, and only for that lease's term.
-Otherwise it forwards requests to the leader's lessor.
+The *leader lease* is a short period in which this member is known to be the leader. It is unrelated
+to clients' leases. The lessor is *primary* while its leader lease is valid, and only for that
+lease's term. Only the primary renews and expires leases. Any other lessor forwards requests to the
+leader's lessor.
 
 LeaseFacts messages may be lost. Shared memory holds the index of the latest lease change, so the
 lessor notices a gap and rereads the leases from the database.
@@ -119,11 +122,17 @@ class LessorActor(Actor):
         self._core.demote()
 
     def _is_primary(self, now: int) -> bool:
-        """Return whether the leader lease is valid now and the clocks belong to its term."""
+        """Return whether this lessor may renew and expire leases at the time `now`.
+
+        The leader lease must be valid, and the clients' leases must have been loaded in its term.
+        """
         return bool(self._term) and self._term == self._grant.term and now < self._grant.deadline_ns
 
     def _promote(self, now: int) -> None:
-        """Become primary and load the leases, once the entries of earlier terms are applied."""
+        """Load the leases and become the primary lessor, which renews and expires them.
+
+        Does nothing until the applier has applied all entries of earlier terms.
+        """
         grant = self._grant
         if self._applier.applied_index < grant.first_index:
             return
@@ -143,10 +152,11 @@ class LessorActor(Actor):
         self.log.info("lessor is primary", term=grant.term, leases=len(leases), kept=len(kept))
 
     def _compensate_stall(self, now: int, gap: int) -> None:
-        """Compensate for `gap` nanoseconds in which no keep-alive could be processed.
+        """Compensate for a stall of `gap` nanoseconds, in which no keep-alive could be processed.
 
-        If the gap is long, it does not count against the leases. Expiries are also paused briefly,
-        so that queued keep-alives are handled first.
+        If the stall is longer than STALL_NS, the leases are extended so that it does not count
+        against them. Expiries are also paused briefly, so that queued keep-alives are handled
+        first.
         """
         if gap > STALL_NS:
             self._expiry_paused_until = max(
@@ -172,7 +182,10 @@ class LessorActor(Actor):
 
     @handles(LeaseFacts)
     def facts(self, message: LeaseFacts) -> None:
-        """Update the clocks from committed lease changes, unless already read from the database."""
+        """Update the lease clocks from committed lease changes.
+
+        Changes that the lessor has already read from the database are skipped.
+        """
         if not self._term or message.index <= self._synced:
             return
         now, core = boottime_ns(), self._core
@@ -282,7 +295,10 @@ class LessorActor(Actor):
     def _look_up_unknown(
         self, leases: list[int], kinds: bytes, seconds: list[int], now: int
     ) -> None:
-        """Look for unknown leases in the database, because their LeaseFacts may be in flight."""
+        """Look up in the database each lease that was answered as UNKNOWN, and correct `seconds`.
+
+        The lease may have just been granted, with the applier's message about it still in flight.
+        """
         unknown = [
             position
             for position, ttl in enumerate(seconds)
@@ -329,9 +345,11 @@ class LessorActor(Actor):
         self.metric(LessorMetric.EXPIRED, self._counts_at_start[1] + core.expired)
 
     def _propose_due(self, now: int) -> None:
-        """Propose the expiries and checkpoints that are due, if this lessor is primary.
+        """Propose the lease expiries and checkpoints that are due, if this member is the leader.
 
-        This must not run on Tick, which is delivered before the batch that may hold keep-alives.
+        Call this only from the Flush handler, which runs after the queued messages have been
+        handled. A Tick is delivered before those messages. Running on Tick could therefore expire a
+        lease whose keep-alive is already waiting in the mailbox.
         """
         if now >= self._grant.deadline_ns:
             return
@@ -352,10 +370,11 @@ class LessorActor(Actor):
             self.actor_inbox.wake_at(time.monotonic() + wait / NANOSECONDS)
 
     def _sync_v2(self, now: int) -> None:
-        """Propose a SYNC with the current time once a v2 key is due to expire.
+        """Propose a SYNC request, which deletes expired v2 keys, once such a key is due to expire.
 
-        v2 keys expire at a wall-clock time, which clients can see and every member knows. A member
-        of an older release cannot apply a SYNC, so no v2 key expires while the cluster has one.
+        The SYNC carries the current time, because v2 keys expire at a wall-clock time, which
+        clients can see and every member knows. A member of an older release cannot apply a SYNC, so
+        no v2 key expires while the cluster contains such a member.
         """
         due = self._applier.v2_expiry
         lowest = self._transport.lowest_release  # the release plus one; 0 if unknown

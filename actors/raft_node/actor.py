@@ -216,7 +216,10 @@ class RaftNode(Actor):
         )
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Handle a new stream to another actor. For the applier, `have` is its applied index."""
+        """Handle a new stream to another actor, and return the member id and cluster id for it.
+
+        If the receiver is the applier, `have` is its applied index.
+        """
         if receiver == "applier":
             self._apply_queue.start(have)
             # This replaces any AppliedTo that was lost, or was sent to an earlier raft node.
@@ -230,7 +233,7 @@ class RaftNode(Actor):
 
     @handles(Welcome)
     def welcomed(self, message: Welcome) -> None:
-        """Fail the snapshot transfers in flight when the snapshotter restarts: it has lost them."""
+        """Fail the snapshot transfers in flight, which a restarted snapshotter has lost."""
         if message.sender == "snapshotter":
             self._snapshot_sends.restart()
 
@@ -238,7 +241,11 @@ class RaftNode(Actor):
 
     @handles(Propose)
     def propose(self, message: Propose) -> None:
-        """Queue a batch for the next Flush. Batches without a session (expiries) go first."""
+        """Queue a batch of requests, which the next Flush proposes.
+
+        A batch without a session, such as the lessor's lease expiries, goes to the front of the
+        queue.
+        """
         self._batcher.proposals.add(message.batch, urgent=not message.session)
         self._clients.note(time.monotonic())
         self.count(RaftMetric.REQUESTS, message.count)
@@ -262,7 +269,10 @@ class RaftNode(Actor):
 
     @handles(AppliedTo)
     def applied_to(self, message: AppliedTo) -> None:
-        """Record the applier's progress, which frees credit and activates configuration changes."""
+        """Record the applier's progress.
+
+        Applied configuration changes take effect, and flow control lets more entries be sent.
+        """
         self._applied.advance_to(message.index)
 
     @handles(Durable)
@@ -320,7 +330,7 @@ class RaftNode(Actor):
         return self.links.faults is None and not self._transport.faults
 
     def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
-        """Handle payloads from a direct connection as if the transport had delivered them."""
+        """Handle payloads from a direct peer connection like those that the transport delivers."""
         count = len(payloads)
         body = PeerReceived([sender] * count, [lane] * count, payloads)
         self.links.taken = ("transport", body, count, time.monotonic_ns(), 0, size)
@@ -331,7 +341,7 @@ class RaftNode(Actor):
         self._node.report_unreachable(member)
 
     def knows(self, member: int) -> bool:
-        """Return whether an id belongs to a member of the applied configuration."""
+        """Return whether `member` is in the Raft configuration that has been applied."""
         return member in self._node.raft.tracker.progress
 
     @handles(PeerLinks)
@@ -353,7 +363,10 @@ class RaftNode(Actor):
 
     @handles(SnapshotReceived)
     def snapshot_received(self, message: SnapshotReceived) -> None:
-        """Step the MsgSnap of a snapshot that is now on disk. The core ignores an outdated one."""
+        """Pass the core the MsgSnap of a snapshot that is now on disk.
+
+        It ignores an outdated one.
+        """
         if self._admission.granted():
             self._step(decode_peer(message.payload))
 
@@ -407,7 +420,11 @@ class RaftNode(Actor):
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
-        """Append and sync everything that has arrived, and hand over committed entries."""
+        """Do the work that the handlers have queued, now that the mailbox is empty.
+
+        Proposals and reads go to the core, new entries are appended and synced, and committed
+        entries are sent to the applier.
+        """
         log, batcher = self._log, self._batcher
         if log.has_synced:
             self._writer.sync_finished()

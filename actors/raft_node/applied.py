@@ -1,7 +1,7 @@
-"""Follows the applier's progress: configuration changes take effect, and the Raft log is compacted.
+"""Reacts to the applier's progress by applying configuration changes and compacting the Raft log.
 
-A configuration change takes effect in the Raft core only after the applier has committed it. The
-Raft log is compacted only up to an index that the database holds durably.
+A configuration change takes effect in the Raft core only after the applier has committed it to the
+database. The Raft log is compacted only up to an index that the database holds durably.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ class AppliedProgress:
         self._applier = ApplierState(actor.shm)
         self.index = recovered.applied_index
         self.conf_state = recovered.conf_state
-        self._early_durable: Durable | None = None  # arrived before the applier reported its index
+        self._early_durable: Durable | None = None  # a Durable for an index not yet seen applied
 
     def advance_to(self, index: int) -> None:
         """Record a new applied index, and put the configuration changes up to it into effect."""
-        # A pending snapshot has already given the core a configuration, which includes any earlier
-        # change.
+        # While a snapshot is pending, the core already has the snapshot's configuration, which
+        # includes every earlier change.
         if index <= self.index or self._node.raft.log.unstable.snapshot is not None:
             return
         conf_indexes = self._log.conf_indexes
@@ -84,8 +84,9 @@ class AppliedProgress:
         if message.applied_index > self.index:
             self._early_durable = message
         elif message.applied_index > self._node.raft.log.applied:
-            # An earlier incarnation of the raft node handed out these entries. The core still needs
-            # them to advance its own applied index. A later checkpoint will compact them.
+            # An earlier incarnation of the raft node sent these entries to the applier. The new
+            # core still needs them to advance its own applied index, so they are compacted only
+            # after a later checkpoint.
             return
         elif log.cover(message, self._applier.requests, self._snapshot_sends.kept_from):
             actor.metric(RaftMetric.SNAPSHOT_INDEX, log.snapshot_index)

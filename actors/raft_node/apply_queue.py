@@ -1,10 +1,14 @@
-"""Sends Raft log entries to the applier, with flow control, starting at its applied index.
+"""Sends Raft log entries to the applier, with flow control.
+
+Whenever the stream to the applier is opened, sending starts after the applier's applied index.
 
 Invariants:
-- Entries are sent in order, each once per stream, unless it was taken back.
+
+- Entries are sent in order, and each is sent once per stream. The exception is an entry that the
+  raft node has *taken back*, that is, told the applier to discard.
 - Only a leader sends entries that are not committed and durable yet (speculation.py). It takes them
   back when it loses leadership.
-- The bytes in flight never exceed APPLY_BYTES_MAX by more than one batch.
+- The bytes that are sent but not yet applied never exceed APPLY_BYTES_MAX by more than one batch.
 """
 
 from __future__ import annotations
@@ -42,7 +46,7 @@ class ApplyQueue:
         self._send = send
         self._is_open = is_open
         self.may_apply = 0
-        """Everything up to here is committed and durable."""
+        """The index up to which all entries are committed and durable."""
         self.sent_index = 0
         self.outstanding_bytes = 0
         self._outstanding: deque[tuple[int, int]] = deque()
@@ -69,14 +73,17 @@ class ApplyQueue:
         self.sent_index = self._notified_index = have
 
     def _install(self) -> None:
-        """Make the applier install the snapshot, because the entries it needs are compacted."""
+        """Make the applier install the latest snapshot, because its next entries are compacted."""
         metadata = self._storage.snapshot().metadata
         self.may_apply = max(self.may_apply, metadata.index)
         self.start(metadata.index)
         self._send(InstallSnapshot(metadata.index, metadata.term), 0)
 
     def allow(self, request: MsgStorageApply) -> None:
-        """Allow committed, durable entries to be sent. `applied` later returns the response."""
+        """Allow the committed, durable entries of `request` to be sent to the applier.
+
+        The request's response is kept, and `applied` returns it once the entries are applied.
+        """
         self.may_apply = max(self.may_apply, request.entries[-1].index)
         (response,) = request.responses
         self._responses.append((request.entries[-1].index, response))
@@ -91,10 +98,10 @@ class ApplyQueue:
         return due
 
     def pull(self, now: float, *, hurry: bool) -> float:
-        """Send committed entries, up to the flow-control limit. Return when to call again.
+        """Send committed entries to the applier, up to the flow-control limit.
 
-        Without `hurry` no client is waiting, so entries are delayed briefly and sent in larger
-        batches.
+        Returns the time at which to call this method again, or inf. `hurry` is false if no client
+        is waiting. Entries are then delayed briefly, so that they can be sent in larger batches.
         """
         if not self._is_open():
             return inf
@@ -145,12 +152,12 @@ class ApplyQueue:
         self._send(TakeBack(may_apply), 0)
 
     def notify_committed(self, *, polled: bool) -> float | None:
-        """Notify the applier that entries it holds are committed.
+        """Notify the applier that entries which it received speculatively are now committed.
 
-        Return when to call `notify_late`.
+        `polled` means that the applier polls the commit index in shared memory. The CommittedTo
+        message is then postponed, and is sent only if the applier has missed the commit.
 
-        `polled` means that the applier polls the commit index in shared memory. The message is then
-        postponed, and is sent only if the applier has missed the commit.
+        Returns the time at which to call `notify_late`, or None if nothing was postponed.
         """
         if self._notified_index >= min(self.may_apply, self.sent_index):
             return None

@@ -2,9 +2,10 @@
 
 Raft appends one change at a time, and only after all earlier ones are applied. The leader's
 database therefore shows the exact membership that a change will be applied to. The leader drops a
-change that was validated against a different membership, and a retry of one that is already
-applied. The requesting gateway learns the outcome from its database (member_changes.py). Changes
-that no client requested, such as adding the initial members, are not checked.
+change that a gateway validated against a different membership. It also drops a retry of a change
+that is already applied. The requesting gateway learns the outcome from its own member's database
+(gateway/admin/member_changes.py). Changes that no client requested, such as adding the initial
+members, are not checked.
 
 A leader never removes itself. It transfers leadership, and the gateway retries with the new leader.
 """

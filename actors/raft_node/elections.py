@@ -4,14 +4,17 @@
 2. A restarted raft node that was the leader a moment ago forces one campaign (see roles.py).
 3. A starting member that reaches peers but sees no leader waits only two ticks before its first
    election. It need not wait for a leader that died long ago (etcd's adjustTicks).
-4. A follower whose leader's process has died forgets the leader, and requests pre-votes after a
-   short random pause. It repeats this about once per heartbeat for one election timeout, because
-   peers may notice later or campaign at the same moment. A peer that still hears the leader
-   refuses, so a broken link does no harm. With distant members or slow disks an election outlasts
-   the random pause, and concurrent ones would split the vote, so members then campaign in order of
-   their ids. The rule is off without PreVote, where each attempt would start a new term and depose
-   a healthy leader.
+4. When the leader's process dies, each follower forgets the leader and requests pre-votes after a
+   short random pause.
 5. A leader that is being stopped transfers leadership to the longest-connected voter.
+
+Under rule 4, the follower repeats its request about once per heartbeat for one election timeout,
+because peers may notice the death later or campaign at the same moment. A peer that still hears
+from the leader refuses the pre-vote, so mistaking a broken link for a dead leader does no harm.
+With distant members or slow disks, an election lasts longer than the random pause, and concurrent
+elections would split the vote. In that case members campaign in the order of their ids. Rule 4 is
+off without PreVote, because each attempt would then start a new term and could depose a healthy
+leader.
 """
 
 from __future__ import annotations
@@ -37,7 +40,10 @@ class Leave:
 
 
 class Elections:
-    """Applies the early-election rules 1 to 5 of this module. Times are monotonic seconds."""
+    """Decides when to campaign or transfer leadership ahead of Raft's own timeouts.
+
+    The methods refer by number to the rules in the module docstring. Times are monotonic seconds.
+    """
 
     def __init__(
         self,
@@ -49,9 +55,12 @@ class Elections:
         election_timeout: float,
         round_trip: Callable[[], float],
     ) -> None:
-        """`force_window_seconds` enables rule 2 (0 disables it), and `fast_forward` rule 3.
+        """Configure the rules that the module docstring lists.
 
-        `round_trip()` returns the seconds that a vote response takes, including its sync.
+        For `force_window_seconds` from now, a restarted leader may force a campaign (rule 2); 0
+        disables that. `fast_forward` shortens the wait for the first election (rule 3).
+        `round_trip()` returns the seconds that a vote response takes, including the voter's disk
+        sync.
         """
         self._node = node
         self._may_force_until = (
@@ -74,7 +83,10 @@ class Elections:
             self._node.campaign()
 
     def connected(self) -> bool:
-        """Force a campaign if rule 2 allows it, once the transport is up. Return whether it did."""
+        """Force a campaign if this member led just before the raft node restarted (rule 2).
+
+        Called when the transport has connected. Returns whether a campaign was started.
+        """
         raft = self._node.raft
         in_time = 0.0 < time.monotonic() < self._may_force_until
         # In a later term, another member may already have been elected.
@@ -85,7 +97,10 @@ class Elections:
         return may_force
 
     def lost(self, members: Sequence[int]) -> float | None:
-        """Handle the death of peers. If one was the leader, return when to call `tick` (rule 4)."""
+        """Schedule an early campaign if the leader is among the dead peers `members` (rule 4).
+
+        Returns the time at which to call `tick`, or None if nothing was scheduled.
+        """
         lead = self._node.raft.lead
         if not lead or lead not in members or not self._node.raft.pre_vote:
             return None
@@ -103,7 +118,10 @@ class Elections:
         return self._campaign_at
 
     def tick(self, now: float) -> float | None:
-        """Campaign if a dead leader makes it due (rule 4). Return when to call again."""
+        """Start the campaign that was scheduled after the leader's death, if it is due (rule 4).
+
+        Returns the time at which to call this method again, or None if no campaign is scheduled.
+        """
         if self._campaign_at is None or now < self._campaign_at:
             return self._campaign_at
         self._campaign_at = None
@@ -136,7 +154,11 @@ class Elections:
         return to
 
     def may_stop(self, now: float) -> float | None:
-        """Return 0.0 if the actor may stop now, else when to ask again; None if not stopping."""
+        """Check whether a raft node that is shutting down has finished transferring leadership.
+
+        Returns 0.0 if it may stop now, and otherwise the time at which to check again. Returns None
+        if no shutdown has begun.
+        """
         if self._leave_by is None:
             return None
         if now >= self._leave_by or not self._node.is_leader:

@@ -66,7 +66,7 @@ def force_new_cluster(log: Path, database: Path) -> list[int]:
 
 
 def members_after(conf_state: ConfState, entries: Sequence[Entry]) -> tuple[set[int], set[int]]:
-    """Return the voters and the learners that result from applying all entries."""
+    """Return the voters and learners after the configuration changes among `entries`."""
     voters = {*conf_state.voters, *conf_state.voters_outgoing}
     learners = {*conf_state.learners, *conf_state.learners_next} - voters
     for entry in entries:

@@ -1,10 +1,13 @@
-"""The leader lease: a time-limited Grant that allows the lessor and the compactor to act.
+"""The leader lease: a short period in which the lessor and the compactor may act for the leader.
 
-The leader renews it with a ReadIndex round. The lease lasts from the start of a confirmed round for
-one election timeout minus one heartbeat interval. Every follower that confirmed the round has heard
-from the leader since that start, through a heartbeat or a ReadIndex response (raft/read_only.py),
-and will not vote for another member for that long. The heartbeat interval is subtracted because
-followers count ticks, and the first tick may come at once.
+The raft node sends the lease to those two actors as a Grant message, and renews it with a ReadIndex
+round. The lease begins at the start of a round that a quorum has confirmed. It lasts one election
+timeout minus one heartbeat interval.
+
+No other leader can be elected during the lease. Every follower that confirmed the round has heard
+from the leader since the round started, through a heartbeat or a ReadIndex response
+(raft/read_only.py). It will not vote for another member until an election timeout has passed. One
+heartbeat interval is subtracted because followers count ticks, and the first tick may come at once.
 
 The deadline is an absolute time on CLOCK_BOOTTIME, so a Grant in the mailbox of a frozen actor has
 expired by the time the actor resumes.
@@ -20,7 +23,11 @@ GRANT_CONTEXT = b"grant"
 
 
 class LeaderLease:
-    """Schedules three renewals per election timeout, and makes a Grant of each success."""
+    """Schedules renewals of the leader lease, three per election timeout.
+
+    Each renewal is a ReadIndex round. A confirmed round yields a Grant message with the new
+    deadline.
+    """
 
     def __init__(self, election_timeout: float, heartbeat: float) -> None:
         """`election_timeout` and `heartbeat` are in seconds."""
@@ -35,7 +42,10 @@ class LeaderLease:
         return now >= self._next
 
     def ask(self, now: float) -> bytes:
-        """Start a renewal, and return its ReadIndex context. Old unanswered ones are forgotten."""
+        """Start a renewal, and return the context for its ReadIndex request.
+
+        If too many earlier renewals are still unanswered, they are forgotten.
+        """
         self._next = now + self._pause
         self._counter += 1
         if len(self._asked) > 10:

@@ -48,7 +48,10 @@ class Leadership:
         self.role_status.publish(self._node)
 
     def announce_leader(self, leader: int) -> None:
-        """Start or end the leader lease, and notify gateways, which then propose again."""
+        """Start or end the leader lease, and tell the gateways which member leads.
+
+        The gateways then propose their unanswered requests again.
+        """
         actor = self._actor
         if self._node.is_leader:
             self.renew_lease(time.monotonic())

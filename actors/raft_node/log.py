@@ -1,9 +1,11 @@
-"""The Raft log: all of it on disk, and its recent entries in memory.
+"""The raft node's Raft log, which is stored on disk and has its recent entries cached in memory.
 
 Ordering guarantees:
+
 1. Entries have been passed to write(2) when `write` returns, so a killed process never lacks an
-   entry that it has sent. They are durable after `sync`, or once the sync thread reports it.
-   Responses that depend on durability wait in a queue, and are released in order.
+   entry that it has sent. They are durable after `sync`, or once the sync thread reports that its
+   sync has finished. Responses that depend on durability wait in a queue, and are released in
+   order.
 2. A snapshot's record is synced before any message that refers to the snapshot is sent.
 3. The Raft log is compacted only up to a durable checkpoint of the database. Entries are kept for a
    follower that is being sent a snapshot, or has just installed one (snapshot_sends.py).
@@ -72,11 +74,15 @@ class RaftLog:
         writes: Histogram,
         syncing: Callable[[int], None] = lambda since_ns: None,
     ) -> None:
-        """`out_of_space(text)` is called after each attempt on a full disk, and with "" on success.
+        """Take over the recovered Raft log. The callbacks and histograms are used as follows.
 
-        `watch(descriptor)` receives a descriptor that becomes readable when `synced` should be
-        called. `syncing(since)` receives the start of each background sync (CLOCK_MONOTONIC in ns),
-        and 0 after the last. `syncs` and `writes` record the disk's latency per batch.
+        - `out_of_space(text)` is called with the error after each write that finds the disk full,
+          and with "" after a write succeeds.
+        - `watch(descriptor)` receives a descriptor that becomes readable when `synced` should be
+          called.
+        - `syncing(since)` receives the start time of each background sync (CLOCK_MONOTONIC in ns),
+          and 0 when no sync is in flight any more.
+        - `syncs` and `writes` record the duration of each sync and each write.
         """
         self.wal = recovered.wal
         self.storage = recovered.storage
@@ -193,7 +199,7 @@ class RaftLog:
 
     @property
     def settled(self) -> bool:
-        """Whether no response is waiting for a background sync."""
+        """Whether all Raft responses that waited for a background sync have been released."""
         return not self._pending
 
     def sync(self) -> None:
@@ -223,7 +229,11 @@ class RaftLog:
         return bool(pending) and self.syncer is not None and self.syncer.done >= pending[0][0]
 
     def wake_when_synced(self, *, wanted: bool) -> bool:
-        """Set whether the sync thread wakes the raft node. Return True if a wake-up was missed."""
+        """Set whether the sync thread wakes the raft node when a sync finishes.
+
+        Returns True if a sync finished while wake-ups were off, so that the caller must wake
+        itself.
+        """
         if self.syncer is None or self.syncer.wakes is wanted:
             return False
         self.syncer.wakes = wanted
@@ -249,8 +259,9 @@ class RaftLog:
     def commits_change(self, hard_state: HardState | None) -> bool:
         """Return whether `hard_state` commits a membership change, in which case it must be synced.
 
-        After a removal, the remaining member may be unable to become leader unless it knows of that
-        commit, and no other member would be left to inform it.
+        Suppose that a removal leaves a single member, which then loses its commit index in a crash.
+        It would still count the removed member as a voter, and so could not become leader. No other
+        member would be left to tell it that the removal was committed.
         """
         changes = self.conf_indexes
         return hard_state is not None and bool(changes) and hard_state.commit >= changes[0]
@@ -264,12 +275,14 @@ class RaftLog:
     def cover(
         self, durable: Durable, requests: int, kept_from: Callable[[int], float] = lambda _: inf
     ) -> bool:
-        """Record that the database is durable up to an index, and compact the Raft log.
+        """Record that the database is durable up to an index, and compact the Raft log if due.
 
-        Does nothing, and returns False, until --snapshot-count more requests have been applied or
-        the entries use too much memory. `requests` is the total number of requests that this member
-        has applied. `kept_from(bytes)` returns the index after which followers still need the
-        entries (snapshot_sends.py).
+        Compaction is due when --snapshot-count more requests have been applied, or when the entries
+        use too much memory. Until then this method does nothing and returns False.
+
+        `requests` is the total number of requests that this member has applied. `kept_from(bytes)`
+        takes the size of the entries in memory, and returns the index after which followers still
+        need the entries (snapshot_sends.py).
         """
         full = self.memory_bytes > MEMORY_BYTES_MAX
         index = durable.applied_index
@@ -296,7 +309,10 @@ class RaftLog:
         return True
 
     def _before_tail(self, index: int) -> int:
-        """Return the index, at most `index`, to compact to so that TAIL_BYTES remain in memory."""
+        """Return the compaction index that leaves TAIL_BYTES of entries in memory.
+
+        The result is never above `index`.
+        """
         first = self.storage.first_index()
         position, excess = first - 1, self.memory_bytes - TAIL_BYTES
         for entry in self.storage.entries(first, index + 1, NO_LIMIT):

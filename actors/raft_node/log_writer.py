@@ -88,10 +88,12 @@ class LogWriter:
     def _sync_in_background(self, append: MsgStorageAppend) -> None:
         """Start the sync on the sync thread. `sync_finished` releases the responses."""
         if self._node.is_leader:
-            # First, because the followers take longer. Written entries may be sent before the sync.
+            # Send before syncing, because replication takes longer than the local sync. Entries may
+            # be sent as soon as they are written.
             self._sender.flush()
         self._speculation.send_if_single_client(append.entries)
-        # Last, because until now the thread could only have waited for the GIL.
+        # Start the sync last. Had it started earlier, its thread would only have waited for the
+        # GIL.
         self._log.sync_in_background(append.responses)
 
     def _sync_inline(self, append: MsgStorageAppend) -> None:
@@ -112,7 +114,8 @@ class LogWriter:
     def is_sync_awaited(self) -> bool:
         """Return whether the end of the sync in flight should wake the raft node.
 
-        A leader cannot commit anything by its own sync until a follower has acknowledged more.
+        A leader needs no wake-up until a follower has acknowledged entries beyond those that the
+        leader has synced. Before that, the leader's own sync cannot commit anything.
         """
         progress = self._node.raft.tracker.progress
         own = progress.get(self._id)

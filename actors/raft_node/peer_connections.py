@@ -1,12 +1,15 @@
-"""Direct TCP connections between raft nodes, which save Raft messages a hop through the transport.
+"""Direct TCP connections between the raft nodes of different members.
 
-The transport supplies the peers' addresses, and hands over the connections that peers have dialled.
-Everything else happens here, so a killed or frozen transport does not interrupt heartbeats. The
-wire protocol is in transport/peers/tcp/connection.py.
+They save each Raft message a hop through the transport actor. The transport only supplies the
+peers' addresses, and hands over the connections that peers have dialled. Everything else happens
+here, so a killed or frozen transport does not interrupt heartbeats. There is one connection per
+direction and *lane*, or class of traffic: one lane carries appends, and the other control messages
+such as heartbeats. The wire protocol is in transport/peers/tcp/connection.py.
 
-Messages go through the transport if there is no direct connection. They also do while network
-faults are injected, because the transport simulates those. To the actor, the flight recorder and
-taps, incoming messages appear to come from the transport.
+Messages go through the transport if there is no direct connection. They also go through it while
+network faults are injected, because only the transport can simulate those faults. An incoming
+message is always presented to the raft node, its flight recorder and its taps as if the transport
+had delivered it.
 """
 
 from __future__ import annotations
@@ -58,7 +61,10 @@ _HANDLED_ITEMS: Final = int(DirectMetric.HANDLED_ITEMS)
 
 @slotted
 class _LaneState:
-    """The outbound connection to one peer on one lane, and its backoff, in monotonic seconds."""
+    """The outbound connection to one peer for one class of traffic, and its redial backoff.
+
+    Times are monotonic seconds.
+    """
 
     outbound: Outbound | None = None
     is_dialling: bool = False
@@ -85,7 +91,10 @@ class Owner(Protocol):
 
 
 class PeerConnections:
-    """Dials, accepts and uses the direct connections. Only the actor's thread calls it."""
+    """Dials, accepts and uses the direct TCP connections to other members' raft nodes.
+
+    Only the raft node's own thread may call it.
+    """
 
     def __init__(
         self,
@@ -119,12 +128,12 @@ class PeerConnections:
     # ---- sending ----
 
     def reaches(self, member: int) -> bool:
-        """Return whether a peer has a direct connection on every lane."""
+        """Return whether a peer has direct connections for both appends and control messages."""
         states = self._lanes.get(member)
         return states is not None and all(state.outbound is not None for state in states)
 
     def send(self, outgoing: PeerMessages) -> tuple[PeerMessages, PeerMessages]:
-        """Send the messages that have a direct connection. Return (sent, not sent)."""
+        """Send those messages whose peer has a direct connection. Return (sent, not sent)."""
         if not self._owner.may_be_direct():
             self.close_all()
             return PeerMessages([], [], []), outgoing
@@ -197,8 +206,8 @@ class PeerConnections:
     def _lose(self, member: int, outbound: Outbound) -> None:
         """Close a failed outbound connection. Messages in flight on it may be lost.
 
-        If it carried the heartbeats, the append lane is closed too. That lane would take longer to
-        detect the failure, because it may be busy.
+        If the failed connection carried the heartbeats, the peer's connection for appends is closed
+        too. That connection may be busy, and would then take longer to detect the failure itself.
         """
         self._close(outbound)
         states = self._lanes[member]
@@ -335,7 +344,12 @@ class PeerConnections:
         end.socket.close()
 
     def _slot(self, member: int) -> int:
-        """Return the first slot of a peer's counters. May reuse the row of a former member."""
+        """Return where a peer's traffic counters start in shared memory, allocating them if needed.
+
+        Shared memory has a table with PEER_SLOTS rows. Each row holds a member id and that peer's
+        counters (DirectMetric). A new peer takes a row that is unused or belongs to a former
+        member, or else the last row. The row is zeroed first.
+        """
         found = self._slots.get(member)
         if found is None:
             size, cells = len(DirectMetric), self._shm_slots
@@ -352,7 +366,7 @@ class PeerConnections:
         return found
 
     def close_all(self) -> None:
-        """Close all connections. They are dialled again once that is allowed."""
+        """Close all direct connections. `tick` dials again once no injected fault forbids it."""
         self._close_matching(lambda _: True)
 
     def _close_matching(self, matches: Callable[[int], bool]) -> None:

@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 
 class PeerSender:
-    """Owns the outbox, and chooses the route of the messages that leave it."""
+    """Holds the queue of outgoing Raft messages (the outbox), and routes each message.
+
+    A message takes a direct connection to its peer if there is one, and the transport otherwise.
+    """
 
     def __init__(self, actor: Actor, node: RawNode, heartbeat_seconds: float) -> None:
         self._actor = actor

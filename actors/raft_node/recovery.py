@@ -63,8 +63,11 @@ class Recovered:
 def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered:
     """Open the Raft log. On a first start, create it from the flags or the join information.
 
-    `resume_at` is the position that the previous incarnation published (see Wal.open), or 0. Raises
-    MemberRemovedError.
+    `resume_at` is the position in the Raft log's files from which replay may start (see Wal.open).
+    The previous incarnation of the raft node published it in shared memory; it is 0 if there is
+    none.
+
+    Raises MemberRemovedError if the database shows that this member was removed.
     """
     directory = log_directory(context)
     files = default_files()
@@ -118,7 +121,10 @@ def recover(context: ActorContext, log: Logger, resume_at: int = 0) -> Recovered
 
 
 def _check_unused(database: Path, directory: Path) -> None:
-    """Refuse to create a Raft log for a used database: its Raft log is elsewhere, or lost."""
+    """Refuse to create a new Raft log if the database has already applied entries.
+
+    Such a database had a Raft log, which is now in another directory or lost.
+    """
     applied_index, _ = _applied(database, member_id=0)
     if applied_index:
         raise LogMismatchError(
@@ -193,9 +199,10 @@ def _create(
 
 
 def _finish(directory: Path, files: Files) -> None:
-    """Make the directory entries of a new Raft log durable, and then remove the subdirectory.
+    """Make the directory entries of a new Raft log durable, and remove its staging subdirectory.
 
-    While the subdirectory exists, the creating process may have been killed before these syncs.
+    The subdirectory is removed last, so it serves as a marker. If a later start finds it, the
+    creating process may have been killed before these syncs, and they are repeated.
     """
     files.sync_directory(directory)
     sync_ancestors(directory, files)

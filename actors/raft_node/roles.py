@@ -1,13 +1,15 @@
 """Publishes the member's Raft role in shared memory, and lets a restarted leader resume quickly.
 
-A raft node that restarts just after it was the leader may force one campaign. It wrote every entry
-before sending it, so no peer's Raft log is longer than its own. Three conditions must hold: shared
-memory shows that it led term T, the Raft log's term is still T, and the last timestamp is less than
-two election timeouts old.
+While a raft node leads, it writes its term and a timestamp to shared memory, which survives a
+restart of the process. A raft node that restarts just after it was the leader may force one
+campaign. It wrote every entry before sending it, so no peer's Raft log is longer than its own.
+Three conditions must hold: shared memory shows that it led term T, the Raft log's term is still T,
+and the timestamp is less than two election timeouts old.
 
-This deposes no other leader. Term T had no other leader, and the campaign is for T+1. Any leader
-elected meanwhile has that term or a later one, and its voters refuse. The time limit is therefore
-not needed for safety: after two timeouts, the peers have elected a new leader or are unreachable.
+The forced campaign cannot depose another leader. Term T had no other leader, and the campaign is
+for T+1. Any leader elected meanwhile has term T+1 or later, so its voters refuse their votes. The
+time limit is therefore not needed for safety. It only avoids a pointless campaign: after two
+timeouts, the peers have elected a new leader or are unreachable.
 """
 
 from __future__ import annotations
@@ -47,9 +49,10 @@ class RoleStatus:
         self._force_window_ns = int(FORCE_WINDOW_TIMEOUTS * election_timeout * 1e9)
 
     def take_force_window(self, term: int) -> float:
-        """Return for how many seconds a campaign for `term` + 1 may be forced; 0.0 if it may not.
+        """Return for how many more seconds a restarted leader may force a campaign for `term` + 1.
 
-        Clears the previous incarnation's role, so only the first call can return more than 0.0.
+        Returns 0.0 if it may not. The role that the previous incarnation left in shared memory is
+        cleared, so only the first call can return more than 0.0.
         """
         led_term, led_at = self._shared.led_term, self._shared.led_at
         self._shared.led_term = 0
@@ -79,7 +82,7 @@ class RoleStatus:
         self.stamp(node)
 
     def _log_leader(self, member: int, leader: int, term: int) -> None:
-        """Log a change of leader with etcd's messages, which tools wait for."""
+        """Log a change of leader in etcd's wording, because tools wait for those log lines."""
         before, self._leader = self._leader, leader
         if leader == before:
             return

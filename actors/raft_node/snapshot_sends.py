@@ -28,9 +28,10 @@ RETRY_SECONDS: Final = 1.0
 
 @slotted
 class _Kept:
-    """Retains the entries after `index` for a follower, until it has reached `goal` or time is up.
+    """The range of Raft log entries that the leader retains for a follower's snapshot.
 
-    An `index` of inf retains nothing: the memory limit was exceeded.
+    The entries after `index` are kept until the follower has reached the index `goal`, or until the
+    time `until`. An `index` of inf retains nothing, and means that the memory limit was exceeded.
     """
 
     index: float
@@ -50,9 +51,9 @@ class SnapshotSends:
         self._failed: dict[int, float] = {}  # when to report each failure to Raft
 
     def begin(self, snapshot: MsgSnap) -> None:
-        """Ask the snapshotter to send a snapshot.
+        """Ask the snapshotter to send a snapshot, and start retaining entries for the follower.
 
-        Its file may be newer than MsgSnap, never older.
+        The file that is sent may have a higher index than the MsgSnap names, but never a lower one.
         """
         self._failed.pop(snapshot.to, None)
         self._kept[snapshot.to] = _Kept(snapshot.snapshot.metadata.index)
@@ -82,9 +83,9 @@ class SnapshotSends:
         self._node.report_snapshot(member, False)
 
     def tick(self, now: float) -> None:
-        """Report due failures to Raft, and release entries no longer needed.
+        """Report failed transfers to Raft after their delay, and stop retaining unneeded entries.
 
-        Called on each tick.
+        Called on each Raft tick.
         """
         for member in [member for member, due in self._failed.items() if now >= due]:
             del self._failed[member]

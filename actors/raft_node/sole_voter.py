@@ -33,7 +33,8 @@ class SoleVoter:
         """Turn the fast path on if this member leads alone and has applied an entry of its term."""
         if (
             node.is_leader
-            # Learners count too: one may acknowledge a write that is not applied here yet.
+            # There must be no learner either: a learner may acknowledge a write to its client
+            # before this member has applied it.
             and conf_state == ConfState(voters=(node.raft.id,))
             and not log.conf_indexes
             and applied_index >= term_first_index > 0

@@ -23,7 +23,7 @@ from trouped.raft.raw_node import RawNode
 from trouped.raft.state import Entry
 
 POLLED_SYNC_NS: Final = 250_000
-"""A sync shorter than this ends while the applier is still polling (its POLL_NS is longer)."""
+"""The applier's polling (POLL_NS) outlasts a sync shorter than this, so it sees the commit."""
 
 
 class Speculation:
@@ -41,9 +41,10 @@ class Speculation:
         """The number of requests that this member has proposed since the last Flush."""
 
     def send_if_single_client(self, entries: Sequence[Entry]) -> None:
-        """Send entries early while they are being replicated, but only under very light load.
+        """Send entries to the applier before they commit, but only under very light load.
 
-        With many clients all CPUs are busy anyway, and nothing would be gained.
+        The applier then executes them while they are being replicated. With many clients all CPUs
+        are busy anyway, and nothing would be gained.
         """
         if len(entries) == 1 and 0 < self.requests <= WATCHED_REQUESTS_MAX:
             self.send(entries)
@@ -64,12 +65,15 @@ class Speculation:
             queue.send_entries(entries, contested=not self._sole_voter.active)
 
     def sole_voter_synced(self, entries: Sequence[Entry]) -> None:
-        """Publish the commit index for a polling applier: at a sole voter, durable is committed."""
+        """Publish the index of just-synced entries as the commit index, which the applier polls.
+
+        When this member is the only voter, an entry is committed as soon as it is durable.
+        """
         if entries:
             self._shared.committed_index = entries[-1].index
 
     def announce_commit(self, sync_ns: int) -> None:
-        """Notify the applier of committed entries that it holds, unless it is polling for them."""
+        """Tell the applier that its speculative entries are committed, unless it polls for that."""
         few = self._sole_voter.active and self.requests <= WATCHED_REQUESTS_MAX
         wake = self._apply_queue.notify_committed(polled=few and sync_ns < POLLED_SYNC_NS)
         if wake is not None:
@@ -78,7 +82,8 @@ class Speculation:
     def end_flush(self) -> None:
         """Reset the request count, and decide whether the mailbox polls briefly before it sleeps.
 
-        A sole voter's single client sends its next request as soon as it has been answered.
+        Polling pays off in a single-member cluster with one client, because that client sends its
+        next request as soon as it has been answered.
         """
         sole = self._sole_voter.active
         if self.requests or not sole:

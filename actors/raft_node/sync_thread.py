@@ -1,10 +1,12 @@
 """A thread that syncs the Raft log, so that a slow disk does not delay heartbeats.
 
-The raft node appends, and then submits a sync. The thread makes one fdatasync for everything that
-was appended before it started, and wakes the raft node through an eventfd if asked to. A disk error
-is raised on the raft node's own thread, when it calls `outcome`.
+The raft node appends entries, and then submits a request for a sync. The thread makes one fdatasync
+for everything that was appended before the call. It then wakes the raft node through an eventfd, if
+the raft node has asked for that. A disk error is raised on the raft node's own thread, when it
+calls `outcome`.
 
-A second instance preallocates the next segment: its `sync` function does that work instead.
+The Raft log also uses a second SyncThread to preallocate its next segment file, by passing the
+preallocating function as `sync`.
 """
 
 from __future__ import annotations
@@ -23,10 +25,11 @@ _END: Final = 0
 
 
 class SyncThread:
-    """Calls `sync` on a background thread, once for all submissions that are waiting.
+    """Calls `sync` on a background thread, once for all the requests that are waiting.
 
-    Invariants: `done` covers only submissions that were made before the finished sync began. After
-    an error, nothing more is synced.
+    Each call of `submit` is one request, called a submission, and submissions are numbered. `done`
+    covers only submissions that were made before the finished sync began. After an error, nothing
+    more is synced.
     """
 
     def __init__(self, sync: Callable[[], None], name: str) -> None:
@@ -36,7 +39,10 @@ class SyncThread:
         self.done = 0
         """The last submission that is durable."""
         self.wakes = True
-        """Whether a success signals `descriptor` too. After setting it, check `done` for a race."""
+        """Whether a successful sync signals `descriptor`. An error always does.
+
+        After setting it to True, check `done`: a sync may have just finished without a signal.
+        """
         self._took_ns = 0
         self._signalled = self._seen = 0  # avoids the exception from reading an empty eventfd
         self._error: WalDiskError | None = None
@@ -52,7 +58,10 @@ class SyncThread:
         return self._submitted
 
     def outcome(self) -> tuple[int, int]:
-        """Return (last durable submission, ns of the last sync), or raise the sync's error."""
+        """Return the number of the last durable submission, and the last sync's duration in ns.
+
+        If a sync has failed, its error is raised instead.
+        """
         if self._seen < self._signalled:
             with suppress(BlockingIOError):  # the thread is about to write it
                 self._seen += os.eventfd_read(self.descriptor)

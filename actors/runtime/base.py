@@ -112,11 +112,17 @@ class Actor(pykka.ThreadingActor):
         return Mailbox(self.links, self.shm, self.name, tick_seconds=self.tick_seconds)
 
     def have(self, sender: str) -> int:
-        """Return this actor's position in `sender`'s stream, for the Hello that opens it."""
+        """Return how much this actor already has of `sender`'s stream, such as an applied index.
+
+        The value goes into the Hello message that asks `sender` to open the stream.
+        """
         return 0
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Return the Welcome's `info` for a stream to `receiver` that opens at `have`."""
+        """Return the numbers to send to `receiver` in the Welcome message that opens its stream.
+
+        `have` is the position that the receiver reported in its Hello.
+        """
         return []
 
     def send(self, receiver: str, message: object, items: int = 1) -> bool:
@@ -138,7 +144,7 @@ class Actor(pykka.ThreadingActor):
         return super()._handle_receive(message)
 
     def on_receive(self, message: Any) -> Any:
-        """Call the handler; an unknown type crashes the actor, as in Erlang."""
+        """Call the handler for the message's type. A type without a handler crashes the actor."""
         bound = self._bound.get(type(message))
         if bound is None:
             raise UnexpectedMessageError(f"{type(self).__name__}: {type(message).__name__}")
@@ -162,7 +168,10 @@ class Actor(pykka.ThreadingActor):
         self._shm_slots[self._block + Cell.LOOPS] += 1
 
     def collect_garbage(self, now: float) -> None:
-        """Collect cycles periodically, between batches; do a full collection only when idle."""
+        """Run Python's cycle collector if it is due. Automatic collection is disabled in actors.
+
+        A full collection is made only if the actor has been nearly idle since the previous one.
+        """
         if now < self._next_collection:
             return
         self._next_collection = now + COLLECTION_SECONDS
@@ -197,7 +206,10 @@ class Actor(pykka.ThreadingActor):
         self.actor_inbox.put(Envelope(message))
 
     def stats(self) -> dict[str, Any]:
-        """Return a summary for `troupectl state`. Runs on the control thread; must not mutate."""
+        """Return a summary of the actor's state for `troupectl state`.
+
+        This runs on the thread that serves the control socket, so it must not change any state.
+        """
         return {}
 
     def control_verbs(self) -> dict[str, Handler]:

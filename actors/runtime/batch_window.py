@@ -1,16 +1,18 @@
 """An adaptive batching window that merges concurrent client requests into one message.
 
-Clients that wait for each response send their next requests at about the same time, but on many
-connections, so one event-loop iteration sees only a few of them. A small batch costs the raft node,
-the network and a remote leader as much as a large one. A batch therefore waits until it has as many
-requests as were answered since the previous batch was sent.
+Clients that wait for each response send their next requests at about the same time. These requests
+arrive on many connections, so one event-loop iteration sees only a few of them. A small batch costs
+the raft node, the network and a remote leader as much as a large one. A batch therefore waits until
+it has as many requests as were answered since the previous batch was sent.
 
-The wait is at most half of the last response time, and at most 5 ms. When the CPUs are saturated
-(cpu_pressure.py), waiting always pays off, so the batch may wait for `spacing` instead. Otherwise
-it pays off only if the clients do return. After a wait that timed out, the next batches skip
-waiting; their number doubles with each timeout and halves with each successful wait.
+The wait is at most half of the last response time, and at most 5 ms. When the CPUs are saturated,
+waiting always pays off, so the batch may instead wait for `spacing`, the delay that cpu_pressure.py
+computes. Otherwise waiting pays off only if the answered clients really send new requests. After a
+wait that timed out, some of the following batches do not wait at all. The number of those batches
+doubles with each timeout, and halves with each successful wait.
 
-A single client never waits, and neither does a batch that follows no responses.
+A single client's request never waits. Nor does a batch if no request was answered since the
+previous batch.
 """
 
 from __future__ import annotations
@@ -22,10 +24,10 @@ SKIPS_MAX: Final = 1023
 
 
 class BatchWindow:
-    """The batching window for one kind of request. The caller supplies the time.
+    """Decides how long a batch of one kind of request waits for more requests to arrive.
 
-    Invariant: a batch is released within WAIT_SECONDS_MAX, provided that `pause` is called again
-    when the delay it returned has passed.
+    The caller supplies the time. A batch is released within WAIT_SECONDS_MAX, provided that the
+    caller calls `pause` again once the returned delay has passed.
     """
 
     __slots__ = (

@@ -18,7 +18,10 @@ _PATH: Final = "/proc/thread-self/schedstat"
 
 
 class CpuWait:
-    """The run-queue wait of the polling thread. It stays 0 if the kernel has no schedstat."""
+    """Measures how long the thread that calls `poll` waits for a CPU in Linux's run queue.
+
+    The measurement stays 0 if the kernel does not provide schedstat.
+    """
 
     def __init__(self) -> None:
         self.share = 0.0

@@ -1,12 +1,12 @@
 """Reserves disk space so that committed entries can be applied when the disk is full.
 
-A ballast file is kept beside the database and deleted when the disk fills up. It is recreated once
-twice its size is free.
+The space is held by a *ballast* file beside the database, which is deleted when the disk fills up.
+The file is recreated once twice its size is free.
 
 While there is no ballast, a quarter of its size (at most WAL_RESERVE_BYTES_MAX) stays allocated at
-the end of the SQLite WAL. Before a restarted member can serve linearizable reads, it must apply a
-term's first entry and its gateways' sessions, about ten pages. By then other processes may have
-taken all remaining space.
+the end of the SQLite WAL. This second reserve is for a restart, by which time other processes may
+have taken all remaining space. A restarted member must write about ten pages before it can serve
+linearizable reads, to apply the new term's first entry and to open its gateways' sessions.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SHARE_OF_DISK: Final = 50  # the ballast takes at most 1/50 of the file system
 
 
 class Ballast:
-    """The ballast file of one data directory."""
+    """A preallocated file that reserves disk space, and is deleted when the disk fills up."""
 
     def __init__(self, directory: Path) -> None:
         self._files = default_files()

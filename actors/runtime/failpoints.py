@@ -1,18 +1,21 @@
 """gofail-compatible failpoints: named points in the actors at which a test can inject an action.
 
-The supervisor (supervisor.faults.gofail) enables them only with --enable-faults and either
-GOFAIL_HTTP or GOFAIL_FAILPOINTS. Actors read them from the run directory. A shared file holds a
-generation number, which grows with every change, and a counter for each term. So `3*panic` fires
-three times in total, across the restarts that it causes. When failpoints are disabled, each point
-costs a function call and a comparison; there are a few per batch and none per request.
+The supervisor (supervisor.faults.gofail) enables failpoints only with --enable-faults and either
+GOFAIL_HTTP or GOFAIL_FAILPOINTS. When they are disabled, each point costs a function call and a
+comparison. There are a few points per batch and none per request.
 
-Every failpoint expires. Its terms are stored with a CLOCK_MONOTONIC deadline, after which actors
-ignore it and wake from its sleep, even if the supervisor is gone.
+A failpoint's behaviour is given by *terms* in gofail's syntax: `<modifier>* action [(value)]`,
+chained by `->`. A modifier is a count (`3*`) or a probability (`25.0%`). An action is panic, sleep,
+return, print, break or off. The first term that its modifiers allow fires. As in gofail, `break`
+attaches gdb to the process, using that process's file descriptors, and panics if gdb is not
+installed.
 
-Terms use gofail's syntax: `<modifier>* action [(value)]`, chained by `->`. A modifier is a count
-(`3*`) or a probability (`25.0%`). An action is panic, sleep, return, print, break or off. The first
-term that its modifiers allow fires. As in gofail, `break` attaches gdb to the process, using that
-process's descriptors, and panics if gdb is not installed.
+Actors read the terms from the run directory. A shared file there holds a generation number, which
+grows with every change of the terms, and a counter for each term. The counters outlive an actor's
+process, so `3*panic` fires three times in total, across the restarts that it causes.
+
+Every failpoint expires. Its terms are stored with a CLOCK_MONOTONIC deadline. After the deadline,
+actors ignore the failpoint and end any sleep that it caused, even if the supervisor is gone.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ POINTS: Final = (
 """The failpoints, named after etcd's at the equivalent places. Add new ones at the end."""
 TERMS_MAX: Final = 14
 SLOT_WORDS: Final = 16
-"""Slots per failpoint: its total count, followed by one count for each term."""
+"""The number of counters per failpoint: its total count, followed by one for each term."""
 SLEEP_SLICE_SECONDS: Final = 0.2
 DEBUGGER: Final = "gdb"
 DEBUGGER_SECONDS: Final = 3.0
@@ -85,7 +88,10 @@ class FailpointPanicError(Exception):
 
 @frozen
 class Term:
-    """One gofail term. It fires at most `times` times, subject to each probability in `chances`."""
+    """One action of a failpoint with its conditions, which gofail calls a term.
+
+    The action fires at most `times` times, subject to each probability in `chances`.
+    """
 
     action: str
     value: str | int | bool | None
@@ -128,7 +134,10 @@ def parse_terms(text: str) -> tuple[Term, ...]:
 
 
 class Counts:
-    """The failpoints' shared counters: the generation number, and how often each term has fired."""
+    """The memory-mapped file in which all actors count how often each failpoint has fired.
+
+    It also holds a generation number, which grows whenever the failpoints are reconfigured.
+    """
 
     def __init__(self, path: Path, *, create: bool = False) -> None:
         """Map the file. Raises FileNotFoundError if it does not exist and `create` is False."""
@@ -143,7 +152,7 @@ class Counts:
             os.close(descriptor)
 
     def slot(self, name: str) -> int:
-        """Return the index of a failpoint's first slot."""
+        """Return the index in `words` at which the counters of the failpoint `name` start."""
         return 1 + POINTS.index(name) * SLOT_WORDS
 
 

@@ -1,9 +1,11 @@
 """The actor's side of `troupectl fault`, for members started with --enable-faults.
 
 Fault requests arrive on the control socket. A fault that must run on the actor's own thread is
-queued in its mailbox as a Fault. Edge faults are implemented in transport.local.edge_faults. Every
-fault expires: after the request's `for` seconds (at most FOR_SECONDS_MAX), or by default after
-FOR_SECONDS.
+queued in its mailbox as a Fault message. Faults that affect the messages between two actors are
+implemented in transport.local.edge_faults.
+
+Every fault expires. Its duration is the request's `for` field, in seconds and at most
+FOR_SECONDS_MAX, or FOR_SECONDS by default.
 """
 
 from __future__ import annotations
@@ -36,9 +38,10 @@ FLOOD_STEP: Final = 256
 SLOW_SECONDS_MAX: Final = 1.0
 DELAY_SECONDS_MAX: Final = 60.0
 SLOW_ONE_IN: Final = 50
-"""With --p99, one message in this many is delayed: 2%, twice the share above the p99.
+"""With --p99, one message in this many is delayed. That is 2%, enough to raise the p99.
 
-Only messages from other actors count, because the work histogram excludes Flush and Tick.
+Only messages from other actors count, because the histogram of handler times excludes Flush and
+Tick.
 """
 REFUSED: Final = "start the member with --enable-faults"
 _TAGS: Final = {cls.__name__: tag for tag, cls in WIRE.items()}
@@ -79,7 +82,10 @@ class InjectedFaultError(Exception):
 
 @message
 class Fault:
-    """A local message that runs a fault for `seconds`. A flood sends `count` messages to `to`."""
+    """A local message that makes the actor's own thread run the fault `verb` for `seconds`.
+
+    The `flood` fault instead sends `count` messages to the actor `to`.
+    """
 
     verb: str
     seconds: float = 0.0
@@ -218,7 +224,7 @@ class ActorFaults:
         return self._queue_fault(request, seconds)
 
     def _hang(self, request: dict[str, Any], seconds: float) -> dict[str, Any]:
-        """Spin now or, if a type is given, when the next message of that type arrives."""
+        """Make the actor busy-loop, either now or when a message of the requested type arrives."""
         tag = _tag_of(request)
         self._resumed.clear()
         if not tag:

@@ -1,10 +1,12 @@
 """Records how long each message waited in an actor's mailbox and how long its handler took.
 
-Each actor has one Observer, used only by the actor's thread. It writes latency histograms and the
-flight recorder to shared memory, where tools read them without involving the actor. Records carry
-correlation numbers, by which `observe.explain` follows a request from actor to actor.
+Each actor has one Observer, used only by the actor's thread. The Observer writes latency histograms
+and the flight recorder, a ring buffer of recent messages, to shared memory. Tools read them there
+without involving the actor. Each record carries a *correlation number*, such as a request id or a
+Raft index, by which `observe.explain` follows a request from actor to actor.
 
-The cost is about a microsecond per message at each end, and nothing per request.
+The cost is about a microsecond per message for both the sender and the receiver, and nothing per
+request.
 """
 
 from __future__ import annotations
@@ -90,11 +92,15 @@ class Observer:
         self.taps = Taps(links, self._position)
 
     def switch(self, *, on: bool) -> None:
-        """Turn the flight recorder and histograms on or off. Edge counters are always on."""
+        """Turn the flight recorder and histograms on or off. Message counters are always on."""
         self._recorder.enabled = on
 
     def begins(self, message: Any, tag: int, began: int) -> int:
-        """Record that a handler starts at `began`; return the slot to pass to `ends`."""
+        """Record that a handler starts at `began` (CLOCK_MONOTONIC in ns).
+
+        Returns the shared-memory position at which `ends` stores the handler's duration, or 0 if
+        the message is not recorded.
+        """
         links = self._links
         taken, links.taken = links.taken, None
         if taken is None or not self._recorder.enabled:
@@ -145,7 +151,10 @@ class Observer:
                 slots[self._operations] = 0
 
     def found(self, correlation: int, items: int) -> None:
-        """Record that results were read from the database, since their Applied may never arrive."""
+        """Record in the flight recorder that a gateway read `items` results from the database.
+
+        The record stands in for the applier's Applied message, which may never arrive.
+        """
         if self._recorder.enabled:
             now, own = time.monotonic_ns(), self._position
             self._recorder.note(_LOCAL, _APPLIED, own, 0, items, 0, correlation, now, work_ns=1)

@@ -40,9 +40,10 @@ class LoopActor(Actor):
         raise NotImplementedError
 
     def flush_iteration(self) -> float:
-        """Send what this event-loop iteration has produced.
+        """Send the output that this event-loop iteration has produced.
 
-        Returns the seconds after which it must be called again, or 0.0 to wait for further input.
+        Returns the seconds after which this method must be called again, or 0.0 to wait for further
+        input.
         """
         raise NotImplementedError
 

@@ -39,10 +39,12 @@ class _Neighbour:
 
 
 class Neighbours:
-    """The stub neighbours of the actor `name`. Not thread-safe.
+    """Stubs for all actors that exchange messages with the actor `name`. Not thread-safe.
 
-    `have` gives each stub's stream position for its Hello, and `info` the contents of its Welcome.
-    Towards an applier, a gateway's `have` is its session.
+    A stream between two actors opens with a handshake: the receiver sends a Hello with its position
+    in the stream, and the sender answers with a Welcome. `have` gives the position that each stub
+    sends in its Hello, and `info` the contents of its Welcome. When the actor is an applier, a
+    gateway stub's `have` is its session id.
     """
 
     def __init__(

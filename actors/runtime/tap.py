@@ -5,9 +5,9 @@ up to TAP_MESSAGES and TAP_BYTES, and counts those that do not fit. Messages are
 they are read, on the control thread. A tap that is not read expires.
 
 To protect values, passwords and tokens, bytes and strings are shown only as their length. If the
-user asks for values, a tap shows the requests in a batch, but only kinds that cannot hold
-credentials. It then also includes the whole `message`, which can be replayed into an isolated
-actor.
+user asks for values, a tap shows the client requests in a batch, but only those kinds of request
+that cannot hold credentials. The output then also has a `message` field with the whole message as
+JSON, which can be replayed into an isolated actor.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ from trouped.kv.batch import BatchDecodeError, Op, decode_batch
 TAP_MESSAGES: Final = 2000
 TAP_BYTES: Final = 8 << 20
 TAPS_MAX: Final = 4
-"""The limit for troupectl. HTTP clients have a separate one, so they cannot lock it out."""
+"""The limit on open taps. It applies separately to troupectl and to HTTP clients.
+
+HTTP clients therefore cannot use up the taps that troupectl needs.
+"""
 UNREAD_SECONDS: Final = 3.0
 READ_MAX: Final = 100
 LIST_MAX: Final = 8
@@ -33,7 +36,7 @@ TEXT_MAX: Final = 300
 NAMES: Final = ("gateway", "sender", "to_actor")
 """Fields whose text is the name of an actor."""
 REPLAY_BYTES_MAX: Final = 64 << 10
-"""Larger messages are not shown in full, which would occupy the control thread for too long."""
+"""Larger messages are not shown in full, because formatting them would take too long."""
 
 Seen = tuple[str, str, Any, int, int, int, int, int]
 
@@ -105,7 +108,10 @@ class Tap:
 
 
 class Taps:
-    """All taps of one actor. The hot path checks only `open`."""
+    """The open taps of one actor, each a live copy of its messages for one reader.
+
+    While no tap is open, handling a message costs only a check of the `open` attribute.
+    """
 
     def __init__(self, links: Tapped, position: int) -> None:
         self._links = links

@@ -174,7 +174,7 @@ class Snapshotter(Actor):
     # --- checkpoints ------------------------------------------------------------------------------
 
     def _current_checkpointer(self) -> Checkpointer | None:
-        """Return a checkpointer for the database that CURRENT names, or None if there is none."""
+        """Return a checkpointer for the database that the CURRENT file names, or None if none."""
         if self._checkpointer is None:
             if not exists(self._directory):
                 return None
@@ -208,7 +208,7 @@ class Snapshotter(Actor):
     # --- snapshots --------------------------------------------------------------------------------
 
     def _open(self) -> bool:
-        """Create the sender and receiver once the database exists; return whether it does."""
+        """Create the snapshot sender and receiver if needed. Return False without a database."""
         if self._sender is not None:
             return True
         if not exists(self._directory):

@@ -1,15 +1,20 @@
-"""The receiving side of snapshot transfers: one at a time, from the leader with the newest term.
+"""Receives a snapshot, a copy of the leader's database, when this member has fallen behind.
 
-It reads no clock and owns no socket. The caller passes the time (CLOCK_MONOTONIC, in seconds), and
-messages leave through a callback. `tick` works for about a millisecond and returns when it should
-be called again.
+peer_messages.py describes the transfer protocol. If leaders of different terms offer snapshots, the
+one with the newest term wins.
 
-Order of steps: receive all bytes, verify, sync the file, rename it to its final name, sync the
-directory, notify the raft node, and only then send Done. After a crash at any point, the file's
-name shows how far the transfer got.
+SnapshotReceiver reads no clock and owns no socket. Its caller passes in the time (CLOCK_MONOTONIC,
+in seconds), and messages leave through a callback. Each call of `tick` works for about a
+millisecond, and returns the time at which the next call is due.
 
-Invariants: at most one transfer is in flight; only its partial file is written; a complete file is
-never written again.
+A transfer takes these steps in order: receive all bytes into a partial file, verify the file, sync
+it, rename it to its final name, sync the directory, and notify the raft node. Only then is Done
+sent to the leader. After a crash at any point, the file's name shows how far the transfer got.
+
+Invariants:
+
+- At most one transfer is in flight.
+- Only the partial file of that transfer is written. A complete file is never written again.
 """
 
 from __future__ import annotations
@@ -58,7 +63,10 @@ DELIVER_RETRY_SECONDS: Final = 0.1
 
 @slotted(eq=False)
 class _Incoming:
-    """The transfer in flight. Bytes before `offset` are written, those before `synced` durable."""
+    """The state of the snapshot transfer that is being received.
+
+    The bytes before `offset` have been written to the file, and those before `synced` are durable.
+    """
 
     sender: int
     id: int
@@ -150,7 +158,10 @@ class SnapshotReceiver:
         self.problem = f"{sender:x}: {reason}"
 
     def tick(self, now: float) -> float | None:
-        """Continue verification and delivery. Return when to be called again, or None if idle."""
+        """Continue verifying a received file, and retry notifying the raft node of a complete one.
+
+        Returns the time at which to call this method again, or None if there is nothing to do.
+        """
         if self._undelivered is not None:
             self._notify_raft()
         incoming = self._incoming
@@ -209,11 +220,12 @@ class SnapshotReceiver:
         return True
 
     def _redeliver(self, name: str, message: MsgSnap) -> None:
-        """Deliver an already complete file to the raft node as if the current leader had sent it.
+        """Notify the raft node again of a complete snapshot file that still awaits installation.
 
-        Raft rejects a snapshot from the leader of another term, and the raft node may have crashed
-        and lost the first notification. This is safe because the file holds only committed state,
-        whichever leader sent it.
+        The first notification may have had no effect: the raft node may have crashed and lost it,
+        and Raft rejects a snapshot from the leader of another term. The file is therefore presented
+        as if the current leader had sent it. This is safe because the file holds only committed
+        state, whichever leader sent it.
         """
         term, index = parse_file_name(name)
         try:
@@ -338,7 +350,10 @@ class SnapshotReceiver:
         self._notify_raft()
 
     def _notify_raft(self) -> None:
-        """Notify the raft node, then send Done. If the raft node is unreachable, `tick` retries."""
+        """Tell the raft node that a snapshot is complete, and then send Done to the leader.
+
+        If the raft node is unreachable, `tick` retries.
+        """
         assert self._undelivered is not None
         sender, transfer, payload = self._undelivered
         if self._deliver(payload):

@@ -1,12 +1,19 @@
-"""The sending side of snapshot transfers. One snapshot file serves all followers that need it.
+"""Sends snapshots from the leader to followers that have fallen behind its Raft log.
 
-It reads no clock and owns no socket. The caller passes the time (CLOCK_MONOTONIC, in seconds), and
-messages leave through a callback. `tick` works for about a millisecond and returns when it should
-be called again.
+A snapshot is a file with a copy of the database. The raft node requests one for a follower with a
+SendSnapshot message. One file serves all followers for which it is recent enough. peer_messages.py
+describes the transfer protocol.
 
-Invariants: at most TRANSFERS_MAX peers are served, each by one transfer; at most FILES_MAX files
-exist; every SendSnapshot ends in exactly one call of `finished`, unless a new SendSnapshot for the
-same peer replaces it first.
+SnapshotSender owns no socket, and sends its messages through a callback. Its caller passes in the
+time (CLOCK_MONOTONIC, in seconds) that drives its timers. Each call of `tick` works for about a
+millisecond, and returns the time at which the next call is due.
+
+Invariants:
+
+- At most TRANSFERS_MAX peers are served at a time, each by one transfer.
+- At most FILES_MAX snapshot files exist.
+- The result of every SendSnapshot is reported by exactly one call of the `finished` callback,
+  unless a new SendSnapshot for the same peer replaces the request first.
 """
 
 from __future__ import annotations
@@ -145,7 +152,8 @@ class SnapshotSender:
         """Start sending `message.to` a snapshot at least as new as the one in the MsgSnap."""
         to = message.to
         self._waiting.pop(to, None)
-        # a restarted raft node or a new term; the peer keeps what it has received
+        # A restarted raft node or a new term may repeat the request. The old transfer is dropped,
+        # but the peer keeps the bytes that it has received.
         if to in self._transfers:
             self._forget(self._transfers[to], now)
         if len(self) >= TRANSFERS_MAX:
@@ -172,7 +180,10 @@ class SnapshotSender:
             self._acked(transfer, body.offset, now)
 
     def tick(self, now: float) -> float | None:
-        """Create files, send chunks and retry. Return when to be called again, or None if idle."""
+        """Create snapshot files, send their chunks, and retry stalled transfers.
+
+        Returns the time at which to call this method again, or None if there is nothing to do.
+        """
         self._step_making(now)
         for transfer in list(self._transfers.values()):
             self._run_timers(transfer, now)
@@ -331,7 +342,7 @@ class SnapshotSender:
             )
 
     def _send_chunks(self, now: float) -> None:
-        """Send chunks round-robin, as far as the windows and the rate limit allow."""
+        """Send chunks to the peers in turn, within the rate limit and each peer's send window."""
         self._next_chunk = max(self._next_chunk, now - BURST_SECONDS)
         ready = [transfer for transfer in self._transfers.values() if _may_send(transfer)]
         while ready and self._next_chunk <= now:

@@ -1,20 +1,24 @@
 """Lets the leader drop a retried proposal that is already in its Raft log.
 
-A gateway proposes unanswered batches again after half a second, and whenever the raft node, the
-transport or the leader changes. Often the first copy is in the Raft log and merely not applied yet.
-Dropping the second saves work for the disk, the network and the applier.
+A gateway proposes unanswered batches of requests again after half a second, and whenever the raft
+node, the transport or the leader changes. Often the first copy is in the Raft log and merely not
+applied yet. Dropping the second copy saves work for the disk, the network and the applier. Copies
+are recognised by their *name*, the identifying bytes that kv.batch.batch_name returns.
 
 Exactly-once execution does not depend on this module, because the applier checks every entry for
 duplicates (kv/session.py). A gateway retries until it is answered, so no harm is done if the first
 copy never commits.
 
 Invariants:
-- Every known batch name belongs to an entry above the applied index in the current term's Raft log.
-  A leader only appends within a term, and the names are rebuilt in a new term.
+
+- Every remembered name belongs to an entry above the applied index in the current term's Raft log.
+  This holds because a leader never overwrites entries within its term, and the names are rebuilt in
+  a new term.
 - A batch without a name is never dropped.
 
-The dropped copy would also have revealed to the applier that an earlier message was lost. The
-caller therefore sends the applier another message instead (ApplyQueue.remind).
+A retry may also mean that the message which carried the first copy to the applier was lost. The
+applier notices such a loss only when it receives a later message. After dropping a copy, the caller
+therefore sends the applier a message in its place (ApplyQueue.remind).
 """
 
 from __future__ import annotations
@@ -29,7 +33,10 @@ from trouped.raft.state import Entry, EntryType
 
 
 class ProposalDeduplicator:
-    """The names of the batches in the leader's Raft log that have not been applied yet."""
+    """Detects retried batches of requests that are in the leader's Raft log but not yet applied.
+
+    It remembers the name of each such batch: the identifying bytes that `batch_name` returns.
+    """
 
     __slots__ = ("_names", "_order", "_scanned_index", "_term", "dropped")
 
@@ -45,7 +52,7 @@ class ProposalDeduplicator:
         return len(self._names)
 
     def refresh(self, raft: Raft) -> None:
-        """Add the names of newly appended entries, and forget those of applied entries."""
+        """Remember the batches of newly appended entries, and forget those of applied entries."""
         log, names, order = raft.log, self._names, self._order
         if raft.term != self._term:
             self._term, self._scanned_index = raft.term, 0

@@ -49,11 +49,15 @@ class Outbox:
         self._messages.append(message)
 
     def forwarded(self, member: int, last_index: int) -> None:
-        """Record the last index of a peer's forwarded proposals. Its commit is sent at once."""
+        """Record the index of the last proposal that a peer has forwarded.
+
+        The peer's clients are waiting, so the MsgApp that announces this index as committed is not
+        delayed.
+        """
         self._forwarded.setdefault(member, deque()).append(last_index)
 
     def has_clients(self, member: int, now: float) -> None:
-        """Record that a peer serves clients, so that its entries are not delayed for a while."""
+        """Record that a peer serves clients, so that entries for it are not delayed for a while."""
         if self._queue(member).note_clients(now):
             self._next_due = now
 

@@ -23,7 +23,7 @@ from trouped.raft.size import payload_size
 
 @slotted
 class _DelayedAppend:
-    """One MsgApp, possibly merged from several."""
+    """The MsgApp that is being delayed for a peer. It may be merged from several messages."""
 
     message: MsgApp | None = None
     size: int = 0
@@ -35,7 +35,11 @@ class _DelayedAppend:
 
 @slotted
 class _DelayedHeartbeat:
-    """The newest heartbeat, which serves only to confirm reads."""
+    """The heartbeat that is being delayed for a peer.
+
+    Only the newest is kept, and only a heartbeat whose purpose is to confirm a ReadIndex is
+    delayed.
+    """
 
     message: MsgHeartbeat | None = None
     due: float = inf
@@ -46,7 +50,7 @@ class _DelayedHeartbeat:
 
 @slotted
 class _DelayedResponse:
-    """A MsgAppResp that repeats the previous one."""
+    """The MsgAppResp that is being delayed for a peer, because it repeats the previous one."""
 
     message: MsgAppResp | None = None
     due: float = inf
@@ -59,8 +63,9 @@ class _DelayedResponse:
 class PeerQueue:
     """Holds at most one delayed MsgApp, one heartbeat and one MsgAppResp for a peer.
 
-    A merged MsgApp never exceeds SPARE_BYTES_MAX. A peer that is catching up is sent megabytes at a
-    time, which no link would accept as one message.
+    Consecutive MsgApp messages are merged, but never beyond SPARE_BYTES_MAX. Without that limit,
+    the megabytes that are sent to a lagging peer would become one message too large for any
+    connection.
     """
 
     def __init__(self, member: int, followers: Followers, policy: DelayPolicy) -> None:

@@ -12,7 +12,10 @@ from trouped.raft.tracker import TrackerConfig
 
 
 class PreferredQuorum:
-    """The leader's order of preference among the other voters."""
+    """Ranks the other voters, so that the leader can send first to just enough for a quorum.
+
+    The remaining peers are called spare, and messages to them may be delayed.
+    """
 
     def __init__(self, node: RawNode, member_id: int) -> None:
         self._node = node
@@ -37,7 +40,10 @@ class PreferredQuorum:
         return self._node.is_leader and progress is not None and progress.state is REPLICATE
 
     def is_spare(self, member: int) -> bool:
-        """Return whether a quorum is expected without this peer. Never in a joint configuration."""
+        """Return whether a quorum is expected without this peer.
+
+        Always returns False in a joint configuration.
+        """
         config = self._node.raft.tracker.config
         if config.voters_outgoing:
             return False
@@ -49,7 +55,7 @@ class PreferredQuorum:
         return member not in self._order[: self._needed]
 
     def missed(self, member: int) -> None:
-        """Move a spare peer to the front, because it turned out to be needed for a quorum."""
+        """Make a peer the most preferred, because a quorum was not reached in time without it."""
         if member in self._order:
             self._order.remove(member)
             self._order.insert(0, member)

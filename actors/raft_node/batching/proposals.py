@@ -1,4 +1,7 @@
-"""Queues proposed batches until the next Flush, or for as long as there is no leader."""
+"""Queues batches of client requests until the raft node proposes them to the Raft core.
+
+A batch normally waits until the next Flush. While there is no leader, it waits until there is one.
+"""
 
 from __future__ import annotations
 

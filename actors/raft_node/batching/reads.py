@@ -1,8 +1,8 @@
 """Tracks the ReadIndex requests that gateways have sent and Raft has not confirmed yet.
 
-The reads of all gateways in one batch of messages share one ReadIndex round. A round's context is a
-random per-process prefix and a counter, so a response can never be matched with the wrong round
-(etcd #20418).
+All requests that arrive before the raft node next submits reads share one ReadIndex round,
+whichever gateway sent them. A round's context is a random per-process prefix and a counter, so a
+response can never be matched with the wrong round (etcd #20418).
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ class PendingReads:
     def answered(self, context: bytes) -> Mapping[str, int]:
         """Remove a confirmed round, and return the read id of each gateway that waits for it.
 
-        The confirmed index is also valid for all earlier rounds, whose responses may have been lost
-        in a failover, so those are included.
+        All earlier rounds are removed and included in the result too. The confirmed index is also
+        valid for them, and their own responses may have been lost in a failover.
         """
         asked: dict[str, int] = {}
         if context in self._asked:

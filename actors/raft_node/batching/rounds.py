@@ -1,12 +1,14 @@
 """Group commit for Raft: decides when the leader starts its next replication or ReadIndex round.
 
-A round costs every member the same messages and syncs, however many requests it carries. Requests
+A round is one exchange between the leader and its followers, which commits entries or confirms
+reads. It costs every member the same messages and syncs, however many requests it carries. Requests
 that arrive while a round is in flight therefore wait for it to end. The busier the cluster, the
-more each round carries. The wait is bounded, because a round may be slow for reasons that more
-rounds would not worsen, such as distance or an unresponsive member.
+more each round carries. The wait is bounded, because a round may be slow for a reason other than
+load, such as distance or an unresponsive member. Starting more rounds then does no harm.
 
-When a round ends, its clients send their next requests, and the next replication round waits
-briefly for them (batch_window.py). ReadIndex rounds do not wait, because gateways already do.
+When a round ends, the clients that it answered send their next requests. The next replication round
+waits briefly for those requests (batch_window.py). A ReadIndex round does not, because gateways
+already wait to batch their reads.
 """
 
 from __future__ import annotations
@@ -31,7 +33,11 @@ HELD_SPACINGS: Final = 2
 
 
 class Rounds:
-    """Tracks the round in flight, which ends when an index or a counter reaches its goal."""
+    """Tracks the leader's replication or ReadIndex round in flight, to time the next one.
+
+    A round ends when its measure of progress reaches a goal. The measure is the commit index for
+    replication, and the number of confirmed rounds for ReadIndex.
+    """
 
     __slots__ = ("_goal", "_until")
 
@@ -44,14 +50,18 @@ class Rounds:
         return reached >= self._goal
 
     def due(self, reached: int) -> float:
-        """Return when the next round may start even without more progress (CLOCK_MONOTONIC)."""
+        """Return the time (CLOCK_MONOTONIC) at which the next round may start.
+
+        The result is -inf if the progress `reached` has ended the previous round.
+        """
         return -inf if self.is_over(reached) else self._until
 
     def begun(self, goal: int, now: float, spacing: float = 0.0) -> None:
         """Record the start of a round that ends when `goal` is reached.
 
-        When CPUs are busy (`spacing`, see cpu_pressure.py) the next round waits longer, because it
-        would only take CPU time from this one.
+        `spacing` is an extra delay in seconds that applies when the CPUs are busy
+        (cpu_pressure.py). The next round then waits longer, because it would only take CPU time
+        from this one.
         """
         self._goal = goal
         self._until = now + HOLD_SECONDS + HELD_SPACINGS * spacing
@@ -149,21 +159,26 @@ class RequestBatcher:
             else:
                 again = due
         if self.reads.new or self._forwarded_reads:
-            # A follower sees only its own reads. Its goal is 1, reached when none is pending.
+            # A follower cannot see the leader's count of rounds. It uses a goal of 1 instead, which
+            # counts as reached when none of its own reads is pending.
             over = raft.read_only.confirmed if leads else int(not len(self.reads))
             due = self._read_rounds.due(over)
             if now >= due:
                 self._submit_reads(now, leads=leads)
             else:
                 again = min(again, due)
-        # These come after our own reads, so that the responses can confirm those as well.
+        # Answer these peers' reads after starting this member's own round, so that the responses
+        # can confirm that round as well.
         without_round, self._reads_without_round = self._reads_without_round, []
         for request in without_round:
             self._step(request)
         return dropped, again
 
     def _entries_due(self, now: float, waiting: int) -> float:
-        """Return when `waiting` bytes may be proposed: after the round and its batch window."""
+        """Return the time at which the queued proposals, `waiting` bytes in all, may be proposed.
+
+        They wait for the round in flight to end, and then briefly for more proposals to arrive.
+        """
         rounds, committed = self._entry_rounds, self._node.raft.log.committed
         if not rounds.is_over(committed):
             return rounds.due(committed)
@@ -191,7 +206,10 @@ class RequestBatcher:
         return dropped
 
     def _step_new(self, prop: MsgProp) -> None:
-        """On the leader, step a proposal without its duplicates and invalid membership changes."""
+        """On the leader, pass a proposal to the core without its unwanted entries.
+
+        Duplicates and invalid membership changes are removed.
+        """
         self.copies.refresh(self._node.raft)
         entries = self.copies.entries_without_duplicates(prop.entries)
         entries = tuple(
