@@ -75,14 +75,7 @@ def parser() -> argparse.ArgumentParser:
     commands.add_parser("isolate", help="run one actor in isolation, with scripted neighbours")
     commands.add_parser("snapshot", help="save, restore or inspect a trouped or etcd backup")
     commands.add_parser("defrag", help="defragment the database of a stopped member")
-    command = add("crash", "list or show crash reports")
-    command.add_argument("what", choices=("list", "show"))
-    command.add_argument(
-        "name",
-        nargs="?",
-        default="last",
-        help="for show: a report's name or prefix (default: the latest)",
-    )
+    _crash(add("crash", "list or show crash reports"))
     command = add("keygen", "generate a CURVE key pair for --peer-curve-secret-file")
     command.add_argument(
         "folder", type=Path, metavar="DIR", help="where to write NAME.secret and NAME.pub"
@@ -201,6 +194,17 @@ def _fault(command: argparse.ArgumentParser) -> None:
         "--at-start",
         action="store_true",
         help="for crash: crash at every start, until the restart limit stops the member",
+    )
+
+
+def _crash(command: argparse.ArgumentParser) -> None:
+    """Add the arguments of `troupectl crash`."""
+    command.add_argument("what", choices=("list", "show"))
+    command.add_argument(
+        "name",
+        nargs="?",
+        default="last",
+        help="for show: a report's name or prefix (default: the latest)",
     )
 
 

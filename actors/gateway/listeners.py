@@ -113,6 +113,11 @@ class Listeners:
         for server in self._http_servers.values():
             server.may_accept = lambda _: self._balance.may_accept_http()
         self._balance.tick(time.monotonic())
+        self._listen(loop)
+
+    def _listen(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Attach each listening socket to its server, with plaintext or TLS."""
+        config, sockets, clients = self._context.config, self._context.sockets, self._clients
         speaks = {what: how for what, how in config.speaks.items() if what != "peer"}
         protocols: dict[str, Callable[[ClientServer], ClientProtocol]] = {
             "plaintext": ClientProtocol
@@ -144,7 +149,7 @@ class Listeners:
         self._clients.flush()
 
     def tick(self, now: float, *, leaderless: bool) -> None:
-        """End streams that need a missing leader, update the load balancing, and update metrics."""
+        """Update load balancing and metrics. If `leaderless`, end streams that require a leader."""
         clients = self._clients
         if leaderless:
             clients.end_leaderless()
