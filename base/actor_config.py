@@ -1,8 +1,10 @@
 """The settings that actors receive from the supervisor.
 
 These are the fields of supervisor.config.config.Config that an actor reads, under the same names;
-docs/flags.md describes them. Nothing else reaches a child process, so the discovery credentials
-stay in the supervisor. A member sets every field. The defaults are those of the flags, and serve
+docs/flags.md describes them. No other setting reaches a child process, so the credentials for
+cluster discovery stay in the supervisor.
+
+A real member sets every field. The defaults here equal the defaults of the flags, and exist for
 tests that run one actor alone.
 """
 
@@ -102,7 +104,7 @@ class ActorConfig:
     speaks_peer_tls: bool = False
     requires_client_certificates: bool = False
     speaks: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """The protocol of each listening socket, by purpose ("client", "peer", ...)."""
+    """The protocol of each listening socket, keyed by its purpose ("client", "peer", ...)."""
 
     @property
     def request_timeout_seconds(self) -> float:

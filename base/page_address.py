@@ -10,10 +10,12 @@ _WILDCARDS: Final = ("0.0.0.0", "[::]")
 
 
 def page_url(urls: Mapping[str, Sequence[str]], *, tls_first: bool, metrics_first: bool) -> str:
-    """Return an address that a browser can open; "" if the member listens on no TCP port.
+    """Return a URL of the member's web page, or "" if the member listens on no TCP port.
 
-    `urls` are the listening URLs by purpose. Metrics URLs normally come last, because they stop
-    serving the page when authentication is turned on.
+    `urls` maps each purpose ("client", "http", "metrics") to the URLs that the member listens on
+    for it. `tls_first` prefers an HTTPS client URL to a plaintext one. Unless `metrics_first` is
+    set, a metrics URL is the last choice, because metrics URLs stop serving the page when
+    authentication is turned on.
     """
     clients = sorted(
         urls.get("http") or urls.get("client", ()),

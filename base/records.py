@@ -1,11 +1,12 @@
-"""@message, @frozen and @slotted: replacements for `dataclass` that are cheaper to define.
+"""The decorators @message, @frozen and @slotted: faster-loading replacements for `dataclass`.
 
-A member defines about two hundred such classes, and the code that `dataclass` compiles for them
-took a fifth of its start-up time. Here nothing is compiled per class. Classes whose fields are of
-the same kinds share the code of `__init__`, with the names substituted, and the other methods are
-generic.
+A member defines about two hundred record classes. `dataclass` compiles methods for each class,
+which took a fifth of the member's start-up time. These decorators compile nothing per class.
+Classes whose fields are of the same kinds (plain, with a factory, or without an argument) share one
+compiled `__init__`, in which only the field names are substituted. The other methods are generic.
 
-The functions of `dataclasses` work on these classes; the metadata they need is built on first use.
+The functions of the `dataclasses` module work on these classes. The metadata that those functions
+need is built on first use.
 """
 
 from __future__ import annotations
@@ -27,8 +28,9 @@ FROM_FACTORY: Any = type("FromFactory", (), {"__repr__": lambda _: "<factory>"})
 def message(cls: type[C]) -> type[C]:
     """Define an immutable record class for a message.
 
-    Only type checkers enforce immutability, which keeps construction cheap. Instances are slotted
-    and hashable, so one can be the default value of another message's field.
+    Only type checkers enforce the immutability, because a run-time check would slow down
+    construction. Instances have `__slots__` and are hashable, so an instance can be the default
+    value of another message's field.
     """
     return _build_class(cls, kw_only=False, eq=True, hashable=True)
 
@@ -174,7 +176,11 @@ def _init(cls: type[Any], names: tuple[str, ...], given: Mapping[str, Any]) -> F
 
 @cache
 def _code(kinds: str, post_init: bool) -> CodeType:
-    """Compile `__init__` for a string of field kinds: `.` plain, `f` factory, `-` no argument."""
+    """Compile a template `__init__` for a class whose fields are described by `kinds`.
+
+    `kinds` has one character per field: `.` for a plain field, `f` for a field with a default
+    factory, and `-` for a field that is not an argument of `__init__`.
+    """
     arguments, lines = ["self"], ["pass"]
     for number, kind in enumerate(kinds):
         name = f"field{number}"

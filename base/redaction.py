@@ -1,7 +1,8 @@
 """Makes text safe to show: removes secrets, and escapes what a terminal would interpret.
 
-The log, the debug routes and troupectl apply these functions where their output leaves the process,
-so that code which produces a message need not know where its parts came from.
+The logger, the debug HTTP routes and troupectl apply these functions just before their output
+leaves the process. Code that builds a message therefore need not check whether the message contains
+secrets or untrusted text.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def redact_bytes(text: str) -> str:
 
 
 def redact_flag(name: str, value: str) -> str:
-    """Return the value of a flag, named without its dashes, as it may be shown."""
+    """Return a flag's value with any secret in it hidden. `name` has no leading dashes."""
     if name in SECRET_FLAGS and value:
         return HIDDEN
     if name in USER_FLAGS and ":" in value:
@@ -53,10 +54,10 @@ def redact_arguments(arguments: Sequence[str]) -> list[str]:
 
 
 def printable(text: str) -> str:
-    """Return one line for a terminal, without URL credentials.
+    """Return `text` as one line that is safe to print to a terminal, with URL credentials hidden.
 
     Control characters (C0 and C1), line breaks and format characters such as bidirectional
-    overrides are written as Python escapes them.
+    overrides are replaced by their Python escape sequences.
     """
     text = redact_urls(text)
     if text.isprintable():
@@ -70,7 +71,7 @@ def printable_lines(text: str) -> str:
 
 
 def map_strings(change: Callable[[str], str], value: Any) -> Any:
-    """Return JSON-like data with every string in it changed, keys included."""
+    """Return a copy of JSON-like data with `change` applied to every string, including keys."""
     if isinstance(value, str):
         return change(value)
     if isinstance(value, dict):

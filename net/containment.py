@@ -1,12 +1,12 @@
-"""Keeps a defect that one client's request runs into from affecting other clients.
+"""Keeps an unexpected exception in one client's request from affecting other clients.
 
 Code that runs on behalf of one request or connection catches every exception and passes it to
 `fail_request` or `contain`. That request or connection fails, the exception is counted and logged,
-and the process goes on serving. Code that works for many clients at once catches nothing, because
-its state may be inconsistent afterwards.
+and the process goes on serving. Code that works for many clients at once catches nothing and lets
+the process crash, because its shared state may be inconsistent after an exception.
 
-A process opts in with `install`. Until then every exception is raised again, so that unit tests
-and fuzzers see it.
+A process enables this handling by calling `install`. Until then every exception is raised again, so
+that unit tests and fuzzers see it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from trouped.base.redaction import redact_bytes
 from trouped.kv.errors import Code, EtcdError, Status
 
 INTERNAL_ERROR: Final = Status(0, Code.INTERNAL, "trouped: internal error, see the server's log")
-"""Never the result of a replicated request, so it needs no number of its own."""
+"""This status is never the result of a replicated request, so it needs no error number."""
 LOG_MESSAGE: Final = "contained an unexpected exception while serving a client"
 LOG_INTERVAL_SECONDS: Final = 10.0
 ERROR_CHARACTERS_MAX: Final = 200
@@ -27,7 +27,7 @@ STACK_FRAMES_MAX: Final = 12
 
 
 class Containment:
-    """What a process does with unexpected exceptions: count all, log one per interval."""
+    """A process's policy for unexpected exceptions: count each one, and log one per interval."""
 
     def __init__(
         self,
@@ -36,7 +36,11 @@ class Containment:
         is_fatal: Callable[[Exception], bool] = lambda error: False,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`log(message, **fields)` writes a line; what `is_fatal` must still crash the process."""
+        """Set the callbacks that handle an exception.
+
+        `log(message, **fields)` writes a log line, and `count()` counts one exception. An exception
+        for which `is_fatal` returns True is not contained, and crashes the process.
+        """
         self._log = log
         self._count = count
         self.is_fatal = is_fatal
@@ -45,8 +49,8 @@ class Containment:
         self._suppressed = 0
 
     def report(self, error: Exception) -> None:
-        """Count an exception, and log it unless another was logged a moment ago."""
-        import traceback  # slow to load, and a sound process never needs it
+        """Count an exception, and log it unless another was logged within LOG_INTERVAL_SECONDS."""
+        import traceback  # slow to import, and needed only after a bug
 
         self._count()
         now = self._clock()
@@ -80,16 +84,21 @@ def contain(error: Exception) -> None:
 
 
 def report(error: Exception) -> None:
-    """Report an exception of code that only observes, and so is never fatal. Any thread may."""
+    """Count and log an exception without checking whether it is fatal. Any thread may call this.
+
+    This is for code that only observes the process, and so cannot leave its state inconsistent.
+    """
     if _installed is None:
         raise error
     _installed.report(error)
 
 
 def fail_request(request: Any, error: Exception) -> None:
-    """Fail a request whose code raised: with the status of an EtcdError, else as internal.
+    """Fail a request whose handler raised `error`.
 
-    `request` is a Call, or an object that stands in for one and has `fail(status)`.
+    An EtcdError fails the request with that error's status. Any other exception is passed to
+    `contain`, and the client gets an internal error. `request` is a gRPC Call, or any object with a
+    `fail(status)` method.
     """
     if isinstance(error, EtcdError):
         request.fail(error.status)
@@ -103,7 +112,7 @@ def fail_request(request: Any, error: Exception) -> None:
 
 
 def guarded(request: Any, step: Callable[..., None], *arguments: Any) -> Callable[[], None]:
-    """Return a callback for a deferred step of a request; if the step raises, the request fails."""
+    """Return a callback that runs `step(*arguments)`, and fails `request` if the step raises."""
 
     def run() -> None:
         try:

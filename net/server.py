@@ -1,19 +1,22 @@
 """The client-facing socket server: connects asyncio to the sans-I/O gRPC and HTTP connections.
 
-It owns the listening sockets, every client connection, and one timer for all of them. It works with
-any asyncio loop.
+The server owns the listening sockets, every client connection, and one timer for all of them. It
+works with any asyncio loop.
 
 Rules:
-1. A connection with pending output is in `_dirty` once. A flush writes each of them once. It runs
-   at most once per event-loop iteration, unless forced. Nothing else writes to a socket.
+
+1. Only a flush writes to sockets. A connection with pending output is listed once in `_dirty`, and
+   a flush writes the output of each listed connection. A flush runs at most once per event-loop
+   iteration, unless the owner calls `flush` directly.
 2. Backpressure: while a transport's write buffer is full, no output is taken from its connection
-   and no input is read. Unread output waits in the connection, within its limits.
-3. All connections share one receive buffer, so input is consumed before the callback returns.
+   and no input is read. Unsent output waits in the connection, within that connection's limits.
+3. All connections share one receive buffer, so input must be consumed before the read callback
+   returns.
 4. Timers are one heap of (time, connection). An entry may be early, but never late.
 5. An unexpected exception in one connection closes only that connection (containment.py).
-6. Closing a socket while the client is still sending resets it, and the client loses unread data.
-   Where that is likely, the socket *lingers*: it is half-closed, and input is discarded until the
-   client closes too or CLOSE_TIMEOUT passes.
+6. Closing a socket while the client is still sending causes a TCP reset, and the client loses
+   unread data. Where that is likely, the socket *lingers*: it is half-closed, and input is
+   discarded until the client closes too or CLOSE_TIMEOUT passes.
 """
 
 from __future__ import annotations
@@ -215,7 +218,10 @@ class ClientProtocol(asyncio.BufferedProtocol):
         return first
 
     def _has_sent_plain_http(self, first: bytes, newest: bytes) -> bool:
-        """Whether an HTTP/2 client has sent a non-gRPC request; such clients are never held."""
+        """Whether an HTTP/2 client has sent a request that is not gRPC.
+
+        Such a client is served at once, even while gRPC clients must wait (`ClientServer.holds`).
+        """
         now = self._server.clock()
         if self._preview is None:
             self._preview, newest = Http2Connection(self._server.limits, now), first
@@ -228,7 +234,10 @@ class ClientProtocol(asyncio.BufferedProtocol):
         )
 
     def _hold(self, first: bytes) -> None:
-        """Buffer a gRPC client's input until `release`, with a size limit but no timeout."""
+        """Buffer a gRPC client's input until `ClientServer.release` lets gRPC be served.
+
+        The client may wait without a timeout, but is disconnected if it exceeds HELD_BYTES_MAX.
+        """
         self._first = first
         self.wake_at = NEVER
         if len(first) > HELD_BYTES_MAX:
@@ -327,7 +336,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
             transport.close()
 
     def _has_answer_in_transit(self) -> bool:
-        """Whether bytes of a finite response may still wait in our or the kernel's buffers."""
+        """Whether part of a finished gRPC response may still be in a local send buffer."""
         connection, transport = self.connection, self.transport
         if transport is None or not isinstance(connection, GrpcConnection):
             return False
@@ -367,7 +376,7 @@ class ClientProtocol(asyncio.BufferedProtocol):
         return min(self.wake_at, connection.wake_at)
 
     def wake(self, now: float) -> None:
-        """Abort a stalled handshake or close, or else run the connection's timers."""
+        """Run the connection's timers, or abort it if its handshake or its close timed out."""
         if self.transport is None:
             return
         if now >= self.wake_at:
@@ -411,18 +420,20 @@ class ClientProtocol(asyncio.BufferedProtocol):
 class ClientServer:
     """Accepts client connections, flushes their output and runs their timers.
 
-    The counters may be read at any time: `connections` (open now), the totals `accepted`,
-    `rejected` and `accept_failures`, `bytes_received`, `bytes_sent` (gRPC only), and those of each
-    Method. `clock` must be the monotonic clock that deadlines refer to.
+    The server keeps counters that may be read at any time: `connections` (open now), the totals
+    `accepted`, `rejected` and `accept_failures`, `bytes_received` and `bytes_sent` (gRPC only).
+    Each Method has its own counters too. `clock` must be the monotonic clock that deadlines refer
+    to.
 
     The owner may set these attributes:
 
     - `on_rejected(peer, reason)` is called for each client that TLS rejects.
     - `may_accept(connections)` is called before each accept. If it returns False, the client is
-      left to other processes on the same socket, and it is called again after LEAVE_PAUSE.
+      left to other processes that listen on the same socket, and the server asks again after
+      LEAVE_PAUSE.
     - `intercept` may reject any call on the connections made after it was set.
     - While `holds` is True, gRPC clients can connect but get no response; HTTP routes are served.
-    - While `is_congested()` is true, large HTTP/2 requests are not received.
+    - While `is_congested()` is true, flow control keeps clients from sending large HTTP/2 requests.
     """
 
     def __init__(
@@ -493,7 +504,7 @@ class ClientServer:
             self._loop.add_reader(sock.fileno(), self._accept, sock)
 
     def release(self) -> None:
-        """Start serving gRPC, including the clients that were held so far."""
+        """Start serving gRPC, including the clients that have waited while `holds` was True."""
         self.holds = False
         for protocol in list(self._protocols):
             protocol.serve_held()
@@ -571,7 +582,7 @@ class ClientServer:
     # Sending.
 
     def mark(self, protocol: ClientProtocol) -> None:
-        """Schedule a protocol for the next flush."""
+        """Schedule a client's pending output to be written in the next flush."""
         self._dirty.append(protocol)
         if not self._flush_scheduled:
             self._flush_scheduled = True
@@ -640,7 +651,8 @@ class ClientServer:
     async def shutdown(self, grace: float, answers: float = 0.0) -> None:
         """Stop accepting, give open calls up to `grace` seconds to end, and close all connections.
 
-        Connections with calls that finish by themselves get `answers` seconds, if that is longer.
+        A connection that is waiting for a finite response, such as that of a unary call, gets up to
+        `answers` seconds instead, if that is longer.
         """
         self.draining = True
         self.pause_accept()

@@ -16,7 +16,7 @@ from trouped.net.go_syntax import quote
 URLS_MAX: Final = 1000
 """The most URLs that one member may have.
 
-A request could hold so many that parsing takes seconds.
+Without a limit, one request could contain so many URLs that parsing them would take seconds.
 """
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 _SCHEME: Final = re.compile(r"([a-zA-Z][a-zA-Z0-9+.-]*):(.*)")
@@ -50,10 +50,10 @@ class Url(NamedTuple):
 
     @property
     def address(self) -> str:
-        """What to bind or dial: "host:port", or the path of a unix socket.
+        """The address to bind or dial: "host:port", or the path of a Unix socket.
 
-        etcd joins host and path of a unix URL, so `unix://localhost:23791` is the socket
-        `localhost:23791` in the working directory.
+        etcd joins the host and the path of a unix URL, so `unix://localhost:23791` is a socket file
+        named `localhost:23791` in the working directory.
         """
         return self.host + self.path if self.is_unix else self.host
 
@@ -135,7 +135,10 @@ def _check_host(scheme: str, host: str) -> None:
 
 
 def _port(scheme: str, host: str) -> str:
-    """Return the port with its colon; in http and https there is only one colon."""
+    """Return the `:port` suffix of `host`, or "".
+
+    The suffix starts at the first colon for http and https, and at the last for other schemes.
+    """
     found = host.find(":") if scheme in ("http", "https") else host.rfind(":")
     return "" if found < 0 else host[found:]
 

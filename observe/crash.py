@@ -30,7 +30,10 @@ def names(directory: Path) -> list[str]:
 
 
 def load(directory: Path, name: str) -> dict[str, Any]:
-    """Return the report with this name or prefix, or the newest for `last`. Raises ObserveError."""
+    """Return the crash report whose name is, or starts with, `name`. Raises ObserveError.
+
+    The name `last` selects the newest report.
+    """
     known = names(directory)
     found = known[-1:] if name == "last" else [one for one in known if one.startswith(name)]
     if not known:

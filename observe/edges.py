@@ -14,11 +14,12 @@ INTERVAL_SECONDS: Final = 0.5
 
 
 def edges(view: MemberView, seconds: float = INTERVAL_SECONDS) -> list[dict[str, Any]]:
-    """Return a row for each edge that was ever used, from two samples `seconds` apart.
+    """Measure the traffic on each edge (a sender and receiver pair) for `seconds`.
 
-    `sent` and `handled` cover the current stream; bytes, items, drops and losses cover all streams.
-    `per_second` is the send rate between the samples. `batch_mean` is the mean number of requests
-    per message, or None if nothing was sent.
+    Returns one dict for each edge that was ever used. `sent` and `handled` count from the start of
+    the edge's current message stream. The byte, item, drop and loss counts include earlier streams
+    too. `per_second` is the send rate during the measurement. `batch_mean` is the mean number of
+    requests per message, or None if nothing was sent.
     """
     before = {(edge.sender, edge.receiver): edge for edge in view.edges()}
     began = time.monotonic()
@@ -33,10 +34,11 @@ def rows(
     before: Mapping[tuple[str, str], EdgeSample],
     elapsed: float,
 ) -> list[dict[str, Any]]:
-    """Return a row for each edge.
+    """Return one dict of counters and rates for each edge (a sender and receiver pair) in `now`.
 
-    An edge to or from another member also has that member's name (`peer`) and the round-trip time.
-    The round-trip time is None for local edges and while the peer is not responding.
+    Rates are relative to the samples in `before`, taken `elapsed` seconds earlier. An edge to or
+    from another member also has that member's name (`peer`) and the round-trip time. The round-trip
+    time is None for local edges and while the peer is not responding.
     """
     links = peers.samples(view)
     found = []

@@ -1,11 +1,13 @@
 """`troupectl explain`: shows where requests spent their time, actor by actor.
 
-It needs no instrumentation of its own. Everything comes from the actors' flight recorders, which
-remain readable when an actor is stuck or dead and cover about the last hundred batches.
+The command needs no instrumentation of its own. It reads the actors' flight recorders, which are
+ring buffers of each actor's recent messages. They remain readable when an actor is stuck or dead,
+and cover about the last hundred batches of requests.
 
-1. `explain_records` finds the records of a request.
-2. `explain_stages` divides its latency into spans, helped by `explain_speculation`.
-3. `explain_causes` names the cause of each span and writes the verdict.
+1. `explain_records` finds the flight recorder entries of a request.
+2. `explain_stages` divides the request's latency into spans, each spent in one actor.
+   `explain_speculation` corrects the spans of writes that were applied speculatively.
+3. `explain_causes` names the cause of each span, and writes a one-line summary (the verdict).
 """
 
 from __future__ import annotations
@@ -52,7 +54,10 @@ class Explainer:
     """Explains requests from one copy of a member's flight recorders."""
 
     def __init__(self, view: MemberView, *, may_query: bool = False) -> None:
-        """`may_query` allows a blocking query to the raft node for its lagging followers."""
+        """Copy the member's flight recorders.
+
+        If `may_query` is set, the explainer may block to ask the raft node which followers lag.
+        """
         self._index = RecordIndex(view)
         self._causes = CauseFinder(self._index, may_query=may_query)
 
@@ -70,9 +75,10 @@ class Explainer:
         )
 
     def request(self, gateway: str, sent: Record) -> Explanation | None:
-        """Explain the request that starts with a gateway's record.
+        """Explain one request; `sent` is the gateway's flight recorder entry for sending it.
 
-        Returns None if the record starts no request, or if too few of its records are left.
+        Returns None if `sent` is not an outgoing Propose or ReadIndex, or if too many of the
+        request's other entries have been overwritten.
         """
         index = self._index
         if sent.kind != Kind.OUT:
@@ -112,10 +118,10 @@ def explain(view: MemberView, *, slower_than_ms: float = 0.0, limit: int = 5) ->
 def kept(
     view: MemberView, *, slower_than_ms: float = 0.0, limit: int | None = None
 ) -> dict[str, Any]:
-    """Return the slow requests that the gateways have saved, newest first.
+    """Return the explanations of slow requests that the gateways have saved, newest first.
 
-    If there are none, return their samples, which they take every ten seconds. A gateway that does
-    not respond is skipped.
+    A gateway also saves an ordinary request as a sample every ten seconds. If there are no slow
+    requests, those samples are returned instead. A gateway that does not respond is skipped.
     """
     answers = [
         ask_actor(view, name, "slow") for name in view.actors() if name.startswith("gateway-")
@@ -138,9 +144,9 @@ def kept(
 
 
 def _with_timestamps(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Add `ts`, each request's start in seconds since the epoch.
+    """Add to each explained request its start time `ts`, in seconds since the epoch.
 
-    It is rounded to hundredths so that repeated queries return the same value.
+    The time is rounded to hundredths, so that repeated queries return the same value.
     """
     epoch = round(time.time() - time.monotonic(), 2)
     return [one | {"ts": round(epoch + one["began_ns"] / 1e9, 2)} for one in found]

@@ -1,4 +1,7 @@
-"""Names the cause of each span, and sums up a request in a one-line verdict."""
+"""Finds why each span (stage) of a request took its time, for `troupectl explain`.
+
+It also writes the verdict: a one-line summary that names the request's longest span.
+"""
 
 from __future__ import annotations
 
@@ -32,12 +35,16 @@ class CauseFinder:
     """Determines what an actor was doing, or waiting for, during a span."""
 
     def __init__(self, index: RecordIndex, *, may_query: bool) -> None:
-        """`may_query` allows a blocking query to the raft node for its lagging followers."""
+        """If `may_query` is set, the finder may block to ask the raft node which followers lag."""
         self._index = index
         self._may_query = may_query
 
     def with_cause(self, span: Span, began_ns: int) -> Span:
-        """Return the span with its cause. Work counts only if it fills half of the span."""
+        """Return a copy of a span whose `behind` field says what caused the delay.
+
+        The actor's work is named as the cause only if it took at least half of the span. `began_ns`
+        is the time at which the request started.
+        """
         index = self._index
         start = began_ns + span.start_ns
         end = start + span.length_ns

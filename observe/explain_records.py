@@ -1,8 +1,8 @@
-"""Finds the flight recorder entries that belong to one request.
+"""Finds the flight recorder entries (records) that belong to one request.
 
-A message's two records, at the sender and the receiver, are matched by their sequence number on
-the edge. A response is matched to its request by the correlation number, which is the number of
-the first request in a batch.
+A message between two actors is recorded twice, by its sender and by its receiver. The two records
+are matched by the message's sequence number on that edge. A response is matched to its request by
+the correlation number, which is the number of the first client request in the batch.
 """
 
 from __future__ import annotations
@@ -45,10 +45,11 @@ class RecordIndex:
         return self._samples[name]
 
     def first_attempts(self, gateway: str) -> list[Record]:
-        """Return what a gateway sent for its clients, without retries.
+        """Return the records of the requests that a gateway sent for its clients, without retries.
 
-        Latency counts from the first attempt. A proposal without a correlation number opens the
-        gateway's own session and gets no response, so it is skipped.
+        Retries are left out because latency counts from the first attempt. A proposal without a
+        correlation number is left out too: it opens the gateway's own session, and gets no
+        response.
         """
         first: dict[tuple[int, int, int], Record] = {}
         for record in self.by_actor[gateway]:
@@ -90,11 +91,17 @@ class RecordIndex:
         return self._read_states(self._edge(RAFT_NODE, Kind.OUT, gateway), sent)
 
     def read_states_received(self, gateway: str, sent: Record) -> Record | None:
-        """Find the gateway's record of that ReadStates; the raft node's may be overwritten."""
+        """Find the gateway's record of the ReadStates that answers the ReadIndex in `sent`.
+
+        This record may still exist after the raft node's record has been overwritten.
+        """
         return self._read_states(self._edge(gateway, Kind.IN, RAFT_NODE), sent)
 
     def database_lookup(self, gateway: str, sent: Record) -> Record | None:
-        """Find where a gateway read a result from the database before any Applied delivered it."""
+        """Find the record of a gateway reading the result of the write `sent` from the database.
+
+        Returns None if there was no such read, or if an Applied message delivered the result first.
+        """
 
         def first(records: Sequence[Record]) -> Record | None:
             # Every incarnation of a gateway uses the same correlation numbers.
@@ -108,7 +115,10 @@ class RecordIndex:
         return lookup if message is None or lookup.time_ns < message.time_ns else None
 
     def has_later_response(self, gateway: str, responder: str, sent: Record) -> bool:
-        """Return whether a later request was answered, which implies that this one was too."""
+        """Return whether `responder` has answered a request that is later than `sent`.
+
+        If so, the request in `sent` has been answered too.
+        """
         return any(
             record.correlation > sent.correlation and record.time_ns > sent.time_ns
             for record in self._edge(gateway, Kind.IN, responder)
@@ -127,7 +137,10 @@ class RecordIndex:
         return self._edges.get((name, kind, self._positions[peer]), ())
 
     def _read_states(self, records: Sequence[Record], sent: Record) -> Record | None:
-        """Return the first ReadStates for this read or a later one, which answers it as well."""
+        """Return the first ReadStates record that answers the ReadIndex in `sent`.
+
+        The answer to a later ReadIndex also answers an earlier one.
+        """
         tag = self.tag("ReadStates")
         for record in records:
             is_answer = record.tag == tag and record.correlation >= sent.correlation
@@ -137,7 +150,10 @@ class RecordIndex:
 
 
 def _covers(results: Record, sent: Record) -> bool:
-    """Return whether a batch of results includes a batch of requests and is not older than it."""
+    """Return whether the record `results` answers the batch of requests recorded in `sent`.
+
+    It must include the batch's first request number, and must not be older than `sent`.
+    """
     includes = results.correlation <= sent.correlation < results.correlation + results.items
     return includes and results.time_ns >= sent.time_ns
 

@@ -27,7 +27,8 @@ UNRECORDED: Final = "in transit (records were overwritten)"
 class Span:
     """One stage of a request, spent in one actor.
 
-    `start_ns` is relative to the request's start. `behind` describes the cause, if it is known.
+    `what` names the stage. `start_ns` is relative to the request's start. `behind` describes what
+    delayed the request, such as other work of the actor, or is empty if that is unknown.
     """
 
     actor: str

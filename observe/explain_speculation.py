@@ -1,8 +1,9 @@
-"""Corrects the stages of a write whose entries the applier executed speculatively.
+"""Corrects the latency breakdown of a write that the applier executed speculatively.
 
-The raft node may send Apply before a quorum has acknowledged the entries or, as the sole voter,
-before its own log is synced. The client still waits for the commit. That time therefore belongs to
-the raft node, whatever the applier is doing meanwhile.
+The raft node may send entries to the applier (Apply) before they are committed: before a quorum has
+acknowledged them or, if it is the sole voter, before its own log is synced. The client still has to
+wait for the commit. That wait is therefore attributed to the raft node, whatever the applier is
+doing meanwhile.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ from trouped.transport.shm.recorder import Record
 
 
 def committing_message(index: RecordIndex, apply: Record | None) -> Record | None:
-    """Return the message that lets the applier commit: Apply, or CommittedTo if it speculated."""
+    """Return the record of the message that allowed the applier to commit a write.
+
+    That is `apply` itself, or the next CommittedTo message if the Apply was speculative.
+    """
     if apply is not None and apply.operations & Operation.AHEAD:
         return index.next_to_applier("CommittedTo", apply.time_ns)
     return apply
@@ -23,9 +27,10 @@ def committing_message(index: RecordIndex, apply: Record | None) -> Record | Non
 def add_sync_after_apply(
     index: RecordIndex, timeline: Timeline, apply: Record, received: Record, answer: Record | None
 ) -> bool:
-    """Add the part of a sole voter's log sync that outlasted the delivery of its Apply.
+    """Add a span for the time that a write waited for the Raft log sync after its Apply arrived.
 
-    Returns whether that sync is still running, in which case no span is added.
+    This happens on a sole voter, which sends Apply before it syncs. Returns whether the sync is
+    still running, in which case no span is added.
     """
     synced = _flush_end_ns(index, apply)
     if answer is not None:  # the commit index reaches shared memory before the Flush ends
@@ -38,7 +43,10 @@ def add_sync_after_apply(
 
 
 def _flush_end_ns(index: RecordIndex, apply: Record) -> int:
-    """Return the end of the Flush that sent an Apply: now if it is running, 0 if there is none."""
+    """Return the time at which the raft node finished the Flush during which it sent `apply`.
+
+    Returns the current time if that Flush is still running, and 0 if no Flush sent the message.
+    """
     flush = index.tag("Flush")
     for record in index.by_actor[RAFT_NODE]:
         if record.tag == flush and record.time_ns <= apply.time_ns <= end_ns(record):

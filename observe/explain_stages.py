@@ -1,12 +1,13 @@
-"""Divides a request's latency into stages by following its records from actor to actor.
+"""Divides a request's latency into stages by following its flight recorder entries.
 
-Write: gateway -Propose-> raft node -Apply-> applier -Applied-> gateway. The Apply is taken to be
-the first one sent after the Propose arrived. If the Applied is lost or late, the write ends when
-the gateway reads its result from the database.
+A write is three messages: Propose from the gateway to the raft node, Apply from the raft node to
+the applier, and Applied from the applier to the gateway. The write's Apply is assumed to be the
+first one sent after the Propose arrived. If the Applied is lost or late, the write ends when the
+gateway reads its result from the database.
 
-Read: gateway -ReadIndex-> raft node -ReadStates-> gateway.
+A read is two messages: ReadIndex from the gateway to the raft node, and ReadStates in reply.
 
-A request that is still in flight ends with its current stage, which lasts until now.
+For a request that is still in flight, the last stage is the current one, and lasts until now.
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ Location = tuple[str, str] | None
 
 @frozen
 class Stages:
-    """A request's spans, without causes. `finished` is False while it is in flight."""
+    """The spans into which a request's latency divides, before their causes are determined.
+
+    `finished` is False while the request is in flight.
+    """
 
     spans: list[Span]
     finished: bool
@@ -85,7 +89,7 @@ def read_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | None
 def _follow_write(
     index: RecordIndex, timeline: Timeline, gateway: str, sent: Record, answer: Record | None
 ) -> Location:
-    """Add a write's spans in the raft node and the applier; return how far it has come."""
+    """Add a write's spans in the raft node and the applier; return its last known location."""
     proposed = index.received(RAFT_NODE, gateway, sent)
     if proposed is None:
         return _mailbox(index, RAFT_NODE, gateway, sent)
@@ -130,7 +134,10 @@ def _add_raft_spans(index: RecordIndex, timeline: Timeline, since: int, until: i
 
 
 def _mailbox(index: RecordIndex, receiver: str, sender: str, sent: Record) -> Location:
-    """Locate a message that has no record at its receiver."""
+    """Return where a message is, given that its receiver has no record of handling it.
+
+    It is either still in the receiver's mailbox, or its record was overwritten (None).
+    """
     return (receiver, IN_MAILBOX) if index.is_queued(receiver, sender, sent) else None
 
 

@@ -64,9 +64,9 @@ def describe(verb: str, target: str, found: dict[str, Any]) -> str:
 def _heal(view: MemberView) -> dict[str, Any]:
     """Clear all faults; return each actor's response. Raises ObserveError if faults are disabled.
 
-    The supervisor's faults are cleared first, because a frozen actor cannot respond. An actor that
-    still does not respond is reported as {"error": …}. It is dead, or stuck and about to be
-    replaced, so its faults end with its process.
+    The supervisor's faults are cleared first. That resumes the actors that it has frozen, which
+    could not respond otherwise. An actor that still does not respond is reported as {"error": …}.
+    Such an actor is dead, or stuck and about to be replaced, so its faults end with its process.
     """
     found: dict[str, Any] = {"root": _inject_in_actor(view, "root", "heal", {})}
     for name in view.actors():

@@ -1,7 +1,7 @@
 """A read-only view of a running member, from shared memory, `info.json` and /proc.
 
-It sends no messages, so it works while an actor is stuck, dead or restarting, and while the
-supervisor is frozen.
+Reading these sources needs no reply from any process. The view therefore works while an actor is
+stuck, dead or restarting, and while the supervisor is frozen.
 """
 
 from __future__ import annotations
@@ -34,9 +34,10 @@ class ObserveError(Exception):
 class Sample:
     """One actor's state and counters at one moment. Counters run from the member's start.
 
-    `pss_bytes` is -1 if unknown. `expired` counts requests that timed out, which happens only in
-    gateways. `oldest_seconds` is the age of the oldest message in the mailbox. It is a lower bound,
-    because senders record only their most recent messages.
+    `pss_bytes` is the process's proportional set size, or -1 if unknown. `expired` counts requests
+    that timed out, which happens only in gateways. `oldest_seconds` is the age of the oldest
+    message in the mailbox. That age is a lower bound, because it comes from the senders' flight
+    recorders, which hold only recent messages.
     """
 
     name: str
@@ -78,11 +79,12 @@ class Waiting:
 
 @frozen
 class EdgeSample:
-    """The counters of one edge (a sender and receiver pair).
+    """The message counters of one edge (a sender and receiver pair) at one moment.
 
     For a direct connection between raft nodes, one end is the peer's member ID in hexadecimal.
-    `sent`, `handled` and `depth` (sent but not yet handled) cover the current stream. `lost` counts
-    the messages that earlier streams never delivered.
+    `stream` identifies the edge's current sequence of numbered messages. `sent`, `handled` and
+    `depth` (sent but not yet handled) count only that sequence. `lost` counts the messages of
+    earlier sequences that were never delivered.
     """
 
     sender: str
@@ -153,7 +155,10 @@ class MemberView:
         )
 
     def raft(self, slot_name: str) -> int:
-        """Return one of the raft node's slots that `info.json` lists; 0 if it is not listed."""
+        """Return a value, such as "leader", that the raft node publishes in shared memory.
+
+        Returns 0 if `info.json` gives no location for `slot_name`.
+        """
         return self.shm.get("raft-node", self._raft[slot_name]) if slot_name in self._raft else 0
 
     def doing_operations(self, name: str) -> int:
@@ -175,7 +180,7 @@ class MemberView:
     def waiting(self, name: str) -> list[Waiting]:
         """Return the messages in an actor's mailbox, oldest first.
 
-        They come from the senders' flight recorders, so older messages may be missing.
+        The list is built from the senders' flight recorders, so older messages may be missing.
         """
         now = time.monotonic_ns()
         found = [
@@ -216,9 +221,10 @@ class MemberView:
         return [edge for edge in found if edge.stream or edge.dropped] + self._direct_edges()
 
     def peer_table(self, kind: str) -> dict[int, dict[str, int]]:
-        """Return a table of per-peer slots, by member ID, using the layout in `info.json`.
+        """Return the per-peer values in shared memory, keyed by member ID and then by name.
 
-        `kind` is `peers` for the transport's table, or `direct` for the raft node's connections.
+        `kind` is `peers` for the values that the transport publishes, or `direct` for those of the
+        raft node's own connections. `info.json` describes their layout.
         """
         layout = self.info.get(kind)
         if layout is None or layout["actor"] not in self.shm.names:

@@ -1,8 +1,9 @@
 """`troupectl peek ACTOR`: an actor's current message and mailbox, even while it is stuck.
 
 Shared memory gives the current message and the number of queued messages per sender. The senders'
-flight recorders describe those messages. If the actor's control socket responds, it adds the
-messages that the actor has read from its socket but not yet handled.
+flight recorders describe the queued messages. If the actor responds on its control socket, the
+output also lists the messages that the actor has already read from its mailbox socket but not yet
+handled.
 """
 
 from __future__ import annotations
@@ -20,10 +21,11 @@ _HISTOGRAMS: Final = ("wait", "work", "flush")
 
 
 def peek(view: MemberView, name: str) -> dict[str, Any]:
-    """Return an actor's sample, its mailbox depth per sender, and its own report.
+    """Return an actor's state and counters, its queued messages, and its own statistics.
 
-    `messages` lists up to WAITING_SHOWN queued messages, oldest first. `queued` and `stats` are
-    None if the actor does not respond.
+    `waiting` is the number of queued messages per sender. `messages` lists up to WAITING_SHOWN of
+    them, oldest first. `queued` and `stats` come from the actor itself, and are None if it does not
+    respond.
     """
     sample = asdict(view.sample(name, memory=True))
     edges = (view.edge(sender, name) for sender in view.shm.names)
@@ -42,8 +44,9 @@ def ask_actor(
 ) -> dict[str, Any] | None:
     """Send a command to an actor's control socket; return the response, or None on timeout.
 
-    With `within`, wait that many seconds whatever happens to the actor. Otherwise wait
-    TIMEOUT_SECONDS, but give up as soon as its process stops, exits or is replaced.
+    If `within` is given, wait up to that many seconds, even if the actor's process stops meanwhile.
+    Otherwise wait up to TIMEOUT_SECONDS, but give up as soon as the process stops, exits or is
+    replaced.
     """
     pid = view.shm.get(name, Cell.PID)
 

@@ -65,7 +65,7 @@ class PeerRates:
         self._before, self._began = samples(view), time.monotonic()
 
     def rows(self) -> list[dict[str, Any]]:
-        """Return a row for each link, with its rates since the previous sample."""
+        """Return a dict for each peer link, with its state and its rates since the last sample."""
         now, at = samples(self._view), time.monotonic()
         found = rows(now, self._before, at - self._began)
         self._before, self._began = now, at
@@ -75,13 +75,19 @@ class PeerRates:
 def rows(
     now: dict[str, PeerSample], before: dict[str, PeerSample], seconds: float
 ) -> list[dict[str, Any]]:
-    """Return a row for each link, sorted by name, with rates since `before`, `seconds` ago."""
+    """Return a dict of state and byte rates for each peer link, sorted by the peer's name.
+
+    The rates compare the samples in `now` with those in `before`, taken `seconds` earlier.
+    """
     named = sorted(now.values(), key=lambda sample: (sample.name, sample.id))
     return [row(sample, before.get(sample.id, sample), seconds) for sample in named]
 
 
 def row(now: PeerSample, then: PeerSample, seconds: float) -> dict[str, Any]:
-    """Return a link's state and byte rates. Its counters restart when the transport restarts."""
+    """Return a peer link's state, and its byte rates between two samples `seconds` apart.
+
+    A restart of the transport resets the byte counters, so a negative rate is reported as 0.
+    """
     return {
         "id": now.id,
         "name": now.name,

@@ -11,10 +11,11 @@ from trouped.transport.shm.recorder import Kind, Record
 
 
 def recorder(view: MemberView, name: str, last: int = 0) -> list[dict[str, Any]]:
-    """Return an actor's flight recorder as rows, oldest first; only the `last` rows if that is > 0.
+    """Return the entries of an actor's flight recorder as dicts, oldest first.
 
-    `ts` is in seconds since the epoch. `work_ns` is None for sent messages, and for a message whose
-    handler has not returned, such as the one in which the actor died.
+    If `last` is positive, only that many of the newest entries are returned. `ts` is in seconds
+    since the epoch. `work_ns` is None for sent messages, and for a message whose handler has not
+    returned, such as the message that the actor was handling when it died.
     """
     epoch = time.time() - time.monotonic_ns() / 1e9
     found = [row(view, record, epoch) for record in view.records(name)]
@@ -22,7 +23,10 @@ def recorder(view: MemberView, name: str, last: int = 0) -> list[dict[str, Any]]
 
 
 def row(view: MemberView, record: Record, epoch: float) -> dict[str, Any]:
-    """Return one record as a row. `epoch` is the offset from CLOCK_MONOTONIC to wall-clock time."""
+    """Convert one flight recorder entry to a dict for display.
+
+    `epoch` is the offset, in seconds, from CLOCK_MONOTONIC to wall-clock time.
+    """
     handled = record.kind in (Kind.IN, Kind.LOCAL)
     names = view.shm.names
     return {

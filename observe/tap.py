@@ -18,10 +18,10 @@ STOP_SECONDS: Final = 0.5
 
 
 class TapReader:
-    """The reading end of one open tap. A context manager; not thread-safe.
+    """Opens a tap, a live view of one actor's messages, and reads from it.
 
-    Raises ControlTimeoutError if the actor does not respond, and ObserveError if it rejects the
-    tap.
+    It is a context manager, and is not thread-safe. It raises ControlTimeoutError if the actor does
+    not respond, and ObserveError if the actor rejects the tap.
     """
 
     def __init__(
@@ -34,7 +34,11 @@ class TapReader:
         values: bool = False,
         remote: bool = False,
     ) -> None:
-        """A `remote` tap serves an HTTP client; such taps have a separate limit."""
+        """Open a tap on the actor `name`.
+
+        `remote` marks a tap that serves an HTTP client. The actor limits those taps separately from
+        local ones.
+        """
         self.dropped = 0
         """The number of messages that the actor dropped because the tap's buffer was full."""
         self._epoch = time.time() - time.monotonic()
@@ -77,10 +81,11 @@ def tap(
     seconds: float = 0.0,
     remote: bool = False,
 ) -> dict[str, int]:
-    """Call `show` with each message, up to `limit` messages or `seconds` (0 means no limit).
+    """Tap an actor, and call `show` with each message that it receives or sends.
 
-    Returns the numbers of messages shown and dropped. Raises ControlTimeoutError if the actor does
-    not respond, and ObserveError if it rejects the tap or a type or peer is unknown.
+    Stops after `limit` messages or after `seconds`; 0 means no limit. Returns the numbers of
+    messages shown and dropped. Raises ControlTimeoutError if the actor does not respond. Raises
+    ObserveError if the actor rejects the tap, or if `types` or `peers` contains an unknown name.
     """
     _check(view, types, peers)
     shown = 0

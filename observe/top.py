@@ -11,12 +11,12 @@ INTERVAL_SECONDS: Final = 0.5
 
 
 def samples(view: MemberView, *, memory: bool = False) -> dict[str, Sample]:
-    """Sample all actors. With `memory`, each takes about a millisecond longer."""
+    """Sample all actors. `memory` also reads their memory use, at about 1 ms per actor."""
     return {name: view.sample(name, memory=memory) for name in view.actors()}
 
 
 def rates(view: MemberView, before: dict[str, Sample], seconds: float) -> list[dict[str, Any]]:
-    """Return a row for each actor, with its rates since `before`, which was `seconds` ago."""
+    """Return a dict of load figures for each actor, since the samples taken `seconds` ago."""
     return [
         row(view.sample(name, memory=True), before[name], seconds)
         for name in view.actors()
@@ -65,7 +65,7 @@ def row(now: Sample, then: Sample, seconds: float) -> dict[str, Any]:
 
 
 def once(view: MemberView, seconds: float = INTERVAL_SECONDS) -> list[dict[str, Any]]:
-    """Return a row for each actor, from two samples `seconds` apart."""
+    """Measure for `seconds`, and return a dict of load figures for each actor."""
     before, began = samples(view), time.monotonic()
     time.sleep(seconds)
     return rates(view, before, time.monotonic() - began)

@@ -1,7 +1,7 @@
 """`troupectl tree`: the supervised actors, with their states and restart counts.
 
-Only the supervisor knows how much of each restart limit is used and why an actor last exited. If it
-does not respond, the rest is still shown from shared memory.
+Only the supervisor knows how close each actor is to its restart limit, and why the actor last
+exited. If the supervisor does not respond, everything else is still shown, from shared memory.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The subcommands `trouped gateway` and `trouped grpc-proxy`, with etcd's usage and exit codes.
 
-Each runs as a single process without actors. It holds only connections, so restarting it is left to
-the service manager. A member does not import these modules when it starts.
+Each proxy runs as a single process, without actors or a supervisor. A proxy has no state other than
+its connections, so restarting it is left to the service manager. A member does not import the proxy
+modules when it starts.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ from trouped.supervisor.config.errors import HelpRequested, StartError
 
 
 class Command(NamedTuple):
-    """A proxy subcommand. Its module defines OPTIONS, and `start`, which returns the exit code."""
+    """A proxy subcommand: the name of the module that implements it, and its help text.
+
+    The module must define OPTIONS, and a function `start` that returns the exit code.
+    """
 
     module: str
     about: str

@@ -11,7 +11,11 @@ from trouped.net import containment
 
 
 def contain_exceptions(log: Callable[..., None], count: Callable[[], None] = lambda: None) -> None:
-    """Contain the exceptions of requests, and those of the running loop's callbacks and tasks."""
+    """Make this process log unexpected exceptions instead of crashing.
+
+    This covers exceptions in request handlers, and in the running event loop's callbacks and tasks.
+    `count` is called once for each exception.
+    """
     reporter = containment.Containment(partial(log, "error"), count)
     containment.install(reporter)
 

@@ -70,7 +70,10 @@ class Choice:
 
 
 class Side(asyncio.Protocol):
-    """One of the two connections of a relayed pair. It reads as little as possible until joined."""
+    """One half of a proxied connection: the socket to the client, or the socket to the member.
+
+    Until `join` connects it to the other half, it buffers its first input and pauses reading.
+    """
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None

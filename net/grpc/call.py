@@ -3,12 +3,13 @@
 Invariants of a call:
 
 1. The handler is called once. The first event that ends the call wins: reply, finish, fail, the
-   deadline, a stream reset or a disconnect. Later ones are ignored, because a response may
+   deadline, a stream reset or a disconnect. Later events are ignored, because a response may
    legitimately race with a cancellation.
 2. If anything other than the handler ends the call, the handler is notified once, through
    `on_close()` or the stream handler's `on_cancel()`.
 3. A unary handler is called with one complete message, after the client has half-closed.
-4. A call allocates nothing that a no-op call does not need: no future, timer or log line.
+4. To keep calls cheap, no future, timer or log line is created per call. A call allocates only what
+   a call with an empty handler would need.
 """
 
 from __future__ import annotations
@@ -66,10 +67,16 @@ class StreamHandler(Protocol):
 class Method:
     """A registered RPC: its handler and its counters, which may be read at any time.
 
-    The counters are calls `started`, calls `handled` by gRPC code, messages `received` and `sent`,
-    and calls `expired` by the client's deadline or the server's request timeout. `operation`
-    identifies the RPC to observability tools (kv.operations). `ends` is True if its calls finish by
-    themselves, in which case a graceful shutdown waits for them.
+    The counters are:
+
+    - `started`: calls that have begun.
+    - `handled`: calls that have ended, indexed by gRPC status code.
+    - `received` and `sent`: messages.
+    - `expired`: calls that ran into the client's deadline or the server's request timeout.
+
+    `operation` is the number that identifies the RPC to observability tools (kv.operations). `ends`
+    is True if the RPC's calls finish by themselves, unlike a watch. A graceful shutdown waits for
+    calls of that kind.
     """
 
     __slots__ = (
@@ -108,7 +115,10 @@ class Method:
 
     @classmethod
     def unary(cls, handler: Callable[[Call, bytes], None]) -> Method:
-        """Create a unary RPC: `handler(call, message)` must lead to `reply` or `fail`."""
+        """Create a unary RPC.
+
+        `handler(call, message)` must call `call.reply` or `call.fail`, at once or later.
+        """
         return cls(Kind.UNARY, message=handler)
 
     @classmethod
@@ -149,12 +159,14 @@ class Call:
     `deadline` is in seconds on the connection's clock, or None. `identity` is the caller, derived
     from the credentials in the headers. `context` is free for the handler's use.
 
-    Methods without a StreamHandler may set two callbacks. `on_close()` is called once if anything
-    other than the handler ends the call; `cancelled` is then True. `on_drain()` is called when a
-    call that was found not to be writable becomes writable again.
+    A handler that is not a StreamHandler may set two callbacks. `on_close()` is called once if
+    anything other than the handler ends the call; `cancelled` is then True. `on_drain()` is called
+    when a call that was found not to be writable becomes writable again.
 
-    Headers are not retained, because HPACK lets a client send 64 KiB of them in a few bytes. The
-    exceptions are `encoding` (the raw grpc-encoding) and, for streams, `needs_leader`.
+    The request headers are not retained, because HPACK compression lets a client send 64 KiB of
+    headers in a few bytes and so exhaust the server's memory cheaply. Only two values are kept:
+    `encoding` (the raw grpc-encoding header) and, for streams, `needs_leader` (the hasleader
+    header).
     """
 
     __slots__ = (
@@ -265,7 +277,7 @@ class Call:
             connection.mark()
 
     def send_framed(self, data: bytes, messages: int) -> None:
-        """Send several messages of a stream, each with its 5-byte prefix, as one piece."""
+        """Send `data`, which holds `messages` stream messages that already have their prefixes."""
         if self.closed:
             return
         connection = self._connection
@@ -297,7 +309,11 @@ class Call:
 
     @property
     def writable(self) -> bool:
-        """Whether under `stream_queue_bytes` are queued. If not, `on_drain` is called later."""
+        """Whether the call's send queue has room for more messages.
+
+        The queue holds up to `Limits.stream_queue_bytes`. After this property has returned False,
+        `on_drain` is called when there is room again.
+        """
         if self.closed:
             return False
         return self._connection.is_writable(self)
@@ -401,7 +417,10 @@ class Call:
 
 
 def send_pieces(http2: Http2Connection, stream_id: int, message: Payload) -> None:
-    """Queue one message; pieces are not joined. Raises Http2Error when the stream is gone."""
+    """Queue one gRPC message on a stream. A message given in pieces is queued without joining them.
+
+    Raises Http2Error if the stream has ended.
+    """
     send_data = http2.send_data
     if isinstance(message, bytes):
         size = len(message)

@@ -1,13 +1,14 @@
 """A gRPC client connection to one server, built on asyncio and libnghttp2.
 
-The caller receives a call's messages and final status through callbacks, in the loop's thread.
+The caller receives a call's messages and final status through the callbacks of a `Receiver`, in the
+event loop's thread.
 
-1. A call ends exactly once, with a code and a text. These are the server's, or UNAVAILABLE if the
-   connection is lost, so that the caller can try another server.
+1. A call ends exactly once, with a status code and a text. Normally the server sends them. If the
+   connection is lost, the code is UNAVAILABLE, so that the caller can try another server.
 2. Backpressure: while a call's `reading` is False, the server gets no more flow-control window for
-   it. Each stream has its own window; the connection's window is never the bottleneck.
+   that call. Each stream has its own window; the connection's window is never the bottleneck.
 3. Everything sent in one event-loop iteration is written together.
-4. An unexpected exception in a receiver ends only that call (net/containment.py).
+4. An unexpected exception in a receiver ends only that receiver's call (net/containment.py).
 """
 
 from __future__ import annotations

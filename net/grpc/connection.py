@@ -5,9 +5,12 @@ timeouts, metadata, status trailers, cancellation and limits. Errors that a clie
 grpc-go's texts. Everything runs in one thread: a method's handler gets a `Call`, and responds at
 once or at any later time. Requests that are not gRPC go to the HTTP routes (http2_requests.py).
 
-Deadlines need no timer per call. A connection tracks only the earliest one (`wake_at`), and scans
-its calls when that has passed. Later calls mostly have later deadlines, so a connection full of
-calls with a five-second timeout is scanned every five seconds.
+A *paced* stream is one whose handler checks `Call.writable` before it sends, and so slows down when
+the client does not read.
+
+Deadlines need no timer per call. A connection tracks only the earliest deadline (`wake_at`), and
+scans its calls when that time has passed. Later calls mostly have later deadlines, so a connection
+full of calls with a five-second timeout is scanned every five seconds.
 """
 
 from __future__ import annotations
@@ -54,7 +57,7 @@ _TOKEN_BYTES_MAX: Final = 1024
 DEADLINE_SLACK: Final = 0.05
 """A call that is cancelled this many seconds before its deadline, or later, counts as expired."""
 PACED_QUEUES_MAX: Final = 4
-"""Paced streams (those that check `writable`) may together queue this many connection limits."""
+"""Streams that check `writable` may together queue this multiple of `connection_queue_bytes`."""
 Intercept = Callable[[bytes, Mapping[bytes, bytes]], Status | None]
 """Given a new call's path and headers, returns the error that rejects it, or None to accept it."""
 Identify = Callable[[Mapping[bytes, bytes]], object]
@@ -62,17 +65,20 @@ Identify = Callable[[Mapping[bytes, bytes]], object]
 
 
 class GrpcConnection:
-    """One client's gRPC connection, driven by `receive`, `data_to_send` and `wake`. Nothing blocks.
+    """One client's gRPC connection, as a state machine that does no I/O and never blocks.
 
-    `on_dirty` is called once each time the connection goes from having nothing to send to having
-    something. The owner calls `wake(now)` when the clock passes `wake_at`, which any method may
-    move earlier. Once `closed` is True, the owner sends the remaining output and closes the socket.
+    The owner, which holds the socket, passes input to `receive` and takes output from
+    `data_to_send`. `on_dirty` is called once each time the connection goes from having nothing to
+    send to having something. The owner calls `wake(now)` when the clock passes `wake_at`; any
+    method may move that time earlier. Once `closed` is True, the owner sends the remaining output
+    and closes the socket.
 
     `certificate_name` is the Common Name in the client's verified certificate. It is "" without
     TLS, without a certificate, or without --client-cert-auth.
 
-    While `is_congested()` is true, large requests are not received. `answered` is set whenever the
-    last byte of a finite response has been taken for sending; the owner resets it.
+    While `is_congested()` is true, flow control keeps clients from sending large requests.
+    `answered` becomes True whenever the last byte of a finite response (not a watch, for example)
+    has been taken for sending; the owner resets it.
     """
 
     __slots__ = (
@@ -153,8 +159,8 @@ class GrpcConnection:
         self._blocked: dict[int, Call] = {}  # paced calls that were found not writable
         self._awaiting_capacity: dict[int, Call] = {}  # responses waiting for the client to read
         self._overflow_bytes = 0  # response bytes queued while the connection was over its limit
-        # While too much output is queued: received bytes per stream whose window is withheld.
-        # Otherwise None.
+        # None while requests flow normally. While the client has too many unread responses: the
+        # received bytes, by stream, whose flow-control window has not been returned to the client.
         self._unacknowledged: dict[int, int] | None = None
         self._assembled = 0  # bytes of unfinished messages
         self._next_deadline = NEVER
@@ -250,7 +256,10 @@ class GrpcConnection:
             self._half_close(call)
 
     def _divert(self, event: RequestReceived, fields: dict[bytes, bytes], now: float) -> bool:
-        """Serve an unusual request as plain HTTP or reject it; return False if it is valid gRPC."""
+        """Handle a request that may not be a valid gRPC call: serve it as HTTP, or reject it.
+
+        Returns False, having done nothing, if the request is a valid call after all.
+        """
         path, content_type = fields.get(b":path", b""), fields.get(b"content-type", b"")
         routes = self._http_routes
         if routes is not None and not is_grpc(content_type) and path not in self._router:
@@ -447,7 +456,7 @@ class GrpcConnection:
         try:
             self.http2.acknowledge(size, stream_id)
         except Http2Error:
-            return  # the connection has ended within this batch
+            return  # the connection ended while this input was being processed
 
     def is_writable(self, call: Call) -> bool:
         """Return whether a call's send queue is below its limit; if not, call `on_drain` later.
@@ -466,7 +475,10 @@ class GrpcConnection:
         return False
 
     def _stream_bound(self) -> int:
-        """Return a stream's queue limit. Paced streams share half of the connection's limit."""
+        """Return how many bytes one stream may queue for sending.
+
+        The streams that check `writable` divide half of the connection's limit among them.
+        """
         limits = self.limits
         if not limits.connection_queue_bytes:
             return limits.stream_queue_bytes
@@ -476,8 +488,8 @@ class GrpcConnection:
     def reserve_capacity(self, call: Call, size: int) -> bool:
         """Return whether a response of `size` bytes may be queued; if not, call `on_drain` later.
 
-        While the client is still reading one large response, others may exceed the connection's
-        limit by up to that limit again, so that they need not wait for it.
+        One large unread response can put the connection over its queue limit. So that other
+        responses need not wait for it, they may together add another `connection_queue_bytes`.
         """
         if not self._is_over_limit():
             self._overflow_bytes = 0
@@ -493,17 +505,19 @@ class GrpcConnection:
         return bool(bound) and self._unread() > bound
 
     def _unread(self) -> int:
-        """Return the queued bytes, excluding those of open paced streams.
+        """Return the bytes queued for the client, except on open streams that check `writable`.
 
-        An application may pause a stream indefinitely, and that must not block its other calls.
+        A client may stop reading such a stream indefinitely, and that must not block the client's
+        other calls.
         """
         return self.http2.queued_body_size() - self._paced_bytes
 
     def _count_paced(self) -> int:
-        """Return the bytes queued by open paced streams.
+        """Return the bytes queued by open paced streams, which are those that check `writable`.
 
-        A stream counts with at most 1.5 times its limit, which allows for its last message.
-        Anything beyond that was sent without checking `writable`.
+        The result is exempt from the connection's queue limit. Each stream contributes at most 1.5
+        times the per-stream limit, because its last message may overshoot that limit. Anything
+        beyond that was sent without checking `writable`.
         """
         bound = self.limits.connection_queue_bytes
         queued_body_size = self.http2.queued_body_size
@@ -552,7 +566,10 @@ class GrpcConnection:
             self.mark()
 
     def _retry_rejected_streams(self, data: bytes) -> bytes:
-        """Make the client retry rejected streams on a new connection, where they are sanitized."""
+        """Make the client retry, on a new connection, the requests that libnghttp2 has rejected.
+
+        The header sanitizer will inspect them there. Returns the output to send instead of `data`.
+        """
         self._sanitizer_state.refused(self._clock())
         rejected, self._rejected_streams = self._rejected_streams, []
         for stream_id in rejected:
@@ -605,7 +622,10 @@ class GrpcConnection:
                 call.resume()
 
     def _throttle(self) -> None:
-        """Withhold flow-control window while the client has too much to read; return it after."""
+        """Stop returning flow-control window while the client has too many unread responses.
+
+        The withheld window is returned once the backlog has fallen to half of the limit.
+        """
         unread = self._unread()
         waiting = self._unacknowledged
         if waiting is None:
@@ -638,7 +658,7 @@ class GrpcConnection:
             self.mark()
 
     def end_leaderless(self) -> None:
-        """End the streams that require a leader, after the leader was lost (interceptors.py)."""
+        """End the streams opened with `hasleader: true`, because the member has no leader."""
         for call in list(self.calls.values()):
             if call.needs_leader:
                 call.cut_off(NO_LEADER)

@@ -1,12 +1,13 @@
 """A gRPC client for a cluster: keeps one connection to one member, and fails over to another.
 
 The connection is made on demand. Callers wait until it exists, or until every member has proved
-unreachable. A member counts as reached only once it has answered in HTTP/2, because one that
-accepts the TCP connection and stays silent would block every caller.
+unreachable. A member counts as reached only once it has answered in HTTP/2. Otherwise a member that
+accepts the TCP connection and then stays silent would block every caller.
 
-While the connection is in use, it is probed once a second. If its member hangs or has lost its
-quorum, and another member passes the probe, new calls go to that member. The old connection is
-closed when it fails another probe, so that its calls end and its watches move.
+While the connection is in use, its member is probed once a second with a linearizable MemberList
+call. If the member hangs or has lost its quorum, and another member passes the probe, new calls go
+to that other member. The old connection is closed when it fails one more probe. Its calls then end,
+so that their callers can reopen watches on the new connection.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ HEAD_START_SECONDS: Final = 0.5
 PROBE_SECONDS: Final = 1.0
 """The pause between probes, and the time that a member has to answer one."""
 LAST_PROBE_SECONDS: Final = 2.0
-"""The probe timeout for a member that has been replaced; after it, its in-flight calls fail."""
+"""The timeout for probing a member after failover from it. On a timeout, its open calls fail."""
 SYNC_SECONDS: Final = 5.0
 PING_PAUSE_MIN: Final = 10.0
 """grpc-go's minimum ping interval. Members disconnect clients that ping too often."""
@@ -68,7 +69,10 @@ Dialled = tuple[Endpoint, GrpcClientConnection]
 
 
 class Upstream:
-    """Provides a connection to a working member. Failures go to `log(level, msg, **fields)`."""
+    """A client's connection to a cluster: connects to a working member, and fails over to another.
+
+    Failures are reported through `log(level, msg, **fields)`.
+    """
 
     def __init__(
         self,
@@ -80,13 +84,14 @@ class Upstream:
         dial_seconds: float = DIAL_SECONDS,
         keepalive: tuple[float, float] = (0.0, 0.0),
     ) -> None:
-        """A callable `tls` is called for each connection, so that certificates can be replaced.
+        """Set up the client; it connects on first use.
 
-        `keepalive` is the idle time before a ping and the ping's timeout, in seconds. An idle time
-        of 0 disables pings.
+        If `tls` is a function, it is called for each new connection, so that certificates can be
+        replaced. `keepalive` is a pair of times in seconds: the idle time before a ping, and the
+        ping's timeout. An idle time of 0 disables pings.
         """
         self.endpoints = random.sample(endpoints, len(endpoints))
-        """In dialling order. The most recently connected endpoint comes last."""
+        """The members' addresses in dialling order. The most recently connected one comes last."""
         self.error = "no endpoints available"
         self._log = log
         self._tls = tls
@@ -187,7 +192,7 @@ class Upstream:
 
     @staticmethod
     async def _retire(connection: GrpcClientConnection) -> None:
-        """Close a replaced connection once its calls have ended or its member fails a probe."""
+        """After failover, close the old connection when it has no calls or fails a probe."""
         while connection.has_calls:
             if not (await list_members(connection, LAST_PROBE_SECONDS)).is_serving:
                 break
@@ -195,7 +200,11 @@ class Upstream:
         connection.close()
 
     async def _dial_any(self, endpoints: Sequence[Endpoint], *, probe: bool) -> Dialled | None:
-        """Return the first member that answers; a silent one delays the next only briefly."""
+        """Connect to the first of `endpoints` that answers, and return it with its connection.
+
+        The endpoints are dialled in order. If one has not answered after HEAD_START_SECONDS, the
+        next is dialled in parallel. Returns None if all of them fail.
+        """
         untried = list(endpoints)
         dials: set[asyncio.Task[Dialled | None]] = set()
         try:
@@ -217,7 +226,7 @@ class Upstream:
                 dial.cancel()
 
     async def _dial(self, endpoint: Endpoint, *, probe: bool) -> Dialled | None:
-        """Return a connection whose member has answered, or log why there is none."""
+        """Connect to one member and wait for its answer. On failure, log why and return None."""
         try:
             with ExitStack() as on_failure:
                 async with asyncio.timeout(self._dial_seconds):
@@ -263,7 +272,7 @@ class Upstream:
                 host,
                 int(port),
                 ssl=tls,
-                # certificates omit the dot
+                # certificates omit the trailing dot of a DNS name
                 server_hostname=host.removesuffix(".") if tls else None,
             )
         except ssl.SSLError as error:

@@ -24,7 +24,7 @@ MALFORMED_REQUEST: Final = f"grpc: error unmarshalling request: {_CAUSE}"
 MALFORMED_MESSAGE: Final = f"grpc: failed to unmarshal the received message: {_CAUSE}"
 """grpc-go's text for an unparsable message in a stream; MALFORMED_REQUEST is for unary calls."""
 _PIECE_BYTES_MIN: Final = 1024
-"""Smaller fragments are copied together, because each retained view costs about 300 bytes."""
+"""Smaller fragments are copied into one buffer, because each memoryview costs about 300 bytes."""
 _PRINTABLE: Final = frozenset(range(0x20, 0x7F)) - {ord("%")}
 
 

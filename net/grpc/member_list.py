@@ -25,7 +25,7 @@ class Listing(NamedTuple):
 
     @property
     def is_serving(self) -> bool:
-        """Whether the member has answered; a refusal for lack of credentials is an answer."""
+        """Whether the member is serving requests. An authentication error shows that it is."""
         return self.code not in _NOT_SERVING
 
 

@@ -43,7 +43,10 @@ class HeaderCache:
         return method.decode(), target, known[0], data[end + 4 :]
 
     def learn(self, data: bytes, headers: dict[str, str], body_bytes: int) -> None:
-        """Cache the headers of `data`, which was parsed as exactly one keep-alive request."""
+        """Cache the parsed `headers` of the raw request `data`.
+
+        The caller must have parsed `data` as exactly one keep-alive request.
+        """
         end, line = data.find(_END), _LINE.match(data)
         if line is None or end - line.end() > HEAD_BYTES_MAX or headers.keys() & _UNUSUAL:
             return

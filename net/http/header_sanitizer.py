@@ -1,20 +1,22 @@
 """Rewrites HTTP/2 request headers that Go's servers accept but libnghttp2 would reject.
 
-libnghttp2 validates `:authority` against RFC 3986, while grpc-go ignores it, as does trouped. Some
-clients that work with etcd send more than a host there: an endpoint with a trailing slash, the path
-of a Unix socket, the `#initially=[…]` of clientv3 3.5.0, or nothing. libnghttp2 also resets a
-stream if a header value has a leading or trailing space, such as `Bearer ` without a token.
+libnghttp2 validates `:authority` against RFC 3986, while grpc-go and trouped ignore that header.
+Some clients that work with etcd send something other than a host there: an endpoint with a trailing
+slash, the path of a Unix socket, the `#initially=[…]` of clientv3 3.5.0, or nothing. libnghttp2
+also resets a stream if a header value has a leading or trailing space, such as `Bearer ` without a
+token. The sanitizer is a filter in front of libnghttp2 that corrects these headers.
 
 A client uses one authority per connection, and mostly the same metadata for all calls, so the first
 request decides how its connection is treated:
 
-1. It needs no change, which is nearly always the case. The sanitizer is then removed.
-2. It needs a change. Every header block of the connection is then decoded, corrected and encoded
-   again, which costs about 100 us per request.
+1. The first request needs no change, which is nearly always the case. The sanitizer is then removed
+   from the connection.
+2. The first request needs a change. Every header block of the connection is then decoded, corrected
+   and encoded again, which costs about 100 us per request.
 3. libnghttp2 rejects a later request after the sanitizer was removed. The client is then made to
-   retry that call on a new connection (Http2Connection.retry_on_new_connection). For a while, more
-   of the first requests of each new connection are inspected, because the client's other calls may
-   arrive there before the retried one.
+   retry that call on a new connection (Http2Connection.retry_on_new_connection). The client's other
+   calls may arrive there before the retried one. For CAUTION_SECONDS, the first CAUTION_REQUESTS
+   requests of each new connection are therefore inspected.
 
 Any other defect in a frame is left for libnghttp2 to handle.
 """
@@ -51,7 +53,10 @@ Field = tuple[bytes, bytes]
 
 
 class SanitizerState:
-    """Decides how many requests of each new connection are inspected. One is shared per server."""
+    """Decides how many requests the header sanitizer inspects on each new connection.
+
+    All connections of a server share one instance.
+    """
 
     __slots__ = ("_until",)
 
@@ -59,7 +64,7 @@ class SanitizerState:
         self._until = 0.0
 
     def refused(self, now: float) -> None:
-        """Record that libnghttp2 has rejected a request that was not inspected."""
+        """Record that libnghttp2 has rejected a request that the sanitizer did not inspect."""
         self._until = now + CAUTION_SECONDS
 
     def requests(self, now: float) -> int:
@@ -191,19 +196,21 @@ class HeaderSanitizer:
         return _frames(stream_id, self._flags & _END_STREAM, self._encoder.encode(accepted))
 
     def _give_up(self, frames: bytearray, stream_id: int) -> bytes | bytearray:
-        """Stop sanitizing, and return bytes that make libnghttp2 handle the malformed input.
+        """Stop sanitizing after malformed input, and return the bytes to pass to libnghttp2.
 
-        These are the original frames, unless rewriting has made its HPACK table differ from the
-        client's.
+        Normally these are the original frames, which libnghttp2 then rejects itself. If earlier
+        headers were rewritten, libnghttp2's HPACK table differs from the client's. An invalid
+        header block is then returned instead, so that libnghttp2 ends the connection.
         """
         self.done = True
         return frames if self._encoder is None else _frames(stream_id, 0, _BROKEN_BLOCK)
 
 
 def acceptable(fields: Sequence[Field]) -> list[Field]:
-    """Return header fields in a form that libnghttp2 accepts. Trailers get no `:authority`.
+    """Return header fields in a form that libnghttp2 accepts.
 
-    Control characters are kept, so that they are rejected, as by Go's servers.
+    A missing `:authority` is added to request headers, but not to trailers. Control characters are
+    kept, so that libnghttp2 rejects them as Go's servers do.
     """
     accepted = [
         (name, _quote(value) if name == AUTHORITY else value.strip(b" \t"))

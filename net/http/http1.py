@@ -6,11 +6,13 @@ chunks. Malformed input, or an HTTP/1.1 request without a Host header, gets a 40
 closes the connection. HTTP/1.0 clients get no chunked encoding, and get an explicit keep-alive
 header if their connection stays open.
 
-`Upgrade` is ignored, just as etcd's plaintext port ignores curl's h2c offer. The exception is
-WebSocket under `HttpRoutes.websockets`: no HTTP is parsed after a request that offers it.
+The `Upgrade` header is ignored, just as etcd's plaintext port ignores curl's offer of HTTP/2 (h2c).
+The exception is a WebSocket upgrade on a path listed in `HttpRoutes.websockets`: no more HTTP is
+parsed after that request.
 
-The plain path is `_parse`, which feeds httptools. Two optimisations bypass the parser and are
-grouped at the end of the class: the header cache, and the quick route for plain v2 PUTs.
+Requests normally go through `_parse`, which feeds the httptools parser. Two optimisations bypass
+the parser, and are grouped at the end of the class: a cache of parsed headers, and a fast path (the
+"quick route") for simple PUT requests of the v2 API.
 """
 
 from __future__ import annotations
@@ -92,7 +94,10 @@ def _lines(headers: Headers) -> bytes:
 
 
 def form_of(content_type: str) -> bytes:
-    """Return a response template for `answer_as`, with status 200 and CORS for any origin."""
+    """Return a preformatted HTTP/1.1 response with `%` placeholders, for `answer_as` to fill in.
+
+    The response has status 200 and CORS headers that allow any origin.
+    """
     first = _first_lines("1.1", 200, content_type, CORS_ANY_ORIGIN)
     return first + b"%bDate: %b\r\nContent-Length: %d\r\n\r\n%b"
 
@@ -100,9 +105,10 @@ def form_of(content_type: str) -> bytes:
 class Http1Connection:
     """The server side of one HTTP/1.1 connection, with the same interface as GrpcConnection.
 
-    The owner calls `receive`, `data_to_send` and `wake`. `peer_common_name` is the Common Name in
-    the client's certificate. `certificate_name` is always empty, because, as in etcd, calls through
-    the JSON gateway are never authenticated by certificate.
+    The owner of the socket calls `receive`, `data_to_send` and `wake`. `peer_common_name` is the
+    Common Name in the client's certificate. `certificate_name`, the name used for authentication,
+    is always empty: as in etcd, calls through the JSON gateway are never authenticated by
+    certificate.
     """
 
     __slots__ = (
@@ -194,7 +200,10 @@ class Http1Connection:
 
     @property
     def has_responses_in_flight(self) -> bool:
-        """Whether shutdown must wait for a response. Streaming responses end on `on_drain`."""
+        """Whether a request is unanswered, so that a graceful shutdown must wait.
+
+        Streaming responses count too, because their handlers end them when `on_drain` is called.
+        """
         return bool(self.busy)
 
     @property
@@ -260,10 +269,11 @@ class Http1Connection:
         return pieces == 1
 
     def _split(self, view: memoryview) -> tuple[memoryview, memoryview]:
-        """Return what the parser gets next and the rest, turning a bare LF in a head into CRLF.
+        """Split input into the next piece for the parser and the remainder.
 
-        Go accepts it there, and hand-written health probes rely on that. The parser's own leniency
-        would extend to chunked bodies, where a bare LF allows request smuggling.
+        A bare LF in the request line or headers is replaced by CRLF. Go's server accepts a bare LF
+        there, and hand-written health probes rely on that. The parser's lenient mode is not used,
+        because it would also accept a bare LF in chunked bodies, which allows request smuggling.
         """
         in_head = self._position is not _BODY
         found = _BARE_LF.search(view, int(self._after_cr)) if in_head else None
@@ -291,8 +301,9 @@ class Http1Connection:
     def _ignore_upgrade(self) -> bytes:
         """Continue with HTTP/1.1 after a request that offered another protocol.
 
-        The parser assumes that such a request has no body. If it has one, return its head without
-        the Upgrade header, to be parsed again.
+        The parser assumes that an upgrade request has no body. If the request does have a body,
+        return its request line and headers without the Upgrade header, so that the caller can parse
+        them again. Otherwise return b"".
         """
         self._parser = httptools.HttpRequestParser(self)
         request = self._pending[-1]
@@ -313,8 +324,9 @@ class Http1Connection:
     def _refuse(self, error: BaseException | None) -> None:
         """Reject input that is not an acceptable request, and close the connection.
 
-        Earlier pipelined requests are dropped. If one is being handled, no error response is sent,
-        because the client would mistake it for the response to that request.
+        Earlier pipelined requests are dropped. If an earlier request is being handled, no error
+        response is sent, because the client would mistake the error for the response to that
+        request.
         """
         status = error.status if isinstance(error, _RefusedError) else 400
         if error is not None and not isinstance(error, httptools.HttpParserError | _RefusedError):
@@ -407,8 +419,9 @@ class Http1Connection:
     def _next(self) -> None:
         """Dispatch the next pipelined request, if the previous one has been answered.
 
-        At most one request is dispatched per call. This is never called from a method that sends a
-        response, because that response's handler may still have a read view of the database open.
+        At most one request is dispatched per call. Methods that send a response never call this
+        one. The handler that sends the response may still have a read transaction open, and the
+        next handler must not run inside that transaction.
         """
         if self._current is None and self._pending and not self.closed:
             request = self._current = self._pending.popleft()
@@ -559,7 +572,7 @@ class Http1Connection:
     def ended(self) -> bool:
         """Handle the client's half-close; return whether responses remain to be sent.
 
-        A streaming response that has started might never finish, so it ends here.
+        A streaming response that has already started is not waited for, because it might never end.
         """
         if self._state is _OPEN:
             self._state = _State.LAST_REQUEST
@@ -577,7 +590,8 @@ class Http1Connection:
         self._out.clear()
         self._end_connection()
         self.on_dirty = None
-        # Both refer back to this object, and the garbage collector may be disabled.
+        # The upgraded protocol and the parser refer back to this object. Break these cycles,
+        # because the garbage collector may be disabled.
         self._switched = None
         del self._parser
 
@@ -599,7 +613,7 @@ class Http1Connection:
     # Optimisation: the quick route (`HttpRoutes.quick`) saves parsing, routing and formatting.
 
     def take(self, request: Request) -> None:
-        """Make a request that bypassed the router the current one, to await its response."""
+        """Register a request from the fast path (`HttpRoutes.quick`) as the current request."""
         self._current = request
         self.wake_at = NEVER
         request.cors = CORS_ANY_ORIGIN

@@ -5,18 +5,20 @@ libnghttp2, called "the engine" here, is used through the `ngh2` package. The gR
 states, and the floods that it can detect itself: CONTINUATION frames, unsent acknowledgements and
 oversized header lists.
 
-This module adds window sizes and limits, grpc-go's keepalive rules for both sides, rate limits on
-frames that each cost a response, and the two ways in which a connection ends:
+This module adds window sizes and limits, grpc-go's keepalive rules for both sides, and rate limits
+on frames that the server must respond to. It also implements the two ways in which the server ends
+a connection:
 
 1. A client that violates the protocol or a limit gets one GOAWAY with the reason, and the
-   connection closes. The GOAWAY names the last stream that was dispatched, even if that arrived
-   after the violation, because clients retry all later streams.
-2. `drain` announces a graceful shutdown with a GOAWAY for the highest id and a PING. It names the
-   real last stream once the client has answered or DRAIN_NOTICE_TIMEOUT has passed (RFC 9113,
-   section 6.8).
+   connection closes. The GOAWAY names the last stream that was dispatched to a handler, even if
+   that stream arrived after the violation. Clients retry all later streams, so a lower id would
+   make a request run twice.
+2. `drain` announces a graceful shutdown with a PING and a GOAWAY that names the highest possible
+   stream id. A second GOAWAY names the real last stream, once the client has answered the PING or
+   DRAIN_NOTICE_TIMEOUT has passed (RFC 9113, section 6.8).
 
-Received data is acknowledged only when its consumer asks for that, which provides backpressure. The
-current time is always passed in.
+The flow-control window for received data is returned only when the data's consumer asks for that,
+which provides backpressure. The module reads no clock: callers pass in the current time.
 """
 
 from __future__ import annotations
@@ -64,13 +66,14 @@ RESERVED_DESCRIPTORS: Final = 150  # etcd's reservedInternalFDNum: not used for 
 GRPC_OVERHEAD_BYTES: Final = 512 * 1024  # etcd's grpcOverheadBytes
 DRAIN_NOTICE_TIMEOUT: Final = 1.0
 PING_STRIKES_MAX: Final = 2  # grpc-go's maxPingStrikes
-# Output of this size is more than control frames, so it clears the ping strikes, just as the start
-# of a response does. grpc-go clients estimate bandwidth with one ping per part of a large response.
+# A ping that comes too early counts as a strike against the client. The start of a response clears
+# the strikes, and so does output of this size, which must be more than control frames. This is
+# needed because grpc-go clients estimate bandwidth with one ping per part of a large response.
 FORGIVING_BYTES_MIN: Final = 4096
 PING_IDLE_MIN_TIME: Final = 7200.0  # grpc-go: without a call open, pings every two hours at most
 _STREAMS_UNLIMITED: Final = 2**32 - 1
-# Resets are rate-limited here instead. The engine would name the last stream in its GOAWAY and then
-# go on accepting later ones.
+# The engine's rate limit on stream resets is disabled, and this module enforces its own. The engine
+# would name the last stream in its GOAWAY and then go on accepting later streams.
 _RESETS_UNLIMITED: Final = (2**32 - 1, 2**32 - 1)
 _KEEPALIVE: Final = b"trouped\x00"
 _DRAIN: Final = b"trouped\x01"
@@ -137,10 +140,11 @@ class Limits:
         )
 
     def within(self, descriptors: int, *, sixteenths: int) -> Limits:
-        """Return these limits with `connections_max` capped by the available file descriptors.
+        """Return a copy with `connections_max` capped by the available file descriptors.
 
-        The server gets `sixteenths`/16 of the descriptors that are not reserved. `descriptors` is
-        RLIMIT_NOFILE; RLIM_INFINITY is negative.
+        `descriptors` is the process's RLIMIT_NOFILE, or a negative number if that is unlimited.
+        After RESERVED_DESCRIPTORS are set aside, this server may use the fraction `sixteenths`/16
+        of the rest.
         """
         if descriptors < 0:
             return self
@@ -173,11 +177,11 @@ class Bucket:
 
 
 class Http2Connection:
-    """One server-side HTTP/2 connection. Every `now` is in seconds on the same clock.
+    """One server-side HTTP/2 connection. Every `now` argument is in seconds on the same clock.
 
-    The engine's methods (send_response, send_data, ...) are exposed directly as attributes, because
-    a wrapper would cost as much as the work itself. They raise Http2Error if the stream or the
-    connection has ended. That is normal, since the client may leave at any time.
+    libnghttp2's methods (send_response, send_data, ...) are exposed directly as attributes, because
+    a Python wrapper would cost as much as the call that it wraps. They raise Http2Error if the
+    stream or the connection has ended. That is normal, since the client may leave at any time.
     """
 
     __slots__ = (
@@ -307,7 +311,10 @@ class Http2Connection:
             self._engine.send_informational_response(stream_id, ((b":status", b"100"),))
 
     def count_empty_frame(self, now: float) -> None:
-        """Rate-limit empty DATA frames, which cost the server work and the client no window."""
+        """Count an empty DATA frame, and disconnect the client if it sends too many.
+
+        Empty frames cost the server work, and flow control does not limit them.
+        """
         if not self._empty.take(now):
             self._expel("too_many_empty_frames")
 
@@ -361,7 +368,10 @@ class Http2Connection:
         self.wake_at = min(self.wake_at, self._drain_at)
 
     def _schedule_final_goaway(self) -> None:
-        """Send a drain's final GOAWAY with the next output; streams until then are still served."""
+        """Arrange for the final GOAWAY of a graceful shutdown to go out with the next output.
+
+        Streams that arrive before it is sent are still served.
+        """
         self._drain_at = None
         self.wake_at = NEVER
         self._final_goaway_due = True
@@ -387,7 +397,7 @@ class Http2Connection:
         last, code = self.last_stream_id, ErrorCode.NO_ERROR
         try:
             self._engine.send_goaway(code, last_stream_id=last)
-            # it accepts no new streams after this
+            # The engine accepts no new streams once it has produced the GOAWAY.
             after += self._engine.data_to_send(_AT_ONCE_BYTES)
         except Http2Error as error:
             self._fail(error)
@@ -396,7 +406,7 @@ class Http2Connection:
 
     @property
     def drained(self) -> bool:
-        """Whether a drain has named its last stream, so the connection may close once idle."""
+        """Whether a graceful shutdown has named its last stream, so it is safe to close if idle."""
         return self.draining and self._drain_at is None
 
     def finish(self) -> None:
@@ -425,15 +435,19 @@ class Http2Connection:
         return data
 
     def _fail(self, error: Http2Error) -> None:
-        """Prepare a hand-made GOAWAY, because the engine has failed and sends nothing more."""
+        """End the connection after a libnghttp2 error, and record the error code for a GOAWAY.
+
+        libnghttp2 sends nothing after it has failed, so `_failure_goaway` builds that frame.
+        """
         calm = isinstance(error, DenialOfServiceError)
         self._failure_code = ErrorCode.ENHANCE_YOUR_CALM if calm else ErrorCode.PROTOCOL_ERROR
         self._end(str(error))
 
     def _failure_goaway(self) -> bytes:
-        """Return the GOAWAY for an engine failure, once.
+        """Return the GOAWAY frame that reports a libnghttp2 failure; later calls return b"".
 
-        It is built only now, after every request before the failure has been dispatched.
+        The frame is built at send time rather than at the failure, so that its last stream id
+        covers every request that was dispatched.
         """
         code, self._failure_code = self._failure_code, -1
         if code == -1:
@@ -443,10 +457,11 @@ class Http2Connection:
         return _GOAWAY.pack(0, size, _GOAWAY_TYPE, 0, 0, self.last_stream_id, code) + reason
 
     def _correct_final_goaway(self, data: bytes) -> bytes:
-        """Correct the engine's final GOAWAY so that it covers every stream that was dispatched.
+        """Correct the final GOAWAY in `data`, so that it covers every stream that was dispatched.
 
-        When the engine detects a flood, it records the last stream at that moment, but still
-        accepts the streams that arrived in the same read.
+        When libnghttp2 detects a flood, it records the last stream id at that moment, but still
+        accepts later streams that arrived in the same read. The client would retry those streams
+        although they have been served.
         """
         at = len(data) - _GOAWAY.size
         if at < 0:

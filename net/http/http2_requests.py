@@ -40,9 +40,11 @@ class HttpStreams:
         peer: str,
         peer_common_name: str,
     ) -> None:
-        """`mark()` requests a flush.
+        """Set up the request table, with two callbacks into the connection.
 
-        `answered_early(stream)` resets a stream after its response.
+        `mark()` asks for pending output to be sent. `answered_early(stream_id)` reports a stream
+        that was answered before its request ended, so that the connection resets it after the
+        response.
         """
         self._routes = routes
         self.http2 = http2
@@ -170,7 +172,11 @@ class HttpStream:
 
     @property
     def queued(self) -> int:
-        """Return `unsent`; if that is too much, the request is resumed when it has shrunk."""
+        """The number of response bytes that are waiting to be sent.
+
+        If the number has reached the stream's limit, reading this property also arranges for
+        `Request.resume` to be called once the queue has shrunk.
+        """
         unsent = self.unsent
         if unsent >= self.limits.stream_queue_bytes:
             self._owner.blocked[self.id] = self
@@ -185,7 +191,7 @@ class HttpStream:
             self._send(response.body, end=True)
 
     def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Return False, because response templates are HTTP/1.1 text."""
+        """Return False, so that the caller uses `answer`: `form` is preformatted for HTTP/1.1."""
         return False
 
     def begin(self, request: Request, response: Response) -> None:

@@ -98,7 +98,10 @@ class Responder(Protocol):
         """Send a complete response."""
 
     def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Send a response from an `http1.form_of` template; return False if that is impossible."""
+        """Send a response from a preformatted template (`http1.form_of`), as an optimisation.
+
+        Returns False if the template can't be used; the caller must then use `answer`.
+        """
 
     def begin(self, request: Request, response: Response) -> None:
         """Send the headers and first bytes of a response of unknown length."""

@@ -89,10 +89,10 @@ class HttpRoutes:
     """Whether these are the routes of TLS connections (`for_tls`)."""
     heads: HeaderCache = field(default_factory=HeaderCache)
     quick: Callable[[Any, bytes], bool] | None = None
-    """An optional fast path that receives an Http1Connection and its unparsed input.
+    """An optional fast path that is called with an Http1Connection and its unparsed input.
 
-    It returns whether it has taken over the request (`Http1Connection.take`). It is used only if
-    `allows_any_client`, because it skips the Host and CORS checks.
+    The function returns whether it has taken over the request (`Http1Connection.take`). It skips
+    the Host and CORS checks, so it is used only if `allows_any_client` is True.
     """
     _exact: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
     _prefixes: dict[str, tuple[Handler, frozenset[str]]] = field(default_factory=dict)
@@ -118,7 +118,12 @@ class HttpRoutes:
         self._prefix_pattern = None
 
     def add_unclean(self, path: str, handler: Handler, *methods: str) -> None:
-        """Register the one prefix whose handler normalizes paths itself, without a redirect."""
+        """Register a handler for a path prefix, and exempt the prefix from path normalization.
+
+        The router normally redirects a path that contains `//`, `.` or `..`. This handler gets
+        those paths unchanged and normalizes them itself. Only one prefix can be registered in this
+        way.
+        """
         self.add(path, handler, *methods)
         self._unclean, self._unclean_route = path.encode(), self._prefixes[path]
 

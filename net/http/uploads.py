@@ -1,10 +1,12 @@
 """Flow control for large requests on one HTTP/2 connection.
 
-Clients interleave the frames of concurrent requests, so none is complete until almost all are.
-Receiving all of them at once would take unbounded memory. Instead a request that is longer than a
-stream's initial window is admitted only while the admitted ones fit `upload_bytes_max`, and the
-server is not congested. The others keep their window closed and wait, first come, first served.
-Small requests and open streams are never held up.
+Clients interleave the frames of concurrent requests, so no request is complete until almost all of
+them are. Receiving all of them at once would take unbounded memory.
+
+A request is *large* if it is longer than a stream's initial flow-control window. It is *admitted*,
+which means that its window is opened, only if the admitted requests together fit in
+`upload_bytes_max` and the server is not congested. Other large requests wait with a closed window,
+first come, first served. Small requests and open streaming calls are never delayed.
 """
 
 from __future__ import annotations
@@ -18,7 +20,10 @@ RETRY_SECONDS: Final = 0.01
 
 
 class Uploads:
-    """The large requests of one connection, by stream. Call `admit` again at `wake_at`."""
+    """Decides which large requests of one HTTP/2 connection may be received now, and which wait.
+
+    The owner must call `admit` when the clock reaches `wake_at`.
+    """
 
     __slots__ = ("_bytes", "_http2", "_is_congested", "_limits", "_waiting", "sizes", "wake_at")
 
@@ -34,7 +39,10 @@ class Uploads:
         self.wake_at = NEVER
 
     def announce(self, stream_id: int, size: int, now: float) -> None:
-        """Note that a stream's request will have `size` bytes; repeating it changes nothing."""
+        """Record that a stream's request will have `size` bytes, and admit it or make it wait.
+
+        Small requests, and repeated calls for the same stream, are ignored.
+        """
         if stream_id in self.sizes or size <= self._limits.stream_window:
             return
         self.sizes[stream_id] = size
@@ -53,7 +61,7 @@ class Uploads:
         self.admit(now)
 
     def admit(self, now: float) -> None:
-        """Open the windows of as many waiting requests as fit."""
+        """Open the flow-control windows of the waiting requests that fit `upload_bytes_max`."""
         self.wake_at = NEVER
         while self._waiting:
             stream_id = next(iter(self._waiting))

@@ -1,6 +1,6 @@
 """Finds certificates that load but will fail in handshakes, so that the startup log can say why.
 
-These are only diagnostics: `verification` decides what is accepted.
+The results are only warnings. verification.py decides which certificates are accepted.
 """
 
 from __future__ import annotations
@@ -32,7 +32,11 @@ _STRICT_POLICY: Final = {
 
 
 def warnings_for(settings: TlsSettings) -> list[dict[str, str]]:
-    """Return the log fields of each problem: its `cause`, its `remedy` and where it is."""
+    """Return one dict of log fields for each problem with the configured certificates.
+
+    Each dict has a `cause` and a `remedy`. For a problem with one certificate, it also has that
+    certificate's `path` and `subject`.
+    """
     found = []
     if settings.wants_certificate and verification.go_policy() is None:
         found.append(_STRICT_POLICY)

@@ -1,10 +1,10 @@
 """Builds TLS contexts from certificate, key, CA and CRL files, and reloads them when they change.
 
-The files are checked before each handshake, and read again if one has changed. Unusable files are
-reported once, and the previously loaded ones stay in use. If there are none, because a gateway
-started while the files were broken, every client is rejected.
+The files are checked before each handshake, and read again if one has changed. If the new files are
+unusable, that is reported once and the previously loaded certificates stay in use. If nothing has
+been loaded yet, because a gateway started while the files were broken, every client is rejected.
 
-Error messages are etcd's and Go's, wherever those have an equivalent.
+Error messages are worded like etcd's and Go's, wherever those have an equivalent.
 """
 
 from __future__ import annotations
@@ -96,7 +96,8 @@ def make_context(settings: TlsSettings) -> ssl.SSLContext:
     context = new_context(ssl.PROTOCOL_TLS_SERVER)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_CIPHER_SERVER_PREFERENCE
     context.set_alpn_protocols(list(PROTOCOLS))
-    # OpenSSL does not verify the certificate of a resumed session, which may have expired since.
+    # Session resumption is disabled: OpenSSL does not verify the certificate of a resumed session,
+    # and that certificate may have expired in the meantime.
     context.options |= ssl.OP_NO_TICKET  # of TLS 1.2
     context.num_tickets = 0
     disable_session_cache(context)
@@ -123,9 +124,10 @@ def make_dialling_context(settings: TlsSettings) -> ssl.SSLContext:
 def make_client_context(
     protocol: str, *, authority: str = "", cert: str = "", key: str = "", trusting: bool = False
 ) -> ssl.SSLContext:
-    """Return the context of an outgoing connection. Raises CertificateError.
+    """Return the TLS context for an outgoing connection. Raises CertificateError.
 
-    `protocol` is offered by ALPN. A `trusting` client does not verify the server.
+    `protocol` is the application protocol to offer by ALPN. `authority` is the path of the CA file.
+    If `trusting` is set, the server's certificate is not verified.
     """
     settings = TlsSettings(cert, key, trusted_ca_file=authority, client_cert_auth=True)
     context = make_dialling_context(settings)
@@ -154,7 +156,7 @@ def _check_pair(settings: TlsSettings) -> None:
 
 
 def _set_up(context: ssl.SSLContext, settings: TlsSettings) -> list[bytes]:
-    """Apply the settings of both directions; return the certificates of the CA file."""
+    """Apply the settings that clients and servers share; return the CA file's certificates."""
     context.minimum_version = VERSIONS.get(settings.tls_min_version, ssl.TLSVersion.TLSv1_2)
     if settings.tls_max_version:
         context.maximum_version = VERSIONS[settings.tls_max_version]
@@ -209,7 +211,10 @@ def _keys(blocks: list[pem.Block]) -> list[pem.Block]:
 
 @contextmanager
 def _memory_file(data: bytes) -> Iterator[str]:
-    """Yield a path to `data`: `ssl` loads keys only from files, and no key may reach a disk."""
+    """Yield the path of an in-memory file that contains `data`.
+
+    `ssl` loads keys only from files, and a private key must not be written to disk.
+    """
     # os.memfd_create is missing from Pythons that were built for an old C library, such as conda's.
     descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"pem", _MFD_CLOEXEC)
     if descriptor < 0:
@@ -277,7 +282,8 @@ def revoked_serials(path: str) -> frozenset[int]:
 class Certificates:
     """The currently loaded TLS files, which are reloaded when they change.
 
-    Use `context` for a handshake. After it, `refusal` checks the client and `name_of` names it.
+    Use `context` for a handshake. After the handshake, call `refusal` to check whether the client
+    is allowed, and `name_of` to get the user name in its certificate.
     """
 
     def __init__(
@@ -390,7 +396,10 @@ def _serials(tls: Connected) -> set[int]:
 
 
 def common_name(tls: Connected) -> str:
-    """Return the Common Name in the peer's certificate, or "". As in Go, the last one counts."""
+    """Return the Common Name in the peer's certificate, or "" if it has none.
+
+    If the subject has several Common Names, the last one counts, as in Go.
+    """
     name = ""
     subject: Any = (tls.getpeercert() or {}).get("subject", ())
     for part in subject:

@@ -1,7 +1,7 @@
 """Maps Go's cipher suite names, which `--cipher-suites` takes, to OpenSSL's names.
 
-None marks suites that current OpenSSL no longer has, and those of TLS 1.3, which are always
-enabled. As in etcd, both kinds are accepted and have no effect.
+Two kinds of suite map to None: those that current OpenSSL no longer has, and those of TLS 1.3,
+which are always enabled. As in etcd, the flag accepts both kinds, and naming them has no effect.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The CAs that a server names when it asks for a client certificate (RFC 8446, 4.2.4).
+"""Sets the list of CAs that a server names when it requests a client certificate.
 
-A client with several certificates, such as a Java key store, chooses by them. Python's `ssl` has no
-call for this, so OpenSSL is called directly. Where that is not possible no CA is named and the
-client may send any certificate. Verification never depends on this list.
+A client with several certificates, such as a Java key store, uses the list to choose one (RFC 8446,
+section 4.2.4). Python's `ssl` cannot set the list, so OpenSSL is called directly. Where that is not
+possible, no CA is named and the client may send any certificate. Verification never depends on this
+list.
 """
 
 from __future__ import annotations
@@ -28,9 +29,10 @@ _SIGNATURES: Final = (
 
 
 def advertise_client_cas(context: ssl.SSLContext, certificates: Iterable[bytes]) -> None:
-    """Make a new context advertise all of these CAs, or none if the list would be too long.
+    """Make a new server context name these CAs when it requests a client certificate.
 
-    The certificates are DER that OpenSSL has already loaded successfully.
+    If the list would exceed NAMES_BYTES_MAX, no CA is named. `certificates` must be DER that
+    OpenSSL has already loaded successfully.
     """
     library = openssl()
     if library is None:

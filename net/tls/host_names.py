@@ -1,7 +1,8 @@
 """Matches a host against the subject alternative names of a certificate, by Go's rules.
 
-A wildcard is a whole first label and stands for exactly one label. Unlike OpenSSL, Go lets it match
-underscores and needs only one label after it (`*.etcd`). The Common Name never counts.
+A wildcard must be the whole first label of a name, and stands for exactly one label. Unlike
+OpenSSL, Go lets a wildcard match underscores, and needs only one label after the wildcard
+(`*.etcd`). The certificate's Common Name is never used for matching.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ _ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowerca
 
 
 def names_for(host: str) -> set[str]:
-    """Return the DNS names, in lower case, of which a certificate for `host` must contain one."""
+    """Return the lower-case DNS names, including a wildcard, that would match `host`.
+
+    A certificate is valid for `host` if it contains one of these names.
+    """
     host = host.translate(_ASCII_LOWER)
     if not _HOST.fullmatch(host):
         return {host} - {"", "."}
@@ -28,7 +32,10 @@ def names_for(host: str) -> set[str]:
 
 
 def matches(wanted: str, shown: Iterable[tuple[str, str]]) -> bool:
-    """Whether a `subjectAltName` of `getpeercert` is valid for a host name or an IP address."""
+    """Whether a certificate is valid for the host name or IP address `wanted`.
+
+    `shown` is the certificate's `subjectAltName`, as returned by `getpeercert`.
+    """
     address = _address(wanted[1:-1] if wanted.startswith("[") and wanted.endswith("]") else wanted)
     if address is not None:
         return any(

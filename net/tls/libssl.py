@@ -14,13 +14,13 @@ from ctypes import CDLL, PyDLL, c_void_p
 from typing import Any, Final, TypeAlias
 
 PYTHON_MAX: Final = (3, 14)
-"""The last CPython known to keep its SSL_CTX first in an SSLContext, which is private."""
+"""The newest CPython in which SSLContext's private C struct is known to begin with its SSL_CTX."""
 Signature: TypeAlias = tuple[str, Any, tuple[Any, ...]]
 """The name, result type and argument types of a C function."""
 
 
 def bind(signatures: Iterable[Signature], *, release_gil: bool = False) -> CDLL | None:
-    """Return the library with these functions declared, or None if it cannot be called."""
+    """Return OpenSSL as a ctypes library with these functions declared; None if unavailable."""
     if sys.implementation.name != "cpython" or sys.version_info[:2] > PYTHON_MAX:
         return None
     try:
@@ -34,5 +34,5 @@ def bind(signatures: Iterable[Signature], *, release_gil: bool = False) -> CDLL 
 
 
 def ssl_ctx(context: ssl.SSLContext) -> c_void_p:
-    """Return the SSL_CTX of a context. Valid only where `bind` succeeds."""
+    """Return the OpenSSL SSL_CTX pointer inside a context. Call only if `bind` succeeded."""
     return c_void_p.from_address(id(context) + object.__basicsize__)

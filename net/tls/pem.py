@@ -1,8 +1,8 @@
 """Reads PEM files (RFC 7468) as leniently as Go's encoding/pem does.
 
-OpenSSL and `cryptography` take a blank line inside a block for the end of its headers. Go ignores
-blank lines, spaces and tabs there, and skips text between blocks and blocks that it cannot decode.
-Unlike Go, this module also ignores a byte order mark in front of a block.
+OpenSSL and `cryptography` treat a blank line inside a block as the end of the block's headers. Go
+ignores blank lines, spaces and tabs inside a block. It also skips text between blocks, and blocks
+that it cannot decode. Unlike Go, this module also ignores a byte order mark in front of a block.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ class Block(NamedTuple):
 
 
 def decode(data: bytes) -> list[Block]:
-    """Return the well-formed blocks of a file, without their headers.
+    """Return the well-formed PEM blocks of a file, without their headers.
 
-    A block starts in the first column, so one that is indented or commented out does not count.
+    A block must start in the first column, so an indented or commented-out block is skipped.
     """
     blocks: list[Block] = []
     label: bytes | None = None
@@ -65,5 +65,5 @@ def encode(blocks: Iterable[Block]) -> bytes:
 
 
 def normalize(data: bytes) -> bytes:
-    """Return the well-formed blocks of a file in the strict form."""
+    """Rewrite a PEM file's well-formed blocks in the strict form that every parser reads."""
     return encode(decode(data))

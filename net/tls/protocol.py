@@ -1,13 +1,15 @@
 """Server-side TLS for client connections: the layer between the socket and HTTP or gRPC.
 
-A ClientServer uses it for sockets on which it listens with `partial(TlsProtocol, handshakes)`.
+To serve TLS on a socket, pass `partial(TlsProtocol, handshakes)` to `ClientServer.listen`.
 Plaintext-only ports do not go through this module.
 
 Rules:
-1. Each event-loop iteration spends HANDSHAKE_SECONDS on handshakes, and always runs at least one
-   step. A burst of new clients therefore does not stall the established connections.
-2. A client that does not complete its handshake within `handshake_timeout` is disconnected. Until
-   then, reading pauses once HANDSHAKE_BYTES_MAX of its input are unprocessed.
+
+1. Each event-loop iteration spends about HANDSHAKE_SECONDS at most on handshakes, but always
+   advances at least one pending handshake. A burst of new clients therefore does not stall the
+   established connections.
+2. A client that does not complete its handshake within `handshake_timeout` is disconnected. During
+   the handshake, reading pauses once HANDSHAKE_BYTES_MAX of the client's input are unprocessed.
 3. No application data is passed on before the client's certificate has been accepted.
 """
 
@@ -38,7 +40,10 @@ if TYPE_CHECKING:
 HANDSHAKE_SECONDS: Final = 0.001
 HANDSHAKE_BYTES_MAX: Final = 128 * 1024
 PIECE_BYTES: Final = 64 * 1024
-"""The bytes encrypted at a time, because a MemoryBIO never shrinks its buffer."""
+"""The most bytes to encrypt at a time.
+
+A MemoryBIO never shrinks, so large writes would pin memory.
+"""
 _RECORD_BYTES: Final = 16 * 1024
 
 

@@ -2,7 +2,8 @@
 
 OpenSSL has one error queue for each thread. With recent versions of OpenSSL, Python 3.13 and 3.14
 leave a system error such as EPIPE in that queue. The next read that would block, on any socket,
-then raises that error instead of SSLWantReadError. One lost peer would break the links to others.
+then raises that error instead of SSLWantReadError. With a plain SSLSocket, losing one peer would
+therefore break the connections to the other peers.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def _clearing_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
         except ssl.SSLError:  # Python has emptied the queue
             raise
         except OSError:
-            # `ssl` has no call for ERR_clear_error, but makes it when a cipher list is invalid.
+            # `ssl` does not expose ERR_clear_error, but calls it after an invalid cipher list.
             with suppress(ssl.SSLError):
                 ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers("invalid")
             raise
@@ -34,7 +35,10 @@ def _clearing_errors(method: Callable[_P, _R]) -> Callable[_P, _R]:
 
 
 class TlsSocket(ssl.SSLSocket):
-    """Empties OpenSSL's error queue after a system error. The other I/O methods call these."""
+    """An SSLSocket that empties OpenSSL's error queue after a system error.
+
+    The inherited I/O methods all go through the methods that are wrapped here.
+    """
 
     do_handshake = _clearing_errors(ssl.SSLSocket.do_handshake)
     read = _clearing_errors(ssl.SSLSocket.read)

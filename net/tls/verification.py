@@ -1,20 +1,22 @@
 """Makes OpenSSL accept the certificates that Go's crypto/x509 accepts, and no others.
 
 OpenSSL builds every chain and checks its signatures, dates, constraints and key sizes
-(X509_verify_cert). Two callbacks change the policy where Go's differs:
+(X509_verify_cert). This module installs two OpenSSL callbacks that apply Go's rules where they
+differ from OpenSSL's:
 
-- Key usage restricts only issuers. Extended key usage must allow the peer's role, or `any`, in
-  every certificate of the chain that has the extension.
-- An issuer has `basicConstraints` with CA:TRUE or is a version 1 root. Any other certificate in the
-  CA file is trusted only as itself.
+- Key usage restricts only issuers. Extended key usage must allow the peer's role (client or
+  server), or `any`, in every certificate of the chain that has the extension.
+- An issuer must have `basicConstraints` with CA:TRUE, or be a version 1 root. Any other certificate
+  in the CA file is accepted if a peer presents it, but cannot issue certificates.
 - Among trusted CAs with the same subject, the issuer is the one whose key verifies the signature.
   Key identifiers do not matter.
 - A certificate with the same subject as its issuer need not be self-signed.
-- Host names match as in `host_names`.
+- Host names are matched as described in host_names.py.
 
-Where OpenSSL cannot be called (see `libssl`), its own policy applies, which refuses more. In both
-cases a handshake succeeds only with a chain that was verified during that handshake, so a resumed
-session never outlives its certificate.
+Where OpenSSL cannot be called directly (see libssl.py), OpenSSL's own policy applies, which refuses
+more certificates than Go's. Under either policy, a handshake succeeds only with a chain that was
+verified during that handshake. A peer therefore cannot keep using an expired certificate by
+resuming a session.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from trouped.net.tls.host_names import names_for
 from trouped.net.tls.tls_socket import TlsSocket
 
 CHAIN_LENGTH_MAX: Final = 16
-"""Certificates that a peer may send. Bounds the work done for an unauthenticated peer."""
+"""The most certificates that a peer may send. This bounds the work for an unauthenticated peer."""
 DER: Final = 2  # _ssl.ENCODING_DER
 
 # From OpenSSL's x509_vfy.h, x509v3.h, asn1.h and ssl.h.
@@ -112,9 +114,10 @@ def disable_session_cache(context: ssl.SSLContext) -> None:
 
 @cache
 def go_policy() -> GoPolicy | None:
-    """Return the callbacks of this process, or None if OpenSSL cannot be called."""
+    """Return the process's one GoPolicy, or None if OpenSSL cannot be called directly."""
     library = libssl.bind(_SIGNATURES)
-    # X509_verify_cert holds the store's lock during a callback, so it must not wait with the GIL.
+    # X509_verify_cert holds the certificate store's lock while a callback takes the GIL. A thread
+    # that waited for that lock while holding the GIL would deadlock, so the call releases the GIL.
     blocking = libssl.bind([("X509_verify_cert", c_int, (c_void_p,))], release_gil=True)
     if library is None or blocking is None:
         return None
@@ -122,9 +125,11 @@ def go_policy() -> GoPolicy | None:
 
 
 class GoPolicy:
-    """The two callbacks. They keep no state, so any thread may run them.
+    """The two OpenSSL callbacks that make certificate verification follow Go's rules.
 
-    `store`, `certificate` and `issuer` are addresses of an X509_STORE_CTX and of X509 objects.
+    One callback verifies a peer's chain, and the other chooses a certificate's issuer. They keep no
+    state, so any thread may run them. In the methods, `store` is the address of an X509_STORE_CTX,
+    and `certificate` and `issuer` are addresses of X509 objects.
     """
 
     def __init__(self, library: CDLL, verify_cert: Callable[[int], int]) -> None:
@@ -134,7 +139,7 @@ class GoPolicy:
         self._issued_callback = _CHECK_ISSUED(self._failing_closed(self._is_issuer))
 
     def install(self, context: ssl.SSLContext) -> None:
-        """Make a context use the callbacks."""
+        """Make a TLS context verify certificates with this policy's callbacks."""
         library, inner = self.library, libssl.ssl_ctx(context)
         role = _XKU_SSL_CLIENT if context.protocol == ssl.PROTOCOL_TLS_SERVER else _XKU_SSL_SERVER
         library.SSL_CTX_set_cert_verify_callback(inner, self._verify_callback, role)
@@ -142,7 +147,10 @@ class GoPolicy:
         library.X509_STORE_set_check_issued(trusted, self._issued_callback)
 
     def _failing_closed(self, callback: Callable[..., bool]) -> Callable[..., bool]:
-        """Turn an exception into a refusal: ctypes would return an undefined value to OpenSSL."""
+        """Wrap an OpenSSL callback so that an exception in it rejects the certificate.
+
+        Without the wrapper, ctypes would return an undefined value to OpenSSL.
+        """
 
         def call(store: int, *arguments: int) -> bool:
             try:
@@ -180,11 +188,13 @@ class GoPolicy:
         return True
 
     def _verify_as_not_self_signed(self, store: int) -> bool:
-        """Retry a leaf that OpenSSL took for self-signed because it has its issuer's subject.
+        """Verify again a leaf certificate that OpenSSL rejected as self-signed.
 
-        OpenSSL decides that from the names, and then looks for no issuer. It verifies a copy with
-        a longer parsed subject instead. The signature is still checked over the received bytes,
-        which the copy keeps; if OpenSSL encoded the copy again, that check would fail.
+        OpenSSL assumes that a certificate is self-signed if its subject equals its issuer's name,
+        and then looks for no issuer. This method therefore has OpenSSL verify a copy whose parsed
+        subject has an extra entry. The signature is still checked over the originally received
+        bytes, which the copy keeps. If OpenSSL ever encoded the copy again, the signature check
+        would fail and the certificate would be rejected.
         """
         library = self.library
         if library.X509_STORE_CTX_get_error(store) != _V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT:
@@ -209,9 +219,10 @@ class GoPolicy:
             library.X509_free(copy)  # the chain has its own reference
 
     def _is_issuer(self, store: int, certificate: int, issuer: int) -> bool:
-        """Choose the next certificate of the chain, which OpenSSL then verifies.
+        """Return whether OpenSSL should use `issuer` as the next certificate in the chain.
 
-        OpenSSL takes the first candidate and never backtracks, so the choice has to be right.
+        OpenSSL takes the first candidate that is accepted here and never backtracks. Accepting the
+        wrong one would therefore make a valid chain fail verification.
         """
         library = self.library
         if not self._is_candidate(certificate, issuer):
@@ -258,7 +269,10 @@ class _VerifiedSocket(TlsSocket):
 
 
 def _check_chain(tls: Any) -> None:
-    """Enforce the rules that must hold even without the callbacks."""
+    """After a handshake, reject a resumed session or a chain whose trusted issuer is not a CA.
+
+    These two rules must hold even where the OpenSSL callbacks cannot be installed.
+    """
     if tls.context.verify_mode != ssl.CERT_REQUIRED:
         return
     chain = tls._sslobj.get_verified_chain()  # private before Python 3.13

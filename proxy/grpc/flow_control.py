@@ -1,7 +1,7 @@
 """Backpressure in the gRPC proxy: delays the reads of a client that does not consume its responses.
 
-The responses cannot be left unread at the member instead. All clients share one connection to it,
-so the member would throttle them all.
+The proxy cannot apply backpressure by leaving responses unread at the member. All clients share one
+connection to the member, so the member would then throttle all of them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,11 @@ OPEN_MAX: Final = 32
 
 
 class PendingRead(Protocol):
-    """A read that is ready to be forwarded. It must call `over` once, however it ends."""
+    """A client's read request that is ready to be forwarded to a member.
+
+    `Readers` sets the `over` callback. The read must call it once when it ends, for whatever
+    reason.
+    """
 
     over: Callable[[], None] | None
 

@@ -1,4 +1,8 @@
-"""The gRPC proxy's HTTP endpoints: a member's metrics and health, and its own under /proxy."""
+"""The gRPC proxy's HTTP endpoints.
+
+/metrics and /health report on a member. /proxy/metrics and /proxy/health report on the proxy, which
+is healthy if a member is.
+"""
 
 from __future__ import annotations
 
@@ -94,9 +98,9 @@ def _health_of(reason: str) -> Response:
 
 
 class HealthRead:
-    """The read of one health check.
+    """A health check that sends one linearizable Range request to a member.
 
-    `answer` is called with the failure reason, or "" if healthy.
+    `answer` is called with the reason for the failure, or with "" if the member is healthy.
     """
 
     def __init__(self, upstream: Upstream, answer: Callable[[str], None]) -> None:
@@ -128,9 +132,9 @@ class HealthRead:
 
 
 class ProxyCollector(Collector):
-    """The proxy's own metrics, under etcd's names.
+    """Collects the proxy's own metrics, under etcd's names.
 
-    There is no cache, so the cache metrics are 0.
+    Unlike etcd's proxy, this one has no response cache, so the cache metrics are always 0.
     """
 
     def __init__(self, watches: Watches) -> None:

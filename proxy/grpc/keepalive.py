@@ -1,8 +1,11 @@
 """Coalesces the lease keepalives of many clients into one stream to a member.
 
-At most one renewal per lease is in flight. A keepalive that arrives meanwhile waits for the next
-renewal, so a response never reports a renewal that started before its request. Keepalives of a
-client that does not read its responses are queued, and its stream ends if too many accumulate.
+A *renewal* is a keepalive that the proxy sends to the member, on behalf of one or more clients. At
+most one renewal per lease is in flight. A client's keepalive that arrives meanwhile waits for the
+next renewal, so that the client never gets the result of a renewal that started before its request.
+
+If a client does not read its responses, its keepalives are queued. Its stream is ended if too many
+accumulate.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ class Renewals:
         return ClientStream(call, shared, self)
 
     def left(self, shared: SharedStream) -> None:
-        """Record that a client has left a shared stream, and close it if no client is left."""
+        """Record that a client no longer uses a stream to a member; close the stream if unused."""
         shared.clients -= 1
         if not shared.clients:
             shared.close()
@@ -99,7 +102,7 @@ class ClientStream:
         self._end_if_done()
 
     def on_cancel(self) -> None:
-        """Leave the shared stream. Responses still in flight will be dropped."""
+        """Stop using the shared stream to the member. Responses still in flight are dropped."""
         if not self._left:
             self._left = True
             self._renewals.left(self._shared)
@@ -157,7 +160,11 @@ class SharedStream:
             client.answer(message)
 
     def on_end(self, code: int, text: str) -> None:
-        """Reconnect. If the member returned an error, fail the clients of the oldest renewal."""
+        """Handle the end of the stream to the member; reconnect if keepalives are unanswered.
+
+        Any status other than UNAVAILABLE is taken as the member's answer to the oldest unanswered
+        keepalive. The clients that wait for that lease are failed with the status.
+        """
         self._call = None
         if not self._in_flight:
             return

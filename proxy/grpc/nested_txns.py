@@ -1,7 +1,9 @@
-"""Changes txn responses that are nested more deeply than protobuf will parse.
+"""Rewrites TxnResponses that are nested too deeply for protobuf to parse, for --namespace.
 
-The parser stops at 100 levels of messages, and a response has up to three levels more than its
-request. The outermost txns of such a response are therefore taken apart as plain fields.
+The protobuf parser stops at 100 levels of nested messages. A response can have up to three levels
+more than its request, so a valid request can get a response that cannot be parsed. This module
+splits the outermost txns of that response into raw wire-format fields, and parses the parts
+separately.
 """
 
 from __future__ import annotations
@@ -17,7 +19,10 @@ from trouped.etcdpb.rpc_pb2 import ResponseOp, TxnResponse
 from trouped.raft.varint import varint
 
 OUTER_TXNS_MAX: Final = 3
-"""Each is two levels: enough for the response to any request that could be parsed."""
+"""The most nested txns to split up as raw fields.
+
+Each txn is two levels of messages, so this is enough for the response to any parsable request.
+"""
 _VARINT: Final = 0
 _LENGTH_DELIMITED: Final = 2
 
@@ -25,8 +30,9 @@ _LENGTH_DELIMITED: Final = 2
 def change_txn_response(
     change: Callable[[TxnResponse], None], data: bytes, outer_txns: int = OUTER_TXNS_MAX
 ) -> bytes:
-    """Return a serialized TxnResponse after `change`, which may get it in parts.
+    """Apply `change` to a serialized TxnResponse, and return the serialized result.
 
+    If the response is too deep to parse whole, `change` is called on each of its parts instead.
     Raises DecodeError.
     """
     try:
@@ -54,7 +60,7 @@ def change_txn_response(
 
 
 def _change_field(message: bytes, number: int, change: Callable[[bytes], bytes]) -> bytes:
-    """Return a serialized message with each value of one field changed; none is parsed."""
+    """Apply `change` to the raw bytes of each value of field `number`; return the new message."""
     parts = []
     fields: Any = UnknownFieldSet(Empty.FromString(message))  # its stub lacks iteration
     for field in fields:

@@ -176,9 +176,10 @@ class GrpcProxy:
         self._log("warn" if error else "info", msg, error=error)
 
     def _reloading_tls(self, protocol: str) -> Callable[[], ssl.SSLContext | None]:
-        """Return the source of contexts for members, which rereads files that have changed.
+        """Return a function that gives the current TLS context for connections to members.
 
-        Raises CertificateError if the files can't be used now.
+        The function reloads the certificate files if they have changed. This method raises
+        CertificateError if the files can't be used now.
         """
         values = self._values
         member_tls(values, protocol)

@@ -1,11 +1,14 @@
 """Coalesces the watches of many clients into one watch at a member for each key range.
 
-A *feed* is one watch at the member. It has delivered every event below its `next` revision.
+A *watcher* is a watch that a client has created at the proxy. A *feed* is a watch that the proxy
+has created at the member, and serves one or more watchers. A feed has delivered every event below
+its `next` revision.
 
 1. Every new watcher starts with its own feed, so that its `created` response and first revision
    come from the member. Once that feed is *synced* (has caught up), it is merged with the existing
-   feed for the same range, and one of the two is cancelled.
-2. Watchers join the feed that is further behind, and each skips the events it already has.
+   feed for the same range, and one of the two feeds is cancelled.
+2. A merge keeps the feed that is further behind. Each watcher skips the events that it has already
+   received.
 3. A watcher whose client does not read leaves its feed. When the client reads again, the watcher
    resumes at the revision where it stopped.
 4. If the member is lost, all feeds resume at another member, transparently to the clients.
@@ -81,7 +84,11 @@ class Watcher:
 
 
 class Feed:
-    """One watch at a member, shared by its `watchers`. It is `started` once the member confirms."""
+    """A watch that the proxy has created at a member, and whose events go to all its `watchers`.
+
+    `started` means that the member has confirmed the watch, and `synced` that it has caught up. All
+    events below revision `next` have been delivered.
+    """
 
     __slots__ = ("id", "next", "range", "started", "synced", "watchers")
 
@@ -95,10 +102,11 @@ class Feed:
 
 
 class Source:
-    """One Watch stream to a member, shared by all clients with the same `headers`.
+    """One Watch stream to a member, shared by all clients with the same `headers` (credentials).
 
     `strip` removes the namespace prefix from a key. `ended` is called when the last client has
-    left. `coalesced` counts the responses that the member did not have to send.
+    left. `coalesced` counts the responses that were saved by sharing: a response from the member
+    that goes to n watchers adds n - 1.
     """
 
     def __init__(
@@ -148,7 +156,7 @@ class Source:
             self._ended()
 
     def add(self, watcher: Watcher) -> None:
-        """Attach a watcher to a feed that can serve it, or create a new feed for it."""
+        """Attach a client's watcher to a suitable feed (a watch at the member), or to a new one."""
         for feed in self._by_range.get(watcher.range, ()):
             same = not feed.started and feed.next == watcher.next
             if same or (watcher.created and feed.synced and 0 < feed.next <= watcher.next):
@@ -162,7 +170,7 @@ class Source:
         self._create(feed)
 
     def remove(self, watcher: Watcher) -> None:
-        """Detach a watcher from its feed, and cancel the feed if no watcher is left."""
+        """Detach a watcher from its feed (its watch at the member); cancel an unused feed."""
         feed, watcher.feed = watcher.feed, None
         if feed is not None:
             watcher.next = max(watcher.next, feed.next)
@@ -179,7 +187,10 @@ class Source:
             self._send_progress_request()
 
     def _send_progress_request(self) -> None:
-        """Repeat the progress request until answered; a member ignores it while catching up."""
+        """Send the pending progress request, and repeat it periodically until it is answered.
+
+        A member ignores progress requests while a watch is catching up.
+        """
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -287,7 +298,7 @@ class Source:
         self._merge_feeds(feed)
 
     def _end_feed(self, feed: Feed, response: WatchResponse) -> None:
-        """End all watchers of a feed that the member has ended."""
+        """End all client watchers that share a watch which the member has cancelled or rejected."""
         self._drop(feed, cancel=False)
         for watcher in list(feed.watchers):
             if watcher.feed is not feed:
@@ -300,7 +311,7 @@ class Source:
                 watcher.stream.ended(watcher, response)
 
     def _deliver(self, feed: Feed, response: WatchResponse, message: bytes) -> None:
-        """Deliver a feed's events, or its progress notification, to each of its watchers."""
+        """Deliver a response from the member (events or progress) to each watcher of `feed`."""
         events = response.events
         if self._strip is not None and events:
             for event in events:
@@ -352,7 +363,11 @@ class Source:
             self.ask_progress()
 
     def _merge_feeds(self, feed: Feed) -> None:
-        """Merge a feed with the other synced feeds for its range, once it has caught up."""
+        """Merge `feed` with the other watches at the member that cover the same key range.
+
+        Only watches that have caught up are merged. If `feed` has not, the member is asked for its
+        progress instead.
+        """
         others = [each for each in self._by_range[feed.range] if each is not feed]
         if not others:
             return
@@ -383,5 +398,5 @@ def _filter_for(response: WatchResponse, watcher: Watcher) -> bytes | None:
 
 
 def coalesced_watchers(sources: Iterable[Source]) -> int:
-    """Return how many watchers share another watcher's feed, and so cost the member nothing."""
+    """Return how many client watchers share another's watch at the member."""
     return sum(len(feed.watchers) - 1 for source in sources for feed in source.feeds.values())

@@ -36,7 +36,7 @@ class Watches:
 
     @property
     def events_coalesced(self) -> int:
-        """The number of responses sent to clients that a member did not have to send."""
+        """The number of watch responses that members were spared because clients share watches."""
         return self._coalesced + sum(source.coalesced for source in self.sources.values())
 
     def _open(self, call: Call) -> ClientStream:
