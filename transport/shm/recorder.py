@@ -44,7 +44,7 @@ class Record:
 
     `peer` is the other actor's position in shared memory, and `size` is the payload size in bytes.
     `correlation` links related messages (see actors.runtime.instrumentation). `wait_ns` is 0 except
-    for received messages. `operations` counts the client operations (kv.operations) in a sent
+    for received messages. `operations` is a bit mask of the operations (kv.operations) in a sent
     message or a Flush, or is 0 if unknown. `incarnation` holds only the lowest 16 bits.
     """
 

@@ -79,10 +79,14 @@ def test_a_follower_installs_a_snapshot_on_a_long_path(tmp_path: Path) -> None:
     with Cluster(directory_of_length(tmp_path, 600), flags=flags) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         follower.kill()
+        for _ in range(30):
+            cluster.client(leader).put(b"k", b"v")
+        # The next compaction may still be for an index that the follower has; not so the one after.
+        enough = leader.log.count("compacted Raft logs") + 2
 
         def is_compacted() -> bool:
             cluster.client(leader).put(b"k", b"v")
-            return "compacted Raft logs" in leader.log
+            return leader.log.count("compacted Raft logs") >= enough
 
         cluster.wait_for(is_compacted, "the leader's Raft log to be compacted")
         follower.start()
