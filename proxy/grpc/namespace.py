@@ -27,7 +27,7 @@ class Namespace:
         self._prefix = prefix
 
     def interval(self, key: bytes, end: bytes) -> tuple[bytes, bytes]:
-        r"""Return a key range with the prefix added. The end b"\0" becomes the prefix's end."""
+        r"""Return a range inside the namespace. An open end (b"\0") stops where the prefix ends."""
         if end == b"\0":
             end = _prefix_end(self._prefix)
         elif end:
@@ -40,6 +40,18 @@ class Namespace:
 
     def changes(self) -> dict[bytes, tuple[Change, Change]]:
         """Return the functions that rewrite serialized requests and responses, by method path."""
+        changes: dict[bytes, tuple[Change, Change]] = {
+            path: (partial(_rewrite, first, before), partial(_rewrite, second, after))
+            for path, (first, before, second, after) in self._flat_methods().items()
+        }
+        changes[b"/etcdserverpb.KV/Txn"] = (
+            partial(_rewrite, pb.TxnRequest, self._prefix_txn),
+            partial(change_txn_response, self._strip_txn),
+        )
+        return changes
+
+    def _flat_methods(self) -> dict[bytes, tuple[Any, Any, Any, Any]]:
+        """Return each method's request type and rewriter, then its response type and rewriter."""
         put, delete, kv = (pb.PutRequest, pb.DeleteRangeRequest, b"/etcdserverpb.KV/")
         at_lock, at_election = b"/v3lockpb.Lock/", b"/v3electionpb.Election/"
         table: dict[bytes, tuple[Any, Any, Any, Any]] = {
@@ -95,15 +107,7 @@ class Namespace:
                 response,
                 _unchanged,
             )
-        changes: dict[bytes, tuple[Change, Change]] = {
-            path: (partial(_rewrite, first, before), partial(_rewrite, second, after))
-            for path, (first, before, second, after) in table.items()
-        }
-        changes[kv + b"Txn"] = (
-            partial(_rewrite, pb.TxnRequest, self._prefix_txn),
-            partial(change_txn_response, self._strip_txn),
-        )
-        return changes
+        return table
 
     # --- requests -----------------------------------------------------------------------------
 
