@@ -30,9 +30,9 @@ def test_jwt_keys(pair: Pair) -> None:
 
 
 def test_client_certificate_of_the_health_check(pair: Pair) -> None:
-    assert health._unchecked(str(pair.cert), str(pair.key))
+    assert health._unverified_context(str(pair.cert), str(pair.key))
     with pytest.raises(OSError, match="found a certificate rather than a key"):
-        health._unchecked(str(pair.cert), None)
+        health._unverified_context(str(pair.cert), None)
 
 
 def test_ca_file_of_srv_discovery(pair: Pair) -> None:

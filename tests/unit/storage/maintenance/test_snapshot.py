@@ -23,7 +23,7 @@ from trouped.storage.db.database import (
     PAGE_BYTES,
     DatabaseError,
     open_installed,
-    place,
+    parse_file_name,
     set_current,
     snapshot_name,
 )
@@ -360,10 +360,10 @@ def test_an_earlier_process_file_is_used_only_if_it_is_whole(tmp_path: Path) -> 
 
 
 def test_names_of_databases_say_term_and_index() -> None:
-    assert place(snapshot_name(7, 1234)) == (7, 1234)
+    assert parse_file_name(snapshot_name(7, 1234)) == (7, 1234)
     for name in ("db", "db.1-2-wal", "snapshot.making", "db.1-x"):
         with pytest.raises(DatabaseError):
-            place(name)
+            parse_file_name(name)
 
 
 def test_the_installed_file_is_written_to_like_any_other(tmp_path: Path) -> None:
