@@ -1,1 +1,1 @@
-"""Record classes and settings that every other layer may use."""
+"""Code that every other layer may import: record classes, actor settings and secret redaction."""

@@ -15,9 +15,10 @@ from trouped.supervisor.spawn.process_title import hide_secret_arguments
 
 
 def main() -> None:
-    """Run a member, and exit with etcd's exit code where etcd defines one.
+    """Run the `trouped` command and exit, with etcd's exit code if etcd has one for the outcome.
 
-    Interpreter cleanup is skipped, because it takes longer than stopping the member.
+    The process ends with `os._exit`, because Python's normal cleanup at exit takes longer than
+    stopping the member does.
     """
     hide_secret_arguments()
     code = run(sys.argv[1:])

@@ -1,4 +1,8 @@
-"""The `troupectl` command. It exits with 1 if the member is unhealthy or cannot be found."""
+"""The entry point of `troupectl`, the tool for keys, backups and inspecting a local member.
+
+A command that needs a local member exits with 1 if it finds none. `troupectl health` also exits
+with 1 if the member is unhealthy.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""etcdctl's global flags: which cluster to reach, how, and as which user."""
+"""etcdctl's global flags, which set the endpoints, TLS, credentials, timeouts and output format."""
 
 from __future__ import annotations
 

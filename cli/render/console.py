@@ -12,7 +12,10 @@ from rich.console import Console, RenderableType
 from trouped.base.redaction import map_strings, printable
 
 PIPE_WIDTH: Final = 120
-"""The layout width for a pipe, unless COLUMNS is set."""
+"""The width in characters for which tables are laid out when the output goes to a pipe.
+
+The environment variable COLUMNS overrides this width.
+"""
 WIDTH_MIN: Final = 40
 ENDLESS: Final = 1 << 20
 
@@ -26,10 +29,11 @@ def console() -> Console:
 
 
 def show(draw: Callable[..., RenderableType], found: Any, **more: Any) -> None:
-    """Print the result of `draw(found, width, **more)`.
+    """Render a command's result `found` with the function `draw`, and print it.
 
-    Control characters are escaped first, because rich passes them on to the terminal. Output to a
-    pipe is not truncated or wrapped unless COLUMNS is set.
+    `draw` is called as `draw(found, width, **more)`. Control characters in the data are escaped
+    first, because the `rich` library would pass them on to the terminal. Output to a pipe is not
+    truncated or wrapped unless the environment variable COLUMNS is set.
     """
     found, more = map_strings(printable, (found, more))
     output = console()

@@ -24,7 +24,7 @@ COLUMNS: Final = (
 
 
 def render(found: dict[str, Any], width: int) -> RenderableType:
-    """Render an actor's current message, its mailbox and the state that it reports."""
+    """Render the message that an actor is handling, its queued messages and its reported state."""
     actor = found["actor"]
     doing = "idle"
     if actor["doing"]:

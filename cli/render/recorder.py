@@ -1,4 +1,4 @@
-"""Renders the output of `troupectl recorder`."""
+"""Renders the output of `troupectl recorder`: the last messages that an actor received or sent."""
 
 from __future__ import annotations
 
