@@ -1,8 +1,10 @@
 """Renders the sections of docs/benchmarks.md from the benchmark results.
 
-Each benchmark replaces its own section of the page. Figures from several runs are medians. A ratio
-is the median of the pairwise ratios, shown with their minimum and maximum. `python -m
-benchmarks.report` rewrites the sections of all saved results.
+Each benchmark replaces its own section of the page. A figure that was measured several times is
+shown as the median. trouped and etcd are measured in pairs of runs, and each pair gives one
+trouped/etcd ratio. The page shows the median, minimum and maximum of those ratios.
+
+`python -m benchmarks.report` rewrites the sections of all saved results.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ SPREAD_WORDS: Final = "Each figure is the median of the rounds, with their range
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Return a Markdown table: the first column to the left, the others to the right."""
+    """Return a Markdown table whose first column is left-aligned and the others right-aligned."""
     lines = ["| " + " | ".join(head) + " |"]
     lines.append("|" + "|".join(["---"] + ["---:"] * (len(head) - 1)) + "|")
     lines += ["| " + " | ".join(row) + " |" for row in rows]
@@ -38,12 +40,16 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def median(runs: Sequence[Mapping[str, Any]], name: str) -> float:
-    """Return the median of one figure of several runs."""
+    """Return the median of the measurement `name` over several benchmark runs."""
     return pairs.spread([run[name] for run in runs]).median
 
 
 def ratio(workload: Mapping[str, Any], name: str = "ops_per_second") -> pairs.Spread:
-    """Return the spread of subject / reference, pair by pair, of one figure."""
+    """Return the median, minimum and maximum ratio between two servers for the measurement `name`.
+
+    Each pair of runs gives one ratio: the value of the server under test divided by the value of
+    the reference server.
+    """
     subject, reference = workload["runs"]
     return pairs.spread(
         pairs.ratios([run[name] for run in subject], [run[name] for run in reference])
@@ -51,7 +57,10 @@ def ratio(workload: Mapping[str, Any], name: str = "ops_per_second") -> pairs.Sp
 
 
 def floors_met(result: Mapping[str, Any]) -> bool:
-    """Say whether every workload with a floor reaches it with its median ratio."""
+    """Return whether every workload meets its minimum trouped/etcd throughput ratio, if it has one.
+
+    The median of a workload's measured ratios is what is compared with the minimum.
+    """
     return all(_met(workload) is not False for workload in result["workloads"])
 
 
@@ -61,7 +70,7 @@ def _met(workload: Mapping[str, Any]) -> bool | None:
 
 
 def bench_section(result: Mapping[str, Any]) -> str:
-    """Return the section of `make bench`."""
+    """Return the Markdown section of docs/benchmarks.md for the results of `make bench`."""
     parts = [
         "## Side by side\n",
         facts_line(result["facts"], "make bench"),
@@ -87,7 +96,7 @@ def bench_section(result: Mapping[str, Any]) -> str:
 
 
 def _method(result: Mapping[str, Any]) -> str:
-    """Return the paragraph that explains the pairs of runs and the ratio."""
+    """Return the report paragraph that explains how the servers were measured and compared."""
     subject, reference = result["labels"]
     return (
         f"Each workload was measured in {result['pairs']} pairs of runs. A pair is one run of "
@@ -136,7 +145,11 @@ def _cost_table(result: Mapping[str, Any]) -> str:
 
 
 def _noise(result: Mapping[str, Any]) -> str:
-    """Return the sentence that says what two equal servers would show as ratios."""
+    """Return the report's sentence on measurement noise, or "" if there are too few runs.
+
+    Noise is the range of throughput ratios between consecutive runs of the same server and
+    workload.
+    """
     found = [
         ratio
         for workload in result["workloads"]
@@ -187,7 +200,7 @@ def _idle(result: Mapping[str, Any]) -> str:
 
 
 def facts_line(facts: Mapping[str, Any], command: str) -> str:
-    """Return the sentence that says how and on what a section was measured."""
+    """Return the report's sentence that describes the benchmark's machine and software versions."""
     versions = (
         f"{label} {text.removeprefix('etcd Version: ')}"
         for label, text in facts["versions"].items()
@@ -201,7 +214,10 @@ def facts_line(facts: Mapping[str, Any], command: str) -> str:
 
 
 def cluster_section(result: Mapping[str, Any]) -> str:
-    """Return the section of `make bench-cluster`, or with `tls` of `make bench-cluster-tls`."""
+    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-cluster`.
+
+    With `tls`, the section is the one for `make bench-cluster-tls`.
+    """
     tls = result["tls"]
     parts = [
         f"## Three members{' by TLS' if tls else ''}\n",
@@ -227,7 +243,7 @@ def cluster_section(result: Mapping[str, Any]) -> str:
 
 
 def v2_section(result: Mapping[str, Any]) -> str:
-    """Return the section of `make bench-v2`."""
+    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-v2`."""
     parts = [
         "## The v2 API\n",
         facts_line(result["facts"], "make bench-v2"),
@@ -245,7 +261,7 @@ def v2_section(result: Mapping[str, Any]) -> str:
 
 
 def scale_section(result: Mapping[str, Any]) -> str:
-    """Return the section of `make bench-scale`."""
+    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-scale`."""
     rows = []
     for name, unit, scale, digits in (
         ("first_start_seconds", "First start, ms", 1e3, 0),
@@ -283,7 +299,7 @@ def scale_section(result: Mapping[str, Any]) -> str:
 
 
 def compaction_section(result: Mapping[str, Any]) -> str:
-    """Return the section of `make bench-compaction`."""
+    """Return the section of docs/benchmarks.md for the results of `make bench-compaction`."""
     rows = []
     for server in result["servers"]:
         rounds = server["rounds"]
@@ -323,7 +339,7 @@ def compaction_section(result: Mapping[str, Any]) -> str:
 
 
 def maintenance_section(result: Mapping[str, Any]) -> str:
-    """Return the section of `make bench-maintenance`."""
+    """Return the section of docs/benchmarks.md for the results of `make bench-maintenance`."""
     servers = result["servers"]
     rows = []
     for work, title in (("snapshot", "`snapshot save`"), ("defragment", "`defrag`")):
@@ -360,7 +376,11 @@ def maintenance_section(result: Mapping[str, Any]) -> str:
 def watch_floors(
     scenes: Mapping[str, Sequence[Sequence[Mapping[str, Any]]]],
 ) -> list[tuple[str, str, bool, str]]:
-    """Return (figure, floor, whether it is met, what was measured), by the medians of the runs."""
+    """Check each scenario of the watch benchmark against its performance target.
+
+    Returns one tuple per scenario: the measurement's name, the target as text, whether the target
+    is met, and the measured values as text. Each value is the median over the scenario's runs.
+    """
     found = []
 
     def middle(scene: str, name: str) -> list[float]:
@@ -387,7 +407,7 @@ def watch_floors(
 
 
 def watch_section(result: Mapping[str, Any]) -> str:
-    """Return the section of `make bench-watch`."""
+    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-watch`."""
     scenes = result["scenes"]
     floors = {
         name: text if met else f"{text}: NOT MET" for name, text, met, _ in watch_floors(scenes)
@@ -427,7 +447,7 @@ def watch_section(result: Mapping[str, Any]) -> str:
 
 
 def leases_section(result: Mapping[str, Any]) -> str:
-    """Return the section of `make bench-leases`."""
+    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-leases`."""
     scenes = result["scenes"]
     rows = []
     for scene, title, name, scale, digits in (
@@ -473,7 +493,10 @@ def leases_section(result: Mapping[str, Any]) -> str:
 def _figures(
     runs: Sequence[Sequence[Mapping[str, Any]]], name: str, digits: int, scale: float = 1.0
 ) -> list[str]:
-    """Return one figure of both servers as median (least to greatest)."""
+    """Return one table cell per server for the measurement `name`, as "median (min to max)".
+
+    The values are multiplied by `scale`. The range is omitted if the server has only one run.
+    """
     found = []
     for each in runs:
         spread = pairs.spread([run[name] * scale for run in each])
@@ -507,7 +530,10 @@ def put(page: str, section: str) -> str:
 
 
 def write(*names: str, folder: Path = results.FOLDER, target: Path = PAGE) -> None:
-    """Write the named sections (all by default) to the page, where results exist."""
+    """Update the named sections (all by default) of docs/benchmarks.md from the benchmark results.
+
+    A section without results is left unchanged.
+    """
     found = results.load_sections(folder)
     page = target.read_text()
     for name, render in SECTIONS.items():

@@ -1,1 +1,1 @@
-"""Reads a running member from outside, for `troupectl` and the debug endpoints."""
+"""Inspects a running member's actors, for `troupectl` and the HTTP debug endpoints."""

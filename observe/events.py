@@ -1,8 +1,10 @@
-"""Follows the supervisor's events (starts, exits, kills) for `troupectl events` and HTTP.
+"""Reads the supervisor's events: the starts, exits and kills of actors.
+
+`troupectl events` and the HTTP debug endpoints use this module to follow the events as they occur.
 
 The supervisor keeps the last hundred events. It adds details to an event as they become known, such
-as the restart decision and the crash report's name. An updated event is delivered again in full,
-with the same id.
+as the restart decision and the crash report's name. The reader then receives the whole updated
+event again, with the same id.
 """
 
 from __future__ import annotations

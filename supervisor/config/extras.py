@@ -1,4 +1,7 @@
-"""Checks at startup that the optional packages which the configuration needs are installed."""
+"""Checks at startup that the optional Python packages needed by the flags are installed.
+
+Only --enable-distributed-tracing needs any: the OpenTelemetry packages of `trouped[tracing]`.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ TRACING: Final = ("opentelemetry.sdk.trace", "opentelemetry.exporter.otlp.proto.
 
 
 def check_extras(config: Config) -> None:
-    """Raise StartError if the configuration asks for something that is not installed."""
+    """Raise StartError if tracing is enabled but the OpenTelemetry packages are not installed."""
     if config.enable_distributed_tracing and not _has_tracing():
         text = "--enable-distributed-tracing needs more packages: pip install trouped[tracing]"
         raise StartError(text)

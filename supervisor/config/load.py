@@ -1,7 +1,9 @@
 """Builds a member's Config from the command line, the environment or the configuration file.
 
-`parse` reads the command line and then either the configuration file or the environment. It runs
-every check that etcd runs before opening a file, and fills in the derived settings.
+`parse` reads the command line first. If that names a configuration file, the settings come from the
+file. Otherwise the ETCD_* environment variables supply the flags that were not given. `parse` then
+validates the settings as etcd does before it opens any other file, and fills in the settings that
+are derived from others.
 """
 
 from __future__ import annotations
@@ -66,7 +68,12 @@ def _from_file(path: str) -> Settings:
 
 
 def _prepare_flags(settings: Settings) -> None:
-    """Clear defaults that conflict with other flags, and raise timeouts to their minimum."""
+    """Adjust flag values that etcd adjusts before validating them.
+
+    The default of --advertise-client-urls is cleared if --listen-client-urls is given, and the
+    default of --initial-cluster is cleared if discovery is used. The Raft read and write timeouts
+    are raised to at least 5 seconds. Raises ConfigError for --discovery-fallback=proxy.
+    """
     values, explicit = settings.values, settings.explicit
     if values["discovery-fallback"] == "proxy":
         raise ConfigError(

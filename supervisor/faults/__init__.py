@@ -1,1 +1,4 @@
-"""Fault injection that needs the supervisor: signals, disk faults and gofail."""
+"""Injects the faults that the supervisor carries out: signals, disk faults and failpoints.
+
+The failpoints are controlled through the API of gofail, etcd's failpoint library.
+"""

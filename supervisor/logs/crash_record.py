@@ -1,4 +1,7 @@
-"""The record of a child's exit, from which its crash report is built."""
+"""Defines ExitRecord: which child process exited, why, and whether it will be restarted.
+
+The supervisor builds the child's crash report from this record.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ REPORTS_MAX: Final = 20
 
 @frozen(kw_only=True)
 class ExitRecord:
-    """The supervisor's record of a child's exit, and its decision about what to do next."""
+    """A child's exit: its pid, the reason, its recent restarts, and the supervisor's decision.
+
+    The decision is either to restart the child or to stop the member.
+    """
 
     spec: ChildSpec
     incarnation: int

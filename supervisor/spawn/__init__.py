@@ -1,1 +1,1 @@
-"""Starts child processes, by forking them from a preloaded zygote."""
+"""Starts the actors by forking them from the zygote, a process with their modules preloaded."""
