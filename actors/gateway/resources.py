@@ -1,5 +1,6 @@
-"""The state that a gateway has from process start, before its database can be opened.
+"""The parts of a gateway that exist from process start, before its database can be opened.
 
+They include its session id, its access to shared memory, the authenticator and the listeners.
 Everything that needs the database is built later, by wiring.py.
 """
 
@@ -28,7 +29,7 @@ class Resources:
         context, shm, name = actor.context, actor.shm, actor.name
         config = context.config
         self.actor = actor
-        """Provides the event loop, the mailbox, the logger and the metric slots."""
+        """Provides the event loop, the mailbox, the logger and the metrics in shared memory."""
         self.started = time.monotonic()
         self.session_id = random.SystemRandom().getrandbits(63) | 1
         self.slot = int(name.rpartition("-")[2])

@@ -1,6 +1,7 @@
 """Restricts administrative gRPC methods to users that have etcd's root role.
 
-As in etcd, the API layer makes this check. It is not repeated when the request is applied.
+As in etcd, the role is checked once, when the request arrives. The state machine does not check it
+again when it applies the request.
 """
 
 from __future__ import annotations

@@ -33,7 +33,10 @@ ERRORS: Final = {
 PAGE_NODES: Final = 500
 FIRST_NODES: Final = 20
 PAGE_BYTES: Final = 1 << 20
-"""The target size of the values in one page of children, estimated from the previous page."""
+"""The target size of the values that one database query fetches for a directory listing.
+
+The number of children in each query is chosen from the sizes that the previous query returned.
+"""
 
 
 def error_text(error: V2Error, index: int) -> str:

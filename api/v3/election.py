@@ -1,8 +1,9 @@
 """The v3electionpb.Election service: leader election for client applications.
 
-Candidates queue in the same way as for a lock (see lock.py), and the value of each candidate's key
-is the value that it proclaims. After waiting, a candidate reads its own key again, because it must
-not become the leader if its lease expired in the meantime.
+Each candidate creates a key under the election's name and attaches it to a lease, as for a lock
+(see lock.py). The candidate with the oldest key is the leader, and the key's value is what that
+leader proclaims. When all older keys are gone, a candidate reads its own key again, because it must
+not become the leader if its lease expired while it waited.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
 """The child process that runs bcrypt for a gateway (see passwords.py).
 
-A request on stdin is a length, a cost (0 means compare), the length of a hash, that hash, and the
-password. A response on stdout is a length followed by either the new hash or one byte that says
-whether the password matched. The process exits when it has been idle for a while, or when its
-gateway exits.
+The process reads requests from stdin. A request consists of its length, a bcrypt cost, the length
+of a stored hash, the stored hash, and the password. Cost 0 asks to compare the password with the
+stored hash, and any other cost asks to hash the password.
+
+The process writes responses to stdout. A response is a length followed by either the new hash or
+one byte that says whether the password matched. The process exits after 60 seconds without a
+request (IDLE_SECONDS), or when its gateway exits.
 """
 
 from __future__ import annotations

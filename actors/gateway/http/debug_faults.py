@@ -3,10 +3,11 @@
 The body is JSON, such as {"verb": "suspend", "target": "applier", "for": 5}. It may also have the
 options of `troupectl fault`: ms, p99_ms, type, ratio, count and bytes.
 
-The client must own the run directory, and proves that with the key stored there (`Authorization:
-Bearer KEY`; `troupectl page` prints a URL that includes it). A browser never adds this header by
-itself, as it would a cookie, so another site cannot forge the request. When `Authorization` carries
-a user's credentials (debug_access.py), the key goes in `Fault-Key: KEY`.
+Only the owner of the member's run directory (which holds its sockets and shared memory) may inject
+faults. The client proves ownership by sending a secret key from that directory as `Authorization:
+Bearer KEY`. `troupectl page` prints a URL that includes the key. Unlike a cookie, this header is
+never added by a browser on its own, so another site cannot forge the request. If `Authorization` is
+needed for a user's credentials (debug_access.py), the client sends `Fault-Key: KEY` instead.
 """
 
 from __future__ import annotations

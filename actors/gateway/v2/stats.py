@@ -1,7 +1,8 @@
 """The /v2/stats endpoints: statistics on the member, the leader's followers and the v2 store.
 
-Where etcd counts messages, trouped counts batches. Round-trip statistics are only as precise as the
-histogram buckets from which they are computed.
+The counts of sent and received append requests differ from etcd's: etcd counts single Raft
+messages, and trouped counts batches of them. The followers' latency statistics are computed from a
+histogram of round-trip times, so they are only as precise as its buckets.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The services that are built on the watch hub: Watch, Lock and Election."""
+"""Sets up the gRPC services that need watch events: Watch, Lock and Election.
+
+All three get their events from the gateway's watch hub (hub.py), which reads them from the
+database.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from trouped.transport.shm.table import Cell
 
 
 class WatchServices:
-    """The watch hub of one gateway, and the services that use it."""
+    """One gateway's Watch, Lock and Election services, and the hub that delivers their events."""
 
     def __init__(self, resources: Resources, backend: Backend) -> None:
         actor = resources.actor
