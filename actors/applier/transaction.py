@@ -1,4 +1,4 @@
-"""The applier's open SQLite transaction, and what must be announced once it has committed."""
+"""The applier's open SQLite transaction, with the results that are sent once it commits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ class OpenTransaction:
 
     entries: list[Entry]
     batches: dict[str, list[Any]]
-    """Results by gateway name, in the form of `Applied.batches`."""
+    """The results of the executed requests, keyed by the name of the gateway that awaits them.
+
+    Each value is the `batches` field of the Applied message for that gateway.
+    """
     requests: int
     """The number of results in `batches`."""
     conf_changed: bool

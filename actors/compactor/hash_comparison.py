@@ -1,7 +1,7 @@
-"""Compares members' hashes to detect corruption, with etcd's rules and texts (server/corrupt.go).
+"""Detects corruption by comparing the members' hashes of their MVCC history.
 
-The functions are pure. They return the lines to log and the IDs of the members to report as
-corrupt, where 0 stands for the whole cluster.
+The rules and log messages are etcd's (server/corrupt.go). The functions are pure. They return the
+lines to log and the IDs of the members to report as corrupt, where 0 stands for the whole cluster.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ class Finding:
 
 @frozen
 class Verdict:
-    """The result of a hash comparison.
+    """The result of comparing the members' hashes: the lines to log, and the corrupt members.
 
-    `accused` lists the members that get a CORRUPT alarm. `settled` is false if the hashes received
-    agree but some members could not be compared.
+    `accused` lists the members that get a CORRUPT alarm. `settled` is false if the result is
+    inconclusive: the hashes received agree, but some members could not be compared.
     """
 
     findings: tuple[Finding, ...]
@@ -139,7 +139,11 @@ def _consistent(own: PeerHashResponse, checked: int, peers: int) -> tuple[Findin
 def judge_at_start(
     member: int, own: PeerHashResponse, answers: Answers, urls: Mapping[int, tuple[str, ...]]
 ) -> tuple[list[Finding], bool]:
-    """Compare hashes at startup. Return the log lines and whether this member may serve."""
+    """Compare a starting member's hash with its peers' hashes.
+
+    Returns the lines to log, and whether the member may serve clients. It may not if a peer has the
+    same compact revision but a different hash.
+    """
     local = {
         "local-member-id": f"{member:x}",
         "local-member-revision": own.hash_revision,

@@ -1,7 +1,7 @@
 """The messages with which members' compactors exchange hashes of their MVCC history.
 
-A payload is a msgpack array whose first element is the message kind. Newer versions may append
-fields, which older ones ignore.
+A payload is a msgpack array whose first element is the message kind. A newer trouped release may
+append fields to the array, and older releases ignore those fields.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The lessor: keeps the lease clocks on the leader and revokes expired leases."""
+"""The lessor: on the leader, tracks when each lease expires, and revokes expired leases."""

@@ -1,7 +1,7 @@
 """The messages between members' lessors: forwarded lease requests, and their responses.
 
-A payload is a msgpack array whose first element is the message kind. Newer versions may append
-fields, which older ones ignore.
+A payload is a msgpack array whose first element is the message kind. A newer trouped release may
+append fields to the array, and older releases ignore those fields.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ class LeasePeerError(ValueError):
 
 @message
 class LeaseRequest:
-    """Lease requests forwarded for a gateway of the sender. Fields match `messages.LeaseAsk`."""
+    """Keep-alive and time-to-live requests that a lessor forwards to the leader's lessor.
+
+    `gateway` names the gateway, on the forwarding member, that awaits the response. The fields
+    match `messages.LeaseAsk`.
+    """
 
     gateway: str
     ids: list[int]
@@ -34,7 +38,11 @@ class LeaseRequest:
 
 @message
 class LeaseResponse:
-    """Responses for a gateway of the receiving member. Fields match `messages.LeaseTold`."""
+    """The answer to a LeaseRequest: the TTL in seconds for each forwarded request.
+
+    The receiving lessor relays it to the local gateway `gateway`. The fields match
+    `messages.LeaseTold`.
+    """
 
     gateway: str
     ids: list[int]

@@ -1,1 +1,1 @@
-"""The counters that actors keep in shared memory, and their Prometheus families."""
+"""The counters that actors keep in shared memory, and their export as Prometheus metrics."""

@@ -1,8 +1,8 @@
 """Formats gRPC call counts as the `grpc_server_*` metrics that etcd exports.
 
-Every method has a series for each status code, starting at 0, because a rate query would otherwise
-miss the first occurrence. That makes a thousand lines, so their prefixes are cached and only the
-numbers are formatted per scrape.
+Every method has a series for each status code, even if the count is still 0. If a series appeared
+only with its first call, a Prometheus rate query would miss that call. These series make up about a
+thousand lines, so the text before each number is cached, and a scrape formats only the numbers.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ def code_name(code: int) -> str:
 
 @cache
 def _lines(call: Call) -> tuple[str, ...]:
-    """Return a method's line prefixes: handled (one per code), started, received and sent."""
+    """Return the metric name and labels that begin each output line of one gRPC method.
+
+    The result has one prefix per status code for handled calls, followed by the prefixes for
+    started calls, received messages and sent messages.
+    """
     (path, kind) = call
     _, service, method = path.split("/")
     labels = f'grpc_method="{method}",grpc_service="{service}",grpc_type="{kind}"}} '

@@ -1,7 +1,8 @@
 """Counts the results of the /livez and /readyz checks, for the etcd_server_healthcheck metrics.
 
-Each gateway has three slots per check: passes, failures, and the time of the last run with its
-outcome in the lowest bit. The most recent outcome among all gateways is exported.
+Each gateway keeps three shared-memory values per check: the number of passes, the number of
+failures, and the time of the latest check with its outcome in the lowest bit. The exported outcome
+is the most recent one among all gateways.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _OFFSETS: Final = {
 
 
 class CheckCounts:
-    """One gateway's health check counts. They continue across its restarts."""
+    """Counts one gateway's health check results in shared memory, where they survive restarts."""
 
     def __init__(self, shm: SharedTable, name: str) -> None:
         self._shm_slots = shm.slots

@@ -39,7 +39,7 @@ class LeaseCounts:
                 slots[block + ApplierMetric.LEASES_REVOKED] += 1
 
     def ttls(self) -> tuple[list[int], int]:
-        """Return the count of each bucket (not cumulative) and the sum in seconds."""
+        """Return the histogram of granted TTLs: its non-cumulative counts, and sum in seconds."""
         first = self._block + ApplierMetric.LEASE_TTL
         size = len(TTL_BOUNDS) + 1
         return [self._shm_slots[first + i] for i in range(size)], self._shm_slots[first + size]

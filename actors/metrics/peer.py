@@ -31,7 +31,11 @@ _BY_PEER: Final = (
         (PeerMetric.DROPPED, PeerMetric.FAILURES),
     ),
 )
-"""Per-peer counters: name, help text, the peer's label, and the slots to sum."""
+"""The definitions of the per-peer Prometheus counters.
+
+Each has a metric name, a help text, the name of the label that identifies the peer, and the
+transport's counters whose sum is exported.
+"""
 
 
 def peer_families(shm: SharedTable, member_id: int, members: Collection[int]) -> Iterator[Metric]:
@@ -71,7 +75,7 @@ def peer_families(shm: SharedTable, member_id: int, members: Collection[int]) ->
 
 
 def _peers(shm: SharedTable) -> Iterator[tuple[str, list[int]]]:
-    """Yield each peer's ID and slot values."""
+    """Yield each peer's hexadecimal ID and its shared-memory counters, indexed by PeerMetric."""
     first = Cell.METRICS + TransportMetric.PEERS
     for slot in range(PEER_SLOTS):
         values = [

@@ -26,7 +26,11 @@ _BOUNDS: Final = {
 }
 """etcd's bucket bounds, in seconds."""
 _PEERS: Final = (("send", "To", 0), ("receive", "From", 2))
-"""For each direction: etcd's name for it, the peer's label, and the offset of its Timings."""
+"""Describes the per-peer snapshot metrics of each direction, sending and receiving.
+
+Each item holds the direction as etcd's metric names spell it, the label that identifies the peer,
+and the position of that direction's histograms in shared memory.
+"""
 _HISTOGRAMS: Final = (
     (
         "etcd_disk_backend_snapshot_duration_seconds",
@@ -90,7 +94,7 @@ class PeerSnapshots:
     """The durations and failure counts of snapshot transfers in one direction, by peer."""
 
     def __init__(self, shm: SharedTable, offset: int) -> None:
-        """`offset` comes from _PEERS and selects the direction."""
+        """`offset` selects the direction: 0 for snapshots sent, and 2 for snapshots received."""
         size = PEER_SLOTS * SLOT_WORDS
         first = SnapshotterMetric.PEERS + offset * size
         bounds = _BOUNDS[SnapshotterMetric.SEND]

@@ -15,7 +15,10 @@ _NOT_FOUND: Final = b"404 page not found\n"
 
 
 class PeerHttpEndpoints:
-    """Serves cached responses for the peer port. One thread updates them; any thread may read."""
+    """Serves cached responses to /members and /version requests on the peer port.
+
+    Only one thread may call `update`, but any thread may call `answer`.
+    """
 
     def __init__(self) -> None:
         self._responses: dict[str, tuple[bytes, str]] = {}

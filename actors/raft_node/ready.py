@@ -23,7 +23,11 @@ from trouped.raft.raw_node import RawNode
 
 
 class ReadyProcessor:
-    """Dispatches each Ready to the log writer, the apply queue, the outbox and the gateways."""
+    """Carries out each Ready, the Raft core's list of what to append, apply and send.
+
+    New entries go to the log writer, and committed entries to the applier's queue. Messages for
+    peers are queued for sending, and confirmed read indexes are sent to the gateways.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The snapshot transfer protocol, which snapshotters speak on the transport's SNAPSHOT lane.
+"""The protocol with which one member's snapshotter sends a snapshot file to another member's.
 
     sender                                   receiver
     Offer(id, size, checksum, payload)  ->
@@ -18,7 +18,7 @@ Rules:
    (storage.maintenance.snapshot.verify).
 
 The message tags are separate from those used inside a member (actors/wire.py), because peers may
-run another version. Tags are never reused, and new fields are only appended.
+run another trouped release. Tags are never reused, and new fields are only appended.
 """
 
 from __future__ import annotations
@@ -61,7 +61,10 @@ class Offer:
 
 @message
 class Accept:
-    """Receiver to sender: continue from `offset`, regardless of what was sent before."""
+    """Receiver to sender: start or resume sending the snapshot file at byte `offset`.
+
+    The sender must go back to `offset` even if it has already sent later bytes.
+    """
 
     id: int
     offset: int

@@ -1,1 +1,1 @@
-"""The transport: owns the peer port and the links to the other members."""
+"""The transport: owns the peer port and the network connections to the other members."""

@@ -1,4 +1,4 @@
-"""How long the outbox may delay each kind of Raft message.
+"""How long the raft node may delay each kind of outgoing Raft message.
 
 A delayed message is usually superseded by a later one, or merged with it. That saves every member a
 round of messages, and so CPU time. Raft's safety does not depend on when a message arrives.
@@ -40,7 +40,12 @@ SPARE_BYTES_MAX: Final = 256 << 10
 
 
 class Followers(Protocol):
-    """The Raft state that the outbox needs. Implemented in preferred_quorum.py."""
+    """The view of Raft's state that the leader uses to decide which messages it may delay.
+
+    It gives the commit index, the number of confirmed ReadIndex rounds, and for each follower
+    whether it is replicating normally and whether it is needed for a quorum. preferred_quorum.py
+    implements it.
+    """
 
     @property
     def committed(self) -> int:
@@ -57,7 +62,7 @@ class Followers(Protocol):
         """Return whether a quorum is expected without this peer."""
 
     def missed(self, member: int) -> None:
-        """Record that a spare peer turned out to be needed for a quorum."""
+        """Record that a quorum was not reached in time while messages to this peer were delayed."""
 
 
 class DelayPolicy:
