@@ -104,7 +104,11 @@ class ActorConfig:
     speaks_peer_tls: bool = False
     requires_client_certificates: bool = False
     speaks: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """The protocol of each listening socket, keyed by its purpose ("client", "peer", ...)."""
+    """Which protocols each listening socket accepts: "plaintext", "tls" or "both".
+
+    The key is the sockets' purpose, such as "client" or "peer". The value has one item for each
+    socket with that purpose.
+    """
 
     @property
     def request_timeout_seconds(self) -> float:

@@ -1,4 +1,4 @@
-"""The address of a member's web page, for its startup log and for `troupectl page`."""
+"""Builds the URL of a member's status page, which the startup log and `troupectl page` print."""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ _WILDCARDS: Final = ("0.0.0.0", "[::]")
 
 
 def page_url(urls: Mapping[str, Sequence[str]], *, tls_first: bool, metrics_first: bool) -> str:
-    """Return a URL of the member's web page, or "" if the member listens on no TCP port.
+    """Return a URL of the member's status page, or "" if the member listens on no TCP port.
 
     `urls` maps each purpose ("client", "http", "metrics") to the URLs that the member listens on
-    for it. `tls_first` prefers an HTTPS client URL to a plaintext one. Unless `metrics_first` is
-    set, a metrics URL is the last choice, because metrics URLs stop serving the page when
-    authentication is turned on.
+    for it. The page is served at the "http" URLs if there are any, and otherwise at the "client"
+    URLs. Among these, an HTTPS URL is preferred if `tls_first` is set, and a plaintext URL if not.
+
+    The "metrics" URLs also serve the page, but stop doing so when authentication is turned on. They
+    are therefore the last choice, unless `metrics_first` makes them the first.
     """
     clients = sorted(
         urls.get("http") or urls.get("client", ()),

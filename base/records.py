@@ -1,9 +1,11 @@
 """The decorators @message, @frozen and @slotted: faster-loading replacements for `dataclass`.
 
 A member defines about two hundred record classes. `dataclass` compiles methods for each class,
-which took a fifth of the member's start-up time. These decorators compile nothing per class.
-Classes whose fields are of the same kinds (plain, with a factory, or without an argument) share one
-compiled `__init__`, in which only the field names are substituted. The other methods are generic.
+which took a fifth of the member's start-up time. These decorators avoid compiling per class. Each
+field is of one of three kinds: it is a plain argument of `__init__`, it has a default factory, or
+it is not an argument of `__init__`. One template `__init__` is compiled for each sequence of kinds,
+and each class gets a copy with its own field names substituted. `__eq__`, `__hash__` and `__repr__`
+are generic functions that need no compilation.
 
 The functions of the `dataclasses` module work on these classes. The metadata that those functions
 need is built on first use.
@@ -41,7 +43,11 @@ def frozen(cls: type[C], /) -> type[C]: ...
 def frozen(*, kw_only: bool = ...) -> Callable[[type[C]], type[C]]: ...
 @dataclass_transform(frozen_default=True, field_specifiers=(dataclasses.field,))
 def frozen(cls: Any = None, /, *, kw_only: bool = False) -> Any:
-    """Define an immutable record class, like `message`, for values that stay in one process."""
+    """Define an immutable record class for values that are not sent between processes.
+
+    The class is built like a `@message` class: instances have `__slots__` and are hashable, and
+    only type checkers enforce the immutability. `kw_only` makes all fields keyword-only.
+    """
     if cls is None:
         return lambda cls: _build_class(cls, kw_only=kw_only, eq=True, hashable=True)
     return _build_class(cls, kw_only=kw_only, eq=True, hashable=True)
@@ -82,7 +88,7 @@ class _Fields:
         self._values = values
 
     def __get__(self, _: object, cls: type[Any]) -> Any:
-        """Return the fields by name."""
+        """Build the class's `dataclasses.Field` objects, cache them on it, and return them by name."""
         body = {"__annotations__": self._annotations, "__module__": cls.__module__, **self._values}
         body["__doc__"] = cls.__doc__ or "-"  # otherwise dataclass would generate one by inspection
         make = dataclasses.dataclass(init=False, repr=False, eq=False)
@@ -124,9 +130,10 @@ def _build_class(cls: type[Any], *, kw_only: bool, eq: bool, hashable: bool) -> 
 def _init_by_name(
     cls: type[Any], names: tuple[str, ...], given: Mapping[str, Any]
 ) -> Callable[..., None]:
-    """Return a generic keyword-only `__init__`, which is slower but needs no compilation.
+    """Return an `__init__` that takes the fields as keyword arguments and sets them in a loop.
 
-    Keyword-only classes usually have many fields and few instances.
+    This is slower per call than a compiled `__init__`, but costs no compilation at import. The
+    trade suits keyword-only classes, which usually have many fields and few instances.
     """
     factories: dict[str, Any] = {
         name: value.default_factory

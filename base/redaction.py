@@ -26,7 +26,10 @@ def redact_urls(text: str) -> str:
 
 
 def redact_bytes(text: str) -> str:
-    """Hide the bytes literals in an exception's text: they may be requests, hashes or tokens."""
+    """Replace each bytes literal in an exception's text with `<bytes>`.
+
+    Such literals may contain client requests, password hashes or tokens, which must not be shown.
+    """
     return re.sub(_BYTES_LITERAL, "<bytes>", text)
 
 
@@ -40,7 +43,11 @@ def redact_flag(name: str, value: str) -> str:
 
 
 def redact_arguments(arguments: Sequence[str]) -> list[str]:
-    """Return a command line without secrets; flags are `-x v`, `--x v`, `-x=v` or `--x=v`."""
+    """Return command-line arguments with passwords, tokens and URL credentials replaced by `***`.
+
+    Flags are recognised in all four forms: `-name value`, `--name value`, `-name=value` and
+    `--name=value`.
+    """
     shown = []
     for previous, argument in zip(("", *arguments), arguments, strict=False):
         flag, equals, value = argument.partition("=")

@@ -241,7 +241,10 @@ def _milliseconds(text: str) -> float:
 
 
 def run_directory(arguments: argparse.Namespace) -> Path:
-    """Return the run directory of the member that the flags select. Raises RunDirectoryError."""
+    """Return the run directory of the member that --data-dir or --run-dir selects.
+
+    The run directory holds a running member's sockets and shared memory. Raises RunDirectoryError.
+    """
     folder = Path(arguments.run_dir) if arguments.run_dir else None
     if folder is not None and (folder / ROOT_FILE).is_file():
         return folder

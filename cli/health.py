@@ -49,9 +49,11 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def member(run_dir: Path) -> tuple[str, list[str], tuple[str | None, str | None]]:
-    """Return a member's name, its health URLs, and the member's own certificate and key files.
+    """Read from a member's run directory what `troupectl health` needs to contact the member.
 
-    The health check presents that certificate as its client certificate. Raises RunDirectoryError.
+    Returns the member's name, the URLs at which it serves /health, and the paths of its own
+    certificate and key. The health check presents that certificate as its client certificate.
+    Raises RunDirectoryError.
     """
     try:
         info = json.loads((run_dir / INFO_FILE).read_text())
@@ -71,10 +73,12 @@ def health(
     key: str | None = None,
     context: ssl.SSLContext | None = None,
 ) -> dict[str, Any]:
-    """Query the first URL that responds; return etcd's health fields plus `url` and `healthy`.
+    """Request /health from each URL until one responds, and return the result.
 
-    The server's certificate is not verified, because the member is on this machine. `cert` and
-    `key` are for members that require a client certificate; `context` overrides them.
+    The result has the fields `health` and `reason` of etcd's response, the `url` that responded,
+    and the boolean `healthy`. The server's certificate is not verified, because the member is on
+    this machine. `cert` and `key` are the files to present if the member requires a client
+    certificate. If a TLS `context` is given, it is used instead of these files.
     """
     reason = "the member serves no client URL"
     for url in urls:

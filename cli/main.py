@@ -1,8 +1,8 @@
 """The console script `trouped-python`, which `bin/trouped` and `bin/troupectl` execute.
 
-Those two launchers first remove the environment variables that would configure Python. They go
-through this script because pip generates it, so it always runs with the interpreter for which
-trouped was installed.
+Those two shell scripts remove the environment variables that would configure Python, but do not
+know which Python interpreter trouped was installed for. pip writes that interpreter's path into
+each console script that it generates, so the shell scripts start Python through this one.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Run trouped or troupectl instead: they start this script in a clean Python envir
 
 
 def main() -> None:
-    """Run the program named by the first argument."""
+    """Run `troupectl` if the first argument names it, and the `trouped` server otherwise."""
     if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
         sys.exit(print(USAGE, end=""))
     del sys.argv[0]

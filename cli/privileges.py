@@ -23,10 +23,10 @@ from trouped.transport.local.run_directory import POINTER, ROOT_FILE, RunDirecto
 
 
 def enter_run_directory(arguments: argparse.Namespace) -> Path:
-    """Return the run directory of the member that the flags select.
+    """Return the run directory of the member that --data-dir or --run-dir selects.
 
-    If this process runs as root, it also switches to the user who owns that directory. Raises
-    RunDirectoryError.
+    The run directory holds a running member's sockets and shared memory. If this process runs as
+    root, the process also switches to the user who owns that directory. Raises RunDirectoryError.
     """
     try:
         data_dir = arguments.data_dir or os.environ.get("ETCD_DATA_DIR")
@@ -43,7 +43,8 @@ def enter_run_directory(arguments: argparse.Namespace) -> Path:
 def become_data_owner(data_dir: Path) -> Path:
     """If running as root, become the user who last ran a member on `data_dir`.
 
-    Returns a usable path to `data_dir`, as `become_owner` does.
+    Returns the path to use for `data_dir` from now on. After a switch of user the path is absolute,
+    because the new user may have no access to the working directory.
     """
     member = data_dir / POINTER.parent
     # Prefer the owner of the pointer file, which a member writes when it starts. The directories
@@ -56,8 +57,9 @@ def become_data_owner(data_dir: Path) -> Path:
 def become_owner(directory: Path) -> Path:
     """If this process runs as root and another user owns the directory, become that user.
 
-    Returns a path to the directory that still works if the working directory has become
-    inaccessible. Raises RunDirectoryError.
+    Returns the path to use for the directory from now on. After a switch of user the path is
+    absolute, because the new user may have no access to the working directory. Raises
+    RunDirectoryError.
     """
     return Path(os.path.abspath(directory)) if _become(directory) else directory
 

@@ -192,7 +192,7 @@ class Applier(Actor):
 
     @handles(Flush)
     def flush(self, _: Flush) -> None:
-        """Apply the entries of this batch of messages, and then run pending maintenance."""
+        """Apply the Raft log entries received since the last Flush, then run maintenance."""
         self._apply_waiting()
         maintenance = self._maintenance
         if self._transaction is None:
@@ -350,7 +350,11 @@ class Applier(Actor):
         self._times.begins(ops)
 
     def _record_operations(self, bits: int) -> None:
-        """Set Operation bits in shared memory. The flight recorder reads them after the Flush."""
+        """Record in shared memory which kinds of operation are running, as Operation bits.
+
+        The flight recorder, the actor's ring buffer of recent activity, reads the bits after the
+        Flush.
+        """
         self._shm_slots[self._block + Cell.OPERATIONS] |= bits
 
     # --- opening and replacing the database -------------------------------------------------------

@@ -65,7 +65,11 @@ class Maintenance:
         self._checkpointed_bytes = 0
 
     def between_transactions(self) -> None:
-        """Reset the SQLite WAL if due, read ahead, and vacuum. No transaction may be open."""
+        """Run the database upkeep that is possible only while no transaction is open.
+
+        This resets the SQLite WAL if that is due, lets the store read ahead, and runs a pending
+        step of defragmentation.
+        """
         self._wal_reset.go_on(self._store)
         self._store.read_ahead()
         if self.pending_vacuum is not None:
@@ -83,7 +87,10 @@ class Maintenance:
         )
 
     def update_new_compactor(self) -> None:
-        """Let a new compactor resume unfinished pruning, once its stream is open."""
+        """Send a newly connected compactor the pruning progress, so that it can resume pruning.
+
+        Does nothing until the message stream to the compactor is open.
+        """
         if self._actor.links.is_open("compactor"):
             self.compactor_is_new = False
             self.schedule_pruning()

@@ -84,7 +84,10 @@ class Publisher:
             self._send_applied_to(index)
 
     def publish_state(self, machine: Machine) -> None:
-        """Write the database's state to shared memory. The applied index is written last."""
+        """Write the auth state, revision, v2 store state and applied index to shared memory.
+
+        The applied index is written last.
+        """
         self._shared.auth = machine.auth
         self._shared.revision = machine.revision
         v2_index, v2_expiry = machine.v2

@@ -1,9 +1,9 @@
 """Exchanges hashes of the MVCC history with peers, for the corruption checks.
 
-Peer links may drop messages, so a request is resent until its response arrives. A peer that is
-still computing the hash replies that it is in progress. A peer that is silent for the request
-timeout is skipped. Members that run trouped's first release are always skipped in this way, because
-they never receive these requests.
+Messages between peers may be lost, so a request is resent until its response arrives. A peer that
+is still computing the hash replies that it is in progress. A peer that is silent for the request
+timeout is left out of the check. Members that run the first trouped release are always left out,
+because they never receive hash requests.
 """
 
 from __future__ import annotations
@@ -63,7 +63,10 @@ class Round:
             self.answers[peer] = None
 
     def poll(self, now: float) -> bool:
-        """Skip silent peers and resend the request if due. Return True once the round is over."""
+        """Skip silent peers, and resend the hash request if that is due.
+
+        Returns True once every peer has either answered or been skipped.
+        """
         for peer, heard in list(self._last_heard.items()):
             if now >= heard + self._timeout_seconds:
                 self.skip(peer)

@@ -62,7 +62,7 @@ from trouped.transport.peers.lanes import Lane
 EXPIRIES_SHOWN: Final = 5
 STALL_NS: Final = SECOND_NS // 2
 V2_RELEASE: Final = 2
-"""The first `kv.version.RELEASE` whose members support the v2 API."""
+"""The number of the first trouped release that supports etcd's v2 API (`kv.version.RELEASE`)."""
 MISSED_NS: Final = SECOND_NS // 4
 
 
@@ -182,7 +182,7 @@ class LessorActor(Actor):
 
     @handles(LeaseFacts)
     def facts(self, message: LeaseFacts) -> None:
-        """Update the lease clocks from committed lease changes.
+        """Update the leases' expiry times from committed grants, revocations and checkpoints.
 
         Changes that the lessor has already read from the database are skipped.
         """

@@ -22,7 +22,10 @@ CACHED_MAX: Final = 100
 VERSION: Final = b"client-api-version"
 UNKNOWN: Final = b"unknown"
 TEXT_BYTES: Final = len(UNKNOWN)
-"""The longest version that fits into a slot beside the call kind. etcd's clients send "3.7"."""
+"""The length limit of a client API version, which must fit into a 64-bit key with two flags.
+
+etcd's clients send short versions such as "3.7".
+"""
 UNCOUNTED: Final = (INVALID_CLIENT_API_VERSION, NOT_SUPPORTED_FOR_LEARNER)
 
 

@@ -21,7 +21,7 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 
 class RaftMetric(IntConstants):
-    """The raft node's counter slots: gauges, then counters, then disk latency histograms."""
+    """The offsets of the raft node's gauges, counters and histograms in shared memory."""
 
     LAST_INDEX = 3
     LEADER_CHANGES = 5
@@ -40,7 +40,7 @@ class RaftMetric(IntConstants):
 
 
 class ApplierMetric(IntConstants):
-    """The applier's counter slots."""
+    """The offsets of the applier's metrics counters in shared memory."""
 
     COMPACT_REVISION = 2
     PUTS = 3
@@ -64,7 +64,10 @@ class ApplierMetric(IntConstants):
 
 
 class GatewayMetric(IntConstants):
-    """A gateway's counter slots. The modules named below are in actors/metrics/."""
+    """The offsets of a gateway's metrics counters in shared memory.
+
+    The modules that the comments name are in actors/metrics/.
+    """
 
     PENDING = 1
     RECEIVED_BYTES = 2
@@ -157,11 +160,11 @@ class DirectMetric(IntConstants):
 
 PEER_SLOTS: Final = 16
 PEER_NAME_SLOTS: Final = 8
-"""The number of slots that hold a peer's name, in UTF-8. Longer names are truncated."""
+"""The number of 64-bit values that hold a peer's name, in UTF-8. Longer names are truncated."""
 
 
 class LessorMetric(IntConstants):
-    """The lessor's counter slots."""
+    """The offsets of the lessor's metrics counters in shared memory."""
 
     LEASES = 0  # leases being timed; 0 unless this lessor is the primary
     PRIMARY = 1
@@ -172,7 +175,7 @@ class LessorMetric(IntConstants):
 
 
 class CompactorMetric(IntConstants):
-    """The compactor's counter slots."""
+    """The offsets of the compactor's metrics counters in shared memory."""
 
     LAST_SECONDS = 0  # Unix time of the last pruning
     PAUSE = 16
@@ -182,7 +185,7 @@ class CompactorMetric(IntConstants):
 
 
 class SnapshotterMetric(IntConstants):
-    """The snapshotter's counter slots."""
+    """The offsets of the snapshotter's metrics counters in shared memory."""
 
     CHECKPOINTS = 0
     DURABLE_INDEX = 1
@@ -231,7 +234,10 @@ class Histogram:
 
 
 class Timing:
-    """A shared-memory histogram with custom bounds: one slot per bucket, +Inf, then the sum."""
+    """A histogram of durations in shared memory, with custom bucket bounds.
+
+    It consists of one counter per bucket, a counter for +Inf, and the sum in nanoseconds.
+    """
 
     def __init__(self, shm: SharedTable, name: str, first: int, bounds: Sequence[float]) -> None:
         """`first` is the histogram's first slot. `bounds` are in seconds."""

@@ -4,9 +4,9 @@ Before any actor starts, the supervisor asks the cluster for the new member's id
 the member list. It writes them to `member/invitation` (supervisor/bootstrap/join.py). The raft node
 starts an empty Raft log under those ids and receives everything else from the leader.
 
-At first the new member's database does not list the member itself. Until it does, the transport
-links to every member that announces itself. Otherwise the new member could not respond to the
-leader.
+At first the new member's database does not list the member itself, and may not list the leader.
+Until the database lists this member, the transport connects to every member that announces itself.
+Otherwise the new member could not respond to the leader.
 """
 
 from __future__ import annotations

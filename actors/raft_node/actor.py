@@ -216,9 +216,10 @@ class RaftNode(Actor):
         )
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Handle a new stream to another actor, and return the member id and cluster id for it.
+        """Handle a new message stream to another actor. Return [member id, cluster id] to send it.
 
-        If the receiver is the applier, `have` is its applied index.
+        If the receiver is the applier, `have` is the applier's applied index, and the raft node
+        resumes sending entries after that index.
         """
         if receiver == "applier":
             self._apply_queue.start(have)
@@ -330,7 +331,10 @@ class RaftNode(Actor):
         return self.links.faults is None and not self._transport.faults
 
     def received(self, sender: int, lane: int, payloads: list[bytes], size: int) -> None:
-        """Handle payloads from a direct peer connection like those that the transport delivers."""
+        """Handle Raft messages that arrived on a direct TCP connection from a peer.
+
+        The messages are handled and recorded as if the transport actor had delivered them.
+        """
         count = len(payloads)
         body = PeerReceived([sender] * count, [lane] * count, payloads)
         self.links.taken = ("transport", body, count, time.monotonic_ns(), 0, size)
@@ -363,9 +367,9 @@ class RaftNode(Actor):
 
     @handles(SnapshotReceived)
     def snapshot_received(self, message: SnapshotReceived) -> None:
-        """Pass the core the MsgSnap of a snapshot that is now on disk.
+        """Pass the Raft core the MsgSnap of a received snapshot, whose file is now on disk.
 
-        It ignores an outdated one.
+        The core ignores the snapshot if it is outdated.
         """
         if self._admission.granted():
             self._step(decode_peer(message.payload))

@@ -89,7 +89,11 @@ class ApplyQueue:
         self._responses.append((request.entries[-1].index, response))
 
     def applied(self, index: int) -> list[MsgStorageApplyResp]:
-        """Record the applied index, and return the responses that the Raft core is now owed."""
+        """Record the applied index, and return the acknowledgements to pass to the Raft core.
+
+        The result has one MsgStorageApplyResp for each MsgStorageApply whose entries are now all
+        applied.
+        """
         while self._outstanding and self._outstanding[0][0] <= index:
             self.outstanding_bytes -= self._outstanding.popleft()[1]
         due = []
@@ -124,7 +128,11 @@ class ApplyQueue:
         return inf
 
     def send_entries(self, entries: Sequence[Entry], *, contested: bool = False) -> None:
-        """Send the next entries. `contested` means that another leader may still replace them."""
+        """Send the next entries to the applier.
+
+        `contested` means that the entries are uncommitted, and that another leader may still
+        replace them.
+        """
         terms, kinds, datas = columns(entries)
         size = sum(map(len, datas))
         apply = Apply(self.may_apply, entries[0].index, terms, kinds, datas, contested)
@@ -174,10 +182,11 @@ class ApplyQueue:
             self._notify(applied)
 
     def remind(self) -> None:
-        """Send a CommittedTo, so that the applier can detect a lost Apply message.
+        """Send the applier a CommittedTo message, so that it can detect a lost Apply message.
 
-        Called when a gateway retries a proposal that the applier was already sent. The applier
-        notices a gap in its stream only when a later message arrives, and there may be no other.
+        Called when a gateway retries a proposal that was already sent to the applier, which
+        suggests that the Apply message was lost. The applier notices a gap in its message stream
+        only when a later message arrives, and an idle member might not send one.
         """
         if self._outstanding:
             self._send(CommittedTo(min(self.may_apply, self.sent_index)), 0)

@@ -1,13 +1,14 @@
 """Decides which membership changes the leader appends to the Raft log.
 
-Raft appends one change at a time, and only after all earlier ones are applied. The leader's
+Raft appends one change at a time, and only after all earlier changes are applied. The leader's
 database therefore shows the exact membership that a change will be applied to. The leader drops a
-change that a gateway validated against a different membership. It also drops a retry of a change
-that is already applied. The requesting gateway learns the outcome from its own member's database
-(gateway/admin/member_changes.py). Changes that no client requested, such as adding the initial
-members, are not checked.
+change if the gateway that proposed it had validated it against a different membership. The leader
+also drops a retry of a change that is already applied. It sends no reply in either case: the
+gateway learns the outcome from its own member's database (gateway/admin/member_changes.py). Changes
+that no client requested, such as adding the initial members, are not checked.
 
-A leader never removes itself. It transfers leadership, and the gateway retries with the new leader.
+A leader never appends its own removal. It transfers leadership instead, and the gateway proposes
+the removal again to the new leader.
 """
 
 from __future__ import annotations

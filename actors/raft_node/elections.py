@@ -42,7 +42,10 @@ class Leave:
 class Elections:
     """Decides when to campaign or transfer leadership ahead of Raft's own timeouts.
 
-    The methods refer by number to the rules in the module docstring. Times are monotonic seconds.
+    A member campaigns early if it is the only voter, if it led just before its raft node restarted,
+    if it finds no leader at startup, or if the leader's process has died. A leader transfers
+    leadership when it is being stopped. The module docstring numbers these five rules. Times are
+    monotonic seconds.
     """
 
     def __init__(
@@ -146,7 +149,11 @@ class Elections:
                 self._node.tick_quiesced()
 
     def leave(self, peers: PeerStatus) -> int:
-        """Begin to stop. Return the member that leadership is being transferred to, or 0."""
+        """Begin a graceful stop. If this member is the leader, start a leadership transfer.
+
+        Returns the id of the member that leadership is being transferred to, or 0 if there is no
+        transfer.
+        """
         self._leave_by = time.monotonic()
         to = hand_over(self._node, peers) if self._node.is_leader else 0
         if to:

@@ -42,9 +42,10 @@ class LeaderLease:
         return now >= self._next
 
     def ask(self, now: float) -> bytes:
-        """Start a renewal, and return the context for its ReadIndex request.
+        """Start a renewal of the leader lease, and return the context for its ReadIndex request.
 
-        If too many earlier renewals are still unanswered, they are forgotten.
+        If more than 10 earlier renewals are still unanswered, they are discarded, so that a late
+        answer to one of them no longer extends the lease.
         """
         self._next = now + self._pause
         self._counter += 1
@@ -62,6 +63,10 @@ class LeaderLease:
         return Grant(term, first_index, asked + self._length_ns)
 
     def ended(self, term: int) -> Grant:
-        """Forget all renewals, and return the empty Grant that a non-leader sends."""
+        """End the leader lease, because this member is not the leader.
+
+        Discards the renewals in flight. Returns a Grant with a deadline of 0, which tells the
+        lessor and the compactor that they may not act for the leader.
+        """
         self._asked.clear()
         return Grant(term, 0, 0)

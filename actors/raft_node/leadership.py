@@ -73,7 +73,11 @@ class Leadership:
             self._node.read_index(self.lease.ask(now))
 
     def confirm_lease(self, context: bytes) -> bool:
-        """Send a Grant if a confirmed ReadIndex was a lease renewal. Return whether it was one."""
+        """Extend the leader lease if the confirmed ReadIndex request `context` was a renewal.
+
+        The new deadline goes to the lessor and the compactor in a Grant message. Returns whether
+        the request was a renewal.
+        """
         grant = self.lease.answered(context, self.term, self.term_first_index)
         if grant is None:
             return False

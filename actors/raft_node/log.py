@@ -257,11 +257,12 @@ class RaftLog:
         return released
 
     def commits_change(self, hard_state: HardState | None) -> bool:
-        """Return whether `hard_state` commits a membership change, in which case it must be synced.
+        """Return whether `hard_state` commits a membership change, and so must be synced.
 
-        Suppose that a removal leaves a single member, which then loses its commit index in a crash.
-        It would still count the removed member as a voter, and so could not become leader. No other
-        member would be left to tell it that the removal was committed.
+        A new commit index normally needs no sync, because a member can learn it again from its
+        peers. But suppose that a removal leaves a single member, which then loses its commit index
+        in a crash. That member would still count the removed member as a voter, and so could not
+        become leader. No peer would be left to tell it that the removal was committed.
         """
         changes = self.conf_indexes
         return hard_state is not None and bool(changes) and hard_state.commit >= changes[0]

@@ -124,7 +124,11 @@ class LogWriter:
         return max([other.match for other in progress.values()]) > own.match
 
     def release(self, responses: Sequence[AfterAppend]) -> None:
-        """Deliver responses whose append is durable, to the local core or to the outbox."""
+        """Deliver the Raft responses that were waiting for an append to become durable.
+
+        A response addressed to this member goes to the Raft core. A response for a peer is queued
+        for sending.
+        """
         for response in responses:
             if response.to == self._id:
                 self._node.step(response)

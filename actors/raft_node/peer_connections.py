@@ -1,15 +1,16 @@
 """Direct TCP connections between the raft nodes of different members.
 
-They save each Raft message a hop through the transport actor. The transport only supplies the
-peers' addresses, and hands over the connections that peers have dialled. Everything else happens
-here, so a killed or frozen transport does not interrupt heartbeats. There is one connection per
-direction and *lane*, or class of traffic: one lane carries appends, and the other control messages
-such as heartbeats. The wire protocol is in transport/peers/tcp/connection.py.
+A direct connection saves each Raft message a hop through the transport actor. The transport only
+supplies the peers' addresses, and hands over the connections that peers have dialled. The raft node
+dials, reads and writes by itself, so a killed or frozen transport does not interrupt heartbeats.
+There is one connection per direction and *lane*, or class of traffic: one lane carries appends, and
+a second lane carries control messages such as heartbeats. The wire protocol is in
+transport/peers/tcp/connection.py.
 
-Messages go through the transport if there is no direct connection. They also go through it while
-network faults are injected, because only the transport can simulate those faults. An incoming
-message is always presented to the raft node, its flight recorder and its taps as if the transport
-had delivered it.
+Messages go through the transport if there is no direct connection. They also go through the
+transport while network faults are injected, because only the transport can simulate those faults.
+Whichever path an incoming message took, the raft node and its debugging tools (the flight recorder
+and message taps) see it as a message from the transport.
 """
 
 from __future__ import annotations

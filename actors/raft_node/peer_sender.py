@@ -29,7 +29,7 @@ class PeerSender:
         """The direct connections. None until the transport has sent the peers' addresses."""
 
     def flush(self) -> None:
-        """Send the outbox's messages that are due, and schedule a wake-up for the others."""
+        """Send the queued Raft messages that are due, and schedule a wake-up for delayed ones."""
         dropped, again = self.outbox.flush(time.monotonic())
         for member in dropped:
             self.transport_failed(member)

@@ -42,7 +42,7 @@ from trouped.transport.local.log import Logger
 NEW: Final = "new"
 """The subdirectory in which a new Raft log is built before it is moved into place."""
 SPACE_SECONDS: Final = 0.1
-"""The pause between attempts to start on a full disk, until the ballast or other space is freed."""
+"""The pause between attempts to open the Raft log or the database while the disk is full."""
 
 
 @slotted
@@ -210,7 +210,10 @@ def _finish(directory: Path, files: Files) -> None:
 
 
 def _remove(directory: Path, files: Files) -> None:
-    """Remove a directory and its files, which may have reappeared after a power loss."""
+    """Remove a directory and any files in it.
+
+    A staging directory that was emptied before a power loss may contain its files again afterwards.
+    """
     for name in files.list(directory):
         files.unlink(directory / name)
     files.remove_directory(directory)

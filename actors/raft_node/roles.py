@@ -2,14 +2,15 @@
 
 While a raft node leads, it writes its term and a timestamp to shared memory, which survives a
 restart of the process. A raft node that restarts just after it was the leader may force one
-campaign. It wrote every entry before sending it, so no peer's Raft log is longer than its own.
-Three conditions must hold: shared memory shows that it led term T, the Raft log's term is still T,
-and the timestamp is less than two election timeouts old.
+campaign, without waiting for an election timeout. It is likely to win: it wrote every entry before
+sending it, so no peer's Raft log is longer than its own. Three conditions must hold: shared memory
+shows that it led term T, the Raft log's term is still T, and the timestamp is less than two
+election timeouts old.
 
 The forced campaign cannot depose another leader. Term T had no other leader, and the campaign is
-for T+1. Any leader elected meanwhile has term T+1 or later, so its voters refuse their votes. The
-time limit is therefore not needed for safety. It only avoids a pointless campaign: after two
-timeouts, the peers have elected a new leader or are unreachable.
+for T+1. Any leader elected meanwhile has term T+1 or later, so the members that elected that leader
+refuse to vote in this campaign. The time limit is therefore not needed for safety. It only avoids a
+pointless campaign: after two timeouts, the peers have elected a new leader or are unreachable.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """The single-member fast path: detects when this member leads a cluster with no other member.
 
-Such a member needs no ReadIndex, because its database already holds every acknowledged write.
-Gateways learn this from the `sole_voter` slot in shared memory, and serve linearizable reads
-without a message to the raft node. Its entries are also committed as soon as they are durable,
-which speculation.py relies on.
+Such a member needs no ReadIndex, because its database already holds every acknowledged write. The
+raft node announces the fast path through the shared-memory value `RaftState.sole_voter`. Gateways
+then serve linearizable reads without a message to the raft node.
+
+In a single-member cluster, an entry is also committed as soon as it is durable on the local disk.
+Speculative apply (speculation.py) relies on that.
 """
 
 from __future__ import annotations

@@ -23,11 +23,19 @@ from trouped.raft.raw_node import RawNode
 from trouped.raft.state import Entry
 
 POLLED_SYNC_NS: Final = 250_000
-"""The applier's polling (POLL_NS) outlasts a sync shorter than this, so it sees the commit."""
+"""The sync duration below which the applier is expected to see a commit by polling.
+
+The applier polls the commit index in shared memory for only a short time (POLL_NS). After a slower
+sync it may have stopped polling, so the raft node sends it a CommittedTo message at once.
+"""
 
 
 class Speculation:
-    """Decides which entries the applier receives early, and how it learns of their commit."""
+    """Decides which entries are sent to the applier before they commit.
+
+    It also decides how the applier learns of their commit: from a CommittedTo message, or by
+    polling shared memory.
+    """
 
     def __init__(
         self, actor: Actor, node: RawNode, apply_queue: ApplyQueue, sole_voter: SoleVoter

@@ -27,9 +27,9 @@ _END: Final = 0
 class SyncThread:
     """Calls `sync` on a background thread, once for all the requests that are waiting.
 
-    Each call of `submit` is one request, called a submission, and submissions are numbered. `done`
-    covers only submissions that were made before the finished sync began. After an error, nothing
-    more is synced.
+    Each call of `submit` is one numbered request, called a submission. When a sync finishes, `done`
+    becomes the number of the last submission that was made before that sync began. After a sync has
+    failed, the thread makes no further syncs.
     """
 
     def __init__(self, sync: Callable[[], None], name: str) -> None:

@@ -112,9 +112,10 @@ class Actor(pykka.ThreadingActor):
         return Mailbox(self.links, self.shm, self.name, tick_seconds=self.tick_seconds)
 
     def have(self, sender: str) -> int:
-        """Return how much this actor already has of `sender`'s stream, such as an applied index.
+        """Return this actor's position in the stream from `sender`, such as an applied index.
 
-        The value goes into the Hello message that asks `sender` to open the stream.
+        The position goes into the Hello message that asks `sender` to open the stream, so that
+        `sender` knows where to resume.
         """
         return 0
 
@@ -126,15 +127,15 @@ class Actor(pykka.ThreadingActor):
         return []
 
     def send(self, receiver: str, message: object, items: int = 1) -> bool:
-        """Send a message to a neighbour without blocking; return False if it was dropped."""
+        """Send a message to another actor without blocking; return False if it was dropped."""
         return self.links.send(receiver, message, items)
 
     def metric(self, metric_slot: int, value: int) -> None:
-        """Set one of this actor's metric slots in shared memory."""
+        """Set one of this actor's metrics in shared memory."""
         self._shm_slots[self._metrics + metric_slot] = value
 
     def count(self, metric_slot: int, amount: int = 1) -> None:
-        """Add to one of this actor's metric slots in shared memory."""
+        """Add to one of this actor's metrics counters in shared memory."""
         self._shm_slots[self._metrics + metric_slot] += amount
 
     def _handle_receive(self, message: Any) -> Any:
@@ -199,7 +200,7 @@ class Actor(pykka.ThreadingActor):
 
     @handles(Noise)
     def ignore(self, _: Noise) -> None:
-        """Discard a message of an injected flood."""
+        """Discard a filler message that the `flood` fault has sent."""
 
     def inject(self, message: Any) -> None:
         """Queue a local message. Thread-safe."""

@@ -34,7 +34,7 @@ MESSAGE_NAMES: Final = {tag: cls.__name__ for tag, cls in WIRE.items()} | {
     LOCAL_TAG: "local message",
     SYNC_TAG: "Sync",
 }
-"""The display name of each tag in shared memory."""
+"""Maps the number that identifies a message type in shared memory (its tag) to the type's name."""
 NOTED_NS: Final = 1_000_000
 """A Tick, or a Flush without messages, is recorded only if it takes at least this long."""
 _APPLIED: Final = codec.tags[messages.Applied]

@@ -1,8 +1,9 @@
-"""Values that the applier publishes in shared memory, mostly the progress of the database.
+"""Values that the applier publishes in shared memory, such as the applied index and the revision.
 
-Each value is a slot (slots.py). The slots that describe the database are stored after COMMIT and
-before any `Applied` message is sent. The database remains the source of truth: no read is served
-and no write is acknowledged from a slot.
+Each value is a 64-bit integer with a single writer (slots.py). The values that describe the
+database are stored after SQLite's COMMIT and before any `Applied` message is sent. The database
+remains the source of truth: no read is served and no write is acknowledged from shared memory
+alone.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from trouped.transport.shm.table import Cell
 
 
 class ApplierState(SharedState):
-    """Read-only view of the applier's slots."""
+    """Read-only view of the applier's shared-memory values, such as applied index and revision."""
 
     owner = "applier"
 
@@ -62,7 +63,7 @@ class ApplierState(SharedState):
         ),
         why_shared="Polled in every iteration of a gateway's event loop.",
     )
-    """The Raft index in the name of the database file in use."""
+    """Identifies the database file in use, by the Raft index that is part of the file's name."""
 
     pruned_to = Slot(
         Cell.SHARED + 4,
@@ -89,7 +90,7 @@ class ApplierState(SharedState):
         if_stale="The Raft log is compacted one checkpoint later.",
         why_shared="Changes with every commit; a message would wake each reader every time.",
     )
-    """Requests applied since the member started."""
+    """The number of requests that the applier has applied since the member started."""
 
     no_space = Slot(
         Cell.SHARED + 7,
@@ -125,9 +126,11 @@ class ApplierState(SharedState):
         if_stale="The reset is retried. SQLite's own locks protect the readers.",
         why_shared="Polled between the slices of a long read.",
     )
-    """Long reads pause until this time (CLOCK_MONOTONIC) to allow a SQLite WAL reset; 0 after it.
+    """The time (CLOCK_MONOTONIC, ns) until which long reads pause to allow a SQLite WAL reset.
+
+    The applier sets the value to 0 once the reset has succeeded.
     """
 
 
 class ApplierStateWriter(ApplierState, Writer):
-    """Writable view, for the applier only."""
+    """Writable view of the applier's shared-memory values. Only the applier may create one."""

@@ -1,4 +1,4 @@
-"""The compactor's coordination state: the progress of defragmentation."""
+"""Values that the compactor publishes in shared memory: the progress of defragmentation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _OUTCOME_BITS: Final = 8
 
 
 class CompactorState(SharedState):
-    """Read-only view of the compactor's slots."""
+    """Read-only view of the defragmentation status that the compactor keeps in shared memory."""
 
     owner = "compactor"
 
@@ -34,7 +34,7 @@ class CompactorState(SharedState):
     )
     """The number of finished defragmentations and the outcome of the last one.
 
-    They are packed into one slot, so that a reader always sees a matching pair.
+    They are packed into one 64-bit value, so that a reader always sees a matching pair.
     """
 
     @property
@@ -51,7 +51,7 @@ class CompactorState(SharedState):
 
 
 class CompactorStateWriter(CompactorState, Writer):
-    """Writable view, for the compactor only."""
+    """Writable view of the compactor's shared-memory values. Only the compactor may create one."""
 
     def end_defrag(self, outcome: Vacuuming) -> None:
         """Count a finished defragmentation and publish its outcome, in one atomic store."""

@@ -1,8 +1,9 @@
-"""Paces online defragmentation in the compactor. Concurrent Defragment calls share one run.
+"""Paces online defragmentation in the compactor. Concurrent Defragment calls share the work.
 
-Defragmentation runs are numbered. A gateway requests one by storing, in shared memory, the number
-of the run that its clients wait for. So killing an actor loses no request: a run continues if its
-clients are gone, and a restarted compactor starts any run that is still requested.
+Defragmentations are numbered consecutively. A gateway requests one by storing, in shared memory,
+the number of the defragmentation that its clients wait for. Because shared memory outlives the
+actors, killing an actor loses no request: a restarted compactor starts any defragmentation that is
+still requested. A defragmentation also continues if its clients have disconnected.
 
 Compacted history is deleted (pruned) first, because that is what frees the space. The database file
 is then truncated in stages, so that a disk mounted with `discard` does not have to trim all the
@@ -25,9 +26,15 @@ CHECKPOINT_PAUSE_SECONDS: Final = 0.05
 STEPS_PER_TRUNCATION: Final = 32
 """The number of steps, each moving at most a megabyte, after which the file is truncated."""
 TRUNCATION_WAITS_MAX: Final = 4
-"""How often a truncation waits for a checkpoint before more pages are moved instead."""
+"""How many times a truncation is tried while it is waiting for a SQLite WAL checkpoint.
+
+After that many tries, defragmentation goes back to moving pages, and truncates the file later.
+"""
 STALLED_SECONDS_MAX: Final = 30.0
-"""How long a run waits for a checkpoint that is blocked by a reader or a slow disk."""
+"""How long a defragmentation waits for a blocked SQLite WAL checkpoint before it fails.
+
+A reader or a slow disk can block the checkpoint.
+"""
 
 
 class Defragmentation:
@@ -63,7 +70,7 @@ class Defragmentation:
 
     @property
     def running(self) -> bool:
-        """Whether a run is in progress."""
+        """Whether a defragmentation is in progress."""
         return self._running
 
     def poll(self, now: float, *, prunes: bool) -> None:

@@ -1,4 +1,8 @@
-"""A gateway's coordination state: its load, its readiness and what its clients wait for."""
+"""Values that each gateway publishes in shared memory for the other processes of its member.
+
+They include whether the gateway is ready, its number of client connections, the first revision that
+its watchers have yet to read, and the defragmentation that its clients wait for.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 
 class GatewayState(SharedState):
-    """Read-only view of one gateway's slots."""
+    """Read-only view of one gateway's shared-memory values, such as readiness and connections."""
 
     owner = "gateway"
 
@@ -45,7 +49,7 @@ class GatewayState(SharedState):
         if_stale="The supervisor uses it only after that gateway has exited.",
         why_shared="Must outlive the process that wrote it.",
     )
-    """The newest incarnation that has begun to accept clients."""
+    """The incarnation (start count) of the latest process of this gateway to accept clients."""
 
     follows = Slot(
         Cell.SHARED + 2,
@@ -84,7 +88,7 @@ class GatewayState(SharedState):
         if_stale="The defragmentation starts one tick later.",
         why_shared="The request must survive a restart of the compactor.",
     )
-    """The number of the defragmentation run that this gateway's clients are waiting for."""
+    """The sequence number of the defragmentation that this gateway's clients are waiting for."""
 
     answers_until = Slot(
         Cell.SHARED + 5,
@@ -100,7 +104,7 @@ class GatewayState(SharedState):
 
 
 class GatewayStateWriter(GatewayState, Writer):
-    """Writable view, for that gateway only."""
+    """Writable view of one gateway's shared-memory values. Only that gateway may create one."""
 
 
 def gateway_states(shm: SharedTable) -> list[GatewayState]:

@@ -94,7 +94,7 @@ class ClockFile:
         self._shm_slots[2] = now
 
     def keep(self, clock: Clock) -> None:
-        """Store a lease's deadline, allocating a slot for it if it has none."""
+        """Store a lease's deadline, allocating a record in the file if the lease has none."""
         values = self._shm_slots
         if clock.slot >= 0:
             values[HEADER_SLOTS + clock.slot * SLOT_WORDS + 2] = clock.expiry
@@ -114,7 +114,7 @@ class ClockFile:
         values[offset + 2] = clock.expiry
 
     def drop(self, clock: Clock) -> None:
-        """Free a lease's slot."""
+        """Delete a lease's deadline from the file, and free its record for reuse."""
         if clock.slot >= 0:
             self._shm_slots[HEADER_SLOTS + clock.slot * SLOT_WORDS + 2] = 0
             self._free.append(clock.slot)

@@ -41,10 +41,11 @@ class SharedMemberStatus:
         self.db_in_use_bytes = 0
 
     def verify_sole_voter(self, reader: Reader) -> None:
-        """Check whether this gateway's database connection has reached the sole-voter index.
+        """Check whether this gateway's database connection is current enough to skip ReadIndex.
 
-        While the member is the only voter, the raft node publishes an index from which reads may
-        skip ReadIndex; see `is_sole_voter`. Call this in every event-loop iteration.
+        While the member is the only voter, the raft node publishes an applied index in shared
+        memory. Linearizable reads may skip ReadIndex once the gateway's connection has reached that
+        index; see `is_sole_voter`. Call this in every event-loop iteration.
         """
         if self.raft.sole_voter > self._verified_index:
             with reader.view() as view:
@@ -104,7 +105,7 @@ class SharedMemberStatus:
 
     @property
     def lowest_version(self) -> int:
-        """The lowest server version of all members, as major << 16 | minor << 8 | patch.
+        """The lowest etcd version that any member reports, as major << 16 | minor << 8 | patch.
 
         It is 0 while the version of any member is unknown.
         """
@@ -112,7 +113,11 @@ class SharedMemberStatus:
 
     @property
     def lowest_release(self) -> int:
-        """1 + the lowest trouped release number among all members; 0 while one is unknown."""
+        """The number of the oldest trouped release that any member runs, plus 1.
+
+        This is trouped's own release, not the etcd version that a member reports. Adding 1 leaves 0
+        to mean that some member's release is unknown.
+        """
         return self.transport.lowest_release
 
     @property
@@ -124,23 +129,25 @@ class SharedMemberStatus:
     def is_sole_voter(self) -> bool:
         """Whether this member is the only voter, so that reads can skip ReadIndex.
 
-        The raft node publishes this claim while it leads as the only voter, without learners, and
-        the database has caught up with its term. No other member can acknowledge a write then, and
-        this member acknowledges only what it has committed. So the database holds every
-        acknowledged write, and a read transaction opened now is linearizable.
+        The raft node sets a value in shared memory while it leads as the only voter, without
+        learners, and the database has applied an entry of the current term. No other member can
+        acknowledge a write then, and this member acknowledges only what it has committed to the
+        database. So the database holds every acknowledged write, and a read transaction opened now
+        is linearizable.
 
-        The claim counts only after `verify_sole_voter` has found that the gateway's own database
-        connection has caught up too. It stays valid while the raft node is down, since no voter can
-        be added without the raft node.
+        This property is true only after `verify_sole_voter` has found that the gateway's own
+        database connection has caught up too. It stays true while the raft node is down, since no
+        voter can be added without the raft node.
         """
         return 0 < self.raft.sole_voter <= self._verified_index
 
     def is_log_stalled(self, now_ns: int) -> bool:
         """Return whether the disk has stalled the Raft log so long that puts will likely time out.
 
-        That is the case if the raft node is stuck in one message, or its sync thread in one sync.
-        Waiting for disk space does not count: the raft node then signals progress, puts are
-        rejected, and reads do not need the Raft log.
+        The Raft log is stalled if the raft node has spent more than STALL_NS handling one message,
+        or its sync thread has spent that long in one sync. Waiting for disk space does not count as
+        a stall: the raft node then keeps signalling progress, puts are rejected, and reads do not
+        need the Raft log.
         """
         process = self._raft_process
         message = process.since_ns if process.tag else 0
@@ -149,8 +156,9 @@ class SharedMemberStatus:
 
     @property
     def no_space(self) -> bool:
-        """Whether the disk is full.
+        """Whether the member is out of disk space.
 
-        It is if an actor is waiting for space, or if the ballast (reserved disk space) is used up.
+        True if the applier or the raft node is waiting for space, or if the ballast (reserved disk
+        space) is used up.
         """
         return bool(self.applier.no_space or self.raft.no_space)

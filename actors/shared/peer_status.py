@@ -43,11 +43,12 @@ class PeerStatus:
 
 
 class DirectStatus:
-    """Reads the counters that the raft node keeps for its direct connections to peers.
+    """Reads the traffic counters that the raft node keeps for its direct connections to peers.
 
-    The transport adds these counters to its own, for display only. The transport's own counters
-    start at zero when it starts. To match, bytes and drops are counted here from the creation of
-    this object.
+    The transport actor adds these counters to its own, for display only. The transport's counters
+    restart from zero when the transport restarts, whereas the raft node's do not. So that both
+    cover the same period, this class reports only the bytes, drops and failures since it was
+    created.
     """
 
     def __init__(self, shm: SharedTable) -> None:

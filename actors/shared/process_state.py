@@ -1,9 +1,10 @@
-"""The state of an actor's process: whether it runs, and whether it makes progress.
+"""Shared-memory values that show whether an actor's process runs and makes progress.
 
-These slots are the header of every actor's block (`transport.shm.table.Cell`). They have no writer
-view, because the supervisor and the message loop write them directly. The supervisor writes
-`incarnation`, `pid` and `state`, except that the actor itself changes STARTING to RUNNING. The
-actor's own thread writes the rest.
+These values are the header of every actor's block of shared memory (`transport.shm.table.Cell`).
+Unlike the other shared state, they have no `Writer` class, because the supervisor and the actor's
+message loop write them directly. The supervisor writes `incarnation`, `pid` and `state`, except
+that the actor itself changes `state` from STARTING to RUNNING. The actor's own thread writes all
+other values.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from trouped.transport.shm.table import Cell
 
 
 class ProcessState(SharedState):
-    """Read-only view of one process's slots."""
+    """Read-only view of an actor's process ID, lifecycle state and progress in shared memory."""
 
     owner = "any actor"
 
@@ -81,7 +82,7 @@ class ProcessState(SharedState):
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
     )
-    """Messages handled."""
+    """The number of messages that the actor has handled."""
 
     batches = Slot(
         Cell.BATCHES,
@@ -90,4 +91,4 @@ class ProcessState(SharedState):
         if_stale="Progress is seen one poll later, far within the timeout.",
         why_shared="It reveals that the writer is frozen.",
     )
-    """Batches flushed."""
+    """The number of batches of messages that the actor has finished handling."""

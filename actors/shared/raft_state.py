@@ -1,4 +1,7 @@
-"""The raft node's coordination state: identity, role and progress of the Raft log."""
+"""Values that the raft node publishes in shared memory for the other processes of its member.
+
+They include the member and cluster IDs, the term, the leader and the commit index.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,14 @@ from trouped.actors.shared.slots import Ordering, SharedState, Slot, Writer
 from trouped.transport.shm.table import Cell
 
 HEARD_ROWS: Final = range(Cell.SHARED + 16, Cell.SHARED + 16 + 2 * PEER_SLOTS, 2)
-"""One row for each directly connected peer: its ID, and when it was last heard."""
+"""The shared-memory offsets of a table with one row for each directly connected peer.
+
+A row holds the peer's ID and the time at which the raft node last received a frame from that peer.
+"""
 
 
 class RaftState(SharedState):
-    """Read-only view of the raft node's slots."""
+    """Read-only view of the raft node's shared-memory values, such as term, leader and IDs."""
 
     owner = "raft-node"
 
@@ -42,7 +48,10 @@ class RaftState(SharedState):
         if_stale="A response header shows an older term, or leases are listed unsorted.",
         why_shared="Polled per request.",
     )
-    """The current Raft term. It may be older or newer than `leader`."""
+    """The current Raft term.
+
+    The term and `leader` are stored separately, so a reader may see a leader from a different term.
+    """
 
     leader = Slot(
         Cell.SHARED + 3,
@@ -91,10 +100,10 @@ class RaftState(SharedState):
         ),
         why_shared="Polled per read, and keeps reads available while the raft node is down.",
     )
-    """If this member is the leader and the only member, an applied index; otherwise 0.
+    """The applied index from which reads may skip ReadIndex, or 0 if they may not.
 
-    A database connection that has reached that index sees every acknowledged write, so its reads
-    can skip ReadIndex.
+    The value is set only while this member is the leader and the only member. A database connection
+    that has reached this index then sees every acknowledged write.
     """
 
     no_space = Slot(
@@ -164,7 +173,7 @@ class RaftState(SharedState):
 
 
 class RaftStateWriter(RaftState, Writer):
-    """Writable view, for the raft node only."""
+    """Writable view of the raft node's shared-memory values. Only the raft node may create one."""
 
     def set_heard(self, row: int, member: int, time_ns: int) -> None:
         """Store a peer's ID and the time of its last frame in entry `row` of HEARD_ROWS."""

@@ -21,7 +21,7 @@ from trouped.transport.shm.table import Cell, SharedTable
 
 
 class Ordering(Enum):
-    """The reason why a shared-memory slot is safe to read without a memory fence."""
+    """The reason why a shared-memory value is safe to read without a memory fence."""
 
     NONE = "the value stands alone"
     MESSAGE = "stored before a message is sent, loaded after that message or its effect arrives"
@@ -71,10 +71,10 @@ class Slot(property):
 
 
 class SharedState:
-    """A read-only view of the slots of one actor."""
+    """A read-only view of the 64-bit values that one actor publishes in shared memory."""
 
     owner: ClassVar[str]
-    """The name of the actor that writes the slots, or its kind if there are several."""
+    """The name of the actor that writes these values, or its kind if there are several."""
 
     def __init__(self, shm: SharedTable, name: str = "") -> None:
         """`name` selects the actor if there are several of its kind."""
@@ -84,15 +84,18 @@ class SharedState:
 
     @classmethod
     def slots(cls) -> dict[str, Slot]:
-        """Return the slots by name."""
+        """Return the declaration (`Slot`) of each shared-memory value of this class, by name."""
         found = ((name, getattr(cls, name)) for name in dir(cls))
         return {name: slot for name, slot in found if isinstance(slot, Slot)}
 
 
 class Writer(SharedState):
-    """Makes a view writable. Only the actor that owns the slots may create one."""
+    """Mixin that makes a view of shared memory writable. Only the owning actor may use it."""
 
 
 def cell_of(value: Slot | int) -> int:
-    """Return the position of a slot or a counter in its actor's block; for display and tools."""
+    """Return the offset of a value or metrics counter in its actor's block of shared memory.
+
+    Used only by tools and for display.
+    """
     return value.cell if isinstance(value, Slot) else Cell.METRICS + value

@@ -2,12 +2,12 @@
 
 SQLite can reuse its WAL from the start only when all of it is checkpointed and no reader uses it.
 Long reads release their transactions every two seconds, but rarely all at the same moment. So when
-the WAL exceeds its limit, the applier asks all long reads, through shared memory, to pause until
-the reset or for one second.
+the WAL exceeds its limit, the applier asks all long reads, through shared memory, to pause. The
+pause ends when the WAL has been reset, or after one second at most.
 
-A directory listing in the v2 API cannot pause, because it must be read in one transaction. So no
-new listing starts while a reset is overdue. The listings in progress then finish, which leaves a
-moment without readers.
+A directory listing in etcd's v2 API cannot pause, because it must be read in one transaction.
+Instead, no new listing starts while the applier is trying to reset the WAL. The listings in
+progress then finish, which leaves a moment without readers.
 """
 
 from __future__ import annotations
@@ -27,16 +27,19 @@ if TYPE_CHECKING:
 LOG_BYTES_MAX: Final = scaled(256 << 20)
 REST_BYTES: Final = LOG_BYTES_MAX * 5 // 4
 BYTES_LEFT_MAX: Final = 4 << 20
-"""The most uncheckpointed WAL that a reset may copy itself, during which clients wait."""
+"""A SQLite WAL reset is tried only if at most this many bytes remain to be checkpointed.
+
+The reset must copy those bytes into the database itself, and clients wait while it does.
+"""
 PAUSE_SECONDS: Final = 1.0
 REST_NS: Final = 1_000_000_000
 REST_EVERY_SECONDS: Final = 4.0
 HOLD_SECONDS: Final = 15.0
 HOLD_EVERY_SECONDS: Final = 60.0
-"""New v2 listings are held back for at most HOLD_SECONDS in each period of this length.
+"""New v2 directory listings are delayed for at most HOLD_SECONDS in each period of this length.
 
-Another reader, such as a backup, may be what prevents the reset, and listings must not wait for it
-indefinitely.
+Listings are delayed so that the SQLite WAL can be reset. But another reader, such as a backup, may
+be what prevents the reset, and listings must not wait for that reader indefinitely.
 """
 
 
@@ -48,7 +51,10 @@ class WalReset:
         self._shared = shared
         self._next = self._next_rest = 0.0
         self.bytes_left: int | None = None
-        """The bytes that the last checkpoint left uncopied; None once they have been acted on."""
+        """The bytes of SQLite WAL that the last checkpoint did not copy into the database.
+
+        `go_on` consumes the value, and leaves None until the next checkpoint is reported.
+        """
 
     def go_on(self, store: SqliteStore) -> None:
         """Reset the WAL if it is large and nearly checkpointed. No transaction may be open."""

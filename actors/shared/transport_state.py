@@ -1,4 +1,8 @@
-"""The transport's coordination state: what it knows about the other members."""
+"""Values that the transport publishes in shared memory about the other members.
+
+They include which peers are responding, each peer's round-trip time and applied index, and the
+lowest etcd version in the cluster.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ class PeerStatus(NamedTuple):
 
     id: int
     active_since_ns: int = 0
-    """CLOCK_MONOTONIC; 0 while the peer does not answer."""
+    """Since when the peer has been responding (CLOCK_MONOTONIC, ns); 0 while it is not."""
     round_trip_ns: int = 0
     applied_index: int = 0
 
@@ -25,7 +29,7 @@ PEER_ROWS: Final = range(Cell.SHARED + 8, Cell.SHARED + 8 + _ROW * PEER_SLOTS, _
 
 
 class TransportState(SharedState):
-    """Read-only view of the transport's slots."""
+    """Read-only view of the transport's shared-memory values, such as the status of each peer."""
 
     owner = "transport"
 
@@ -54,7 +58,10 @@ class TransportState(SharedState):
         if_stale="The cluster version is updated one tick later.",
         why_shared="Gateways have no stream from the transport.",
     )
-    """The lowest version of all members (major << 16 | minor << 8 | patch); 0 if one is unknown."""
+    """The lowest etcd version that any member reports, as major << 16 | minor << 8 | patch.
+
+    It is 0 while the version of any member is unknown.
+    """
 
     lowest_release = Slot(
         Cell.SHARED + 3,
@@ -63,7 +70,11 @@ class TransportState(SharedState):
         if_stale="It lags no more than the peers' own reports, which arrive over the network.",
         why_shared="Polled per request.",
     )
-    """1 + the lowest trouped release number among all members; 0 if any is unknown."""
+    """The number of the oldest trouped release that any member runs, plus 1.
+
+    This is trouped's own release, not the etcd version that a member reports. Adding 1 leaves 0 to
+    mean that some member's release is unknown.
+    """
 
     faults = Slot(
         Cell.SHARED + 4,
@@ -74,7 +85,7 @@ class TransportState(SharedState):
             "Polled per loop iteration; a message would need a replay after every restart."
         ),
     )
-    """1 while link faults are injected. All peer traffic then passes through the transport."""
+    """1 while network faults are injected. All peer traffic then passes through the transport."""
 
     def peers(self) -> list[PeerStatus]:
         """Return the status of each peer.
@@ -92,7 +103,7 @@ class TransportState(SharedState):
 
 
 class TransportStateWriter(TransportState, Writer):
-    """Writable view, for the transport only."""
+    """Writable view of the transport's shared-memory values. Only the transport may create one."""
 
     def set_peers(self, peers: Sequence[PeerStatus]) -> None:
         """Replace the peer table; peers beyond PEER_SLOTS are left out."""

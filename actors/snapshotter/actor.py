@@ -60,9 +60,9 @@ from trouped.transport.local.mailbox import Tick
 from trouped.transport.peers.lanes import Lane
 
 COPY_BYTES: Final = scaled(96 << 20)
-"""SQLite WAL growth that triggers a checkpoint.
+"""A checkpoint starts when the SQLite WAL has grown by this many bytes since the last one.
 
-Frequent checkpoints slow every put a little, while rare ones raise the worst-case latency.
+A lower value slows every put a little, while a higher value raises the worst-case latency.
 """
 # Raft log growth that triggers a checkpoint: the raft node keeps entries in memory until the
 # database has made them durable.

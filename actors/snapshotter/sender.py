@@ -51,7 +51,10 @@ from trouped.storage.maintenance.snapshot import SnapshotFile, make, recheck
 TRANSFERS_MAX: Final = 16
 FILES_MAX: Final = 2
 RATE_BYTES_MAX: Final = 48 << 20
-"""The rate limit over all transfers, in bytes per second, which protects the leader's clients."""
+"""The limit on the total rate of all snapshot transfers, in bytes per second.
+
+The limit keeps transfers from slowing down the leader's responses to clients.
+"""
 BURST_SECONDS: Final = 0.01
 LINGER_SECONDS: Final = 30.0
 STALLED_SECONDS_MAX: Final = 600.0
@@ -342,7 +345,7 @@ class SnapshotSender:
             )
 
     def _send_chunks(self, now: float) -> None:
-        """Send chunks to the peers in turn, within the rate limit and each peer's send window."""
+        """Send chunks to the peers round-robin, within the rate limit and their send windows."""
         self._next_chunk = max(self._next_chunk, now - BURST_SECONDS)
         ready = [transfer for transfer in self._transfers.values() if _may_send(transfer)]
         while ready and self._next_chunk <= now:

@@ -85,7 +85,10 @@ _COUNTED: Final = (
 
 
 _DIRECT: Final = (DirectMetric.SENT_BYTES, DirectMetric.RECEIVED_BYTES, DirectMetric.DROPPED)
-"""The raft node's direct-connection counters, which are added to the first three of _COUNTED."""
+"""The traffic counters of the raft node's direct connections to peers.
+
+They are added to the transport's own totals of bytes sent, bytes received and payloads dropped.
+"""
 
 
 class FaultsDisabledError(ValueError):
@@ -253,7 +256,7 @@ class Transport(Actor):
 
     @handles(Tick)
     def tick(self, message: Tick) -> None:
-        """Refresh the member list, run the links' timers and publish their state."""
+        """Refresh the member list, run the connection timers, and publish the status of peers."""
         now = message.now
         if now >= self._next_members or (self._peers is not None and self._peers.needs_member_list):
             self._read_members(now)
@@ -427,7 +430,7 @@ class Transport(Actor):
         return replaced(settings, descriptors=plain, tls=replaced(tunnel, run_dir=settings.run_dir))
 
     def _publish(self) -> None:
-        """Write the links' state and metrics to shared memory."""
+        """Write the peers' status and the traffic metrics to shared memory."""
         peers = self._peers
         assert peers is not None
         self._shared.active_peers = len(peers.active())
@@ -482,7 +485,7 @@ class Transport(Actor):
             self.metric(first + PeerMetric.ID, link.member.id)
 
     def _publish_name(self, slot: int, name: str) -> None:
-        """Write a peer's name to shared memory, truncated to fit its slots."""
+        """Write a peer's name to shared memory, truncated to the space reserved for it."""
         first = TransportMetric.PEER_NAMES + slot * PEER_NAME_SLOTS
         for offset, value in enumerate(slots_of(name, PEER_NAME_SLOTS)):
             self.metric(first + offset, value)
@@ -540,7 +543,7 @@ class Transport(Actor):
         return handle
 
     def on_stop(self) -> None:
-        """Close all links. Runs on the actor's thread."""
+        """Close all connections to peers. Runs on the actor's thread."""
         if self._peers is not None:
             self._peers.close()
 

@@ -45,7 +45,8 @@ class RpcError(CommandError):
 class _Inbox:
     """Queues the responses and the final status of one gRPC call.
 
-    The queue has no limit. It stays short because its consumer waits for nothing but this queue.
+    The queue has no size limit. It stays short because its only consumer, `Client.stream`, awaits
+    nothing else and so takes the responses as soon as they arrive.
     """
 
     def __init__(self) -> None:

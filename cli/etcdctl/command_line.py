@@ -55,7 +55,7 @@ class Command:
     A command that does not connect still accepts the global flags, but ignores most of them.
     """
     abbreviates: bool = False
-    """Whether a unique prefix may stand for a flag's name."""
+    """Whether a flag may be abbreviated to a unique prefix, as in `--data` for `--data-dir`."""
 
 
 def run_command(program: str, commands: Sequence[Command], argv: Sequence[str]) -> int:

@@ -21,9 +21,10 @@ from trouped.supervisor.config.errors import StartError
 DEFAULT_PORT: Final = 2379
 REQUEST_BYTES_MAX: Final = 2 * 1024 * 1024
 KEEPALIVE_SECONDS_MIN: Final = 10.0
-"""The shortest keepalive interval, as in grpc-go.
+"""The shortest interval between the client's keepalive pings, the same minimum as in grpc-go.
 
-Servers disconnect clients that ping too often.
+A shorter --keepalive-time is raised to this value, because servers disconnect clients that ping too
+often.
 """
 
 

@@ -14,7 +14,11 @@ NO_END: Final = b"\0"
 
 
 def key_range(words: Sequence[str], *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
-    """Return `key` and `range_end` for KEY [RANGE_END] and the flags. Raises UsageError."""
+    """Return the `key` and `range_end` fields of a request for the keys that the user selected.
+
+    `words` holds the positional arguments: KEY and, optionally, RANGE_END. `prefix` and `from_key`
+    are the flags --prefix and --from-key. Raises UsageError if the arguments conflict.
+    """
     key = os.fsencode(words[0])
     if prefix and from_key:
         raise UsageError("`--prefix` and `--from-key` cannot be set at the same time, choose one")

@@ -119,7 +119,7 @@ class Printer:
 
 
 def _text(data: bytes) -> str:
-    """Decode bytes as UTF-8, keeping invalid bytes so that encoding restores the original."""
+    """Decode bytes as UTF-8, with `surrogateescape` so that invalid bytes can be restored later."""
     return data.decode(errors="surrogateescape")
 
 

@@ -1,4 +1,4 @@
-"""Renders the output of `troupectl edges`."""
+"""Renders the output of `troupectl edges`: the message rates between pairs of actors."""
 
 from __future__ import annotations
 

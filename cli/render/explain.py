@@ -13,7 +13,7 @@ from trouped.observe.units import clock, counted, duration
 
 BAR_MAX: Final = 40
 TEXT_WIDTH: Final = 60
-"""The number of characters that a line needs besides its bar."""
+"""The characters reserved in each line of a waterfall chart for the text beside the bar."""
 
 
 def render(found: dict[str, Any], width: int) -> RenderableType:
@@ -62,7 +62,11 @@ def _description(span: dict[str, Any]) -> str:
 
 
 def bar(start_ns: int, length_ns: int, total_ns: int, width: int = BAR_MAX) -> str:
-    """Return the bar of one span in a waterfall that is `width` characters wide."""
+    """Return the bar that shows when one step of a request ran, as a line of a waterfall chart.
+
+    `width` characters represent the request's whole duration, `total_ns`. The bar is indented in
+    proportion to `start_ns`, and its length is in proportion to `length_ns`.
+    """
     if not total_ns:
         return ""
     left = min(width - 1, width * start_ns // total_ns)

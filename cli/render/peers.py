@@ -26,12 +26,15 @@ COLUMNS: Final = (
 
 
 def below(above: RenderableType, links: Sequence[dict[str, Any]], width: int) -> RenderableType:
-    """Append the table of peer links to `above`, unless there are no peers."""
+    """Return the output `above`, followed by a table of the connections to other members.
+
+    `links` has one row for each such connection. If it is empty, `above` is returned unchanged.
+    """
     return Group(above, Text(), render(links, width)) if links else above
 
 
 def render(rows: Sequence[dict[str, Any]], width: int) -> Table:
-    """Render one line per peer link."""
+    """Render one line for each connection to another member: its state, latency and traffic."""
     return table(COLUMNS, [_cells(row) for row in rows], width)
 
 

@@ -17,11 +17,12 @@ TIGHT: Final = 100
 
 @frozen
 class Column:
-    """The definition of one table column.
+    """The definition of one table column: its heading, alignment and behaviour in a narrow table.
 
-    If the table is too wide, columns are omitted in order of descending `rank`; rank 0 is never
-    omitted. `min_width` keeps the layout of a live table stable. If the table is still too wide,
-    cells are wrapped in columns with `wraps` and truncated in the others.
+    If the table is too wide, the columns with the highest `rank` are omitted first; a column of
+    rank 0 is never omitted. If the table is still too wide, cells are wrapped if their column sets
+    `wraps`, and truncated otherwise. `min_width` keeps a column from changing its width each time
+    that a live table is redrawn.
     """
 
     head: str

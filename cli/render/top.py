@@ -1,4 +1,4 @@
-"""Renders the output of `troupectl top`, once or live."""
+"""Renders `troupectl top`, a table of each actor's load, either once or redrawn every second."""
 
 from __future__ import annotations
 
@@ -57,7 +57,10 @@ def render(
     title: str = "",
     links: Sequence[dict[str, Any]] = (),
 ) -> RenderableType:
-    """Render one line per actor, with the columns that fit, followed by the peer links."""
+    """Render a table with one line per actor, then a table of the connections to other members.
+
+    Columns that do not fit into `width` are omitted.
+    """
     return below(table(COLUMNS, [_cells(row) for row in rows], width, title), links, width)
 
 

@@ -1,4 +1,4 @@
-"""Renders the output of `troupectl tree`."""
+"""Renders the output of `troupectl tree`: the supervisor and the actors that it supervises."""
 
 from __future__ import annotations
 

@@ -40,7 +40,10 @@ def other_program(argv: Sequence[str]) -> tuple[str, list[str]] | None:
 
 
 def run_tool(tool: str, argv: Sequence[str]) -> int:
-    """Run a tool that `other_program` returned; return its exit code."""
+    """Import and run a `troupectl` command that parses its own arguments; return its exit code.
+
+    `tool` and `argv` are the name and the arguments that `other_program` returned.
+    """
     if tool == "isolate":
         from trouped.cli.tools import isolate
 

@@ -157,7 +157,7 @@ def _restore(arguments: Arguments) -> None:
 
 
 def _log(message: str, fields: Mapping[str, object]) -> None:
-    """Write a line in etcdutl's console format."""
+    """Log a message and its fields to standard error, in the format of etcdutl's log lines."""
     print(timestamp(time.time()), "info", message, json.dumps(fields), sep="\t", file=sys.stderr)
 
 

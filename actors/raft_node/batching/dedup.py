@@ -1,24 +1,24 @@
 """Lets the leader drop a retried proposal that is already in its Raft log.
 
-A gateway proposes unanswered batches of requests again after half a second, and whenever the raft
-node, the transport or the leader changes. Often the first copy is in the Raft log and merely not
-applied yet. Dropping the second copy saves work for the disk, the network and the applier. Copies
-are recognised by their *name*, the identifying bytes that kv.batch.batch_name returns.
+A gateway proposes an unanswered batch of requests again after half a second, and whenever the raft
+node or the transport restarts or the leader changes. Often the first copy is in the Raft log and
+merely not applied yet. Dropping the second copy saves work for the disk, the network and the
+applier. Copies are recognised by their *name*, the identifying bytes that kv.batch.batch_name
+returns.
 
 Exactly-once execution does not depend on this module, because the applier checks every entry for
-duplicates (kv/session.py). A gateway retries until it is answered, so no harm is done if the first
-copy never commits.
+duplicates (kv/session.py). Nor can dropping a copy lose a request: if the first copy never commits,
+the gateway keeps retrying until it is answered.
 
 Invariants:
-
 - Every remembered name belongs to an entry above the applied index in the current term's Raft log.
   This holds because a leader never overwrites entries within its term, and the names are rebuilt in
   a new term.
 - A batch without a name is never dropped.
 
 A retry may also mean that the message which carried the first copy to the applier was lost. The
-applier notices such a loss only when it receives a later message. After dropping a copy, the caller
-therefore sends the applier a message in its place (ApplyQueue.remind).
+applier notices such a loss only when it receives a later message. After dropping a copy, the raft
+node therefore sends the applier a CommittedTo message, which reveals any gap (ApplyQueue.remind).
 """
 
 from __future__ import annotations

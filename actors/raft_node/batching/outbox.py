@@ -1,4 +1,4 @@
-"""Collects the Raft messages for peers, and sends them together as one PeerMessages.
+"""Collects the Raft messages for peers, and sends them in one batch (a PeerMessages message).
 
 Some messages are delayed briefly, so that they can be merged with later ones or dropped.
 delay_policy.py has the rules, and peer_queue.py holds the delayed messages.
@@ -22,10 +22,11 @@ _LEADER_MESSAGES: Final = frozenset({MsgApp, MsgHeartbeat})
 
 
 class Outbox:
-    """Queues outgoing Raft messages until `flush`.
+    """Queues outgoing Raft messages until `flush` sends them, delaying some to merge them.
 
-    Invariant: a delayed MsgApp is sent before any later message to the same peer, except for
-    heartbeats and MsgAppResp (a member that sends MsgAppResp is not the leader).
+    Invariant: a delayed MsgApp is sent before any later message to the same peer. Only heartbeats
+    and MsgAppResp may overtake it, and a member sends MsgAppResp only when it is no longer the
+    leader.
     """
 
     def __init__(
@@ -57,7 +58,10 @@ class Outbox:
         self._forwarded.setdefault(member, deque()).append(last_index)
 
     def has_clients(self, member: int, now: float) -> None:
-        """Record that a peer serves clients, so that entries for it are not delayed for a while."""
+        """Record that a peer serves clients, so entries for it are sent without delay.
+
+        The record expires after CLIENTS_SECONDS.
+        """
         if self._queue(member).note_clients(now):
             self._next_due = now
 
@@ -68,8 +72,9 @@ class Outbox:
     def forget(self) -> None:
         """Reset all per-peer state, because this member is no longer the leader.
 
-        Delayed MsgApp messages are still sent. A leader that steps down because it was removed may
-        not have announced the commit of its removal yet.
+        Delayed MsgApp messages are sent rather than discarded. If the leader is stepping down
+        because it was removed from the cluster, one of them may be what tells a follower that the
+        removal has committed.
         """
         for queue in self._queues.values():
             queue.release_append(self._released)

@@ -141,7 +141,7 @@ class PeerQueue:
             append.due = append.since = inf
 
     def add_heartbeat(self, message: MsgHeartbeat, now: float, out: list[PeerMessage]) -> None:
-        """Send or delay a heartbeat. Either way it replaces the delayed one."""
+        """Send or delay a heartbeat, and discard any earlier heartbeat that is still delayed."""
         heartbeat = self.heartbeat
         delay = self._policy.heartbeat_delay(
             self._member,

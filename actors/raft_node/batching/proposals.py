@@ -47,10 +47,10 @@ class Proposals:
         self.size = sum(map(len, self._batches))
 
     def propose(self, proposer: Proposer) -> int:
-        """Propose all batches, and return the number that were dropped.
+        """Propose all queued batches to the Raft core, and return the number that were dropped.
 
-        Batches that Raft refuses stay queued, unless they exceed WAITING_BYTES_MAX: then all of
-        them are dropped.
+        If Raft refuses a proposal, for example because there is no leader, the remaining batches
+        stay queued. If they total more than WAITING_BYTES_MAX, they are all dropped instead.
         """
         while self._batches:
             portion = self._portion()

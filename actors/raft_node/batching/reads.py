@@ -1,8 +1,9 @@
 """Tracks the ReadIndex requests that gateways have sent and Raft has not confirmed yet.
 
-All requests that arrive before the raft node next submits reads share one ReadIndex round,
-whichever gateway sent them. A round's context is a random per-process prefix and a counter, so a
-response can never be matched with the wrong round (etcd #20418).
+A ReadIndex round is one exchange in which a quorum confirms that the leader still leads. All
+requests that are waiting when a round starts share that round, whichever gateway sent them. Each
+round is identified by a context that consists of a random per-process prefix and a counter. A
+response can therefore never be matched with the wrong round, even after a restart (etcd #20418).
 """
 
 from __future__ import annotations
@@ -32,10 +33,11 @@ class PendingReads:
         self.new[gateway] = read_id
 
     def round(self) -> bytes | None:
-        """Start a round for all new reads and return its context, or None if there are none.
+        """Start one ReadIndex round for all queued reads, and return its request context.
 
-        Rounds go unanswered while there is no leader. The oldest is eventually forgotten, which is
-        safe because gateways retry.
+        Returns None if no read is queued. ReadIndex rounds go unanswered while there is no leader.
+        Once more than READS_ASKED_MAX are unanswered, the oldest is discarded, which is safe
+        because gateways retry their reads.
         """
         if not self.new:
             return None
@@ -47,10 +49,11 @@ class PendingReads:
         return context
 
     def answered(self, context: bytes) -> Mapping[str, int]:
-        """Remove a confirmed round, and return the read id of each gateway that waits for it.
+        """Finish a confirmed ReadIndex round, and return the newest waiting read id per gateway.
 
-        All earlier rounds are removed and included in the result too. The confirmed index is also
-        valid for them, and their own responses may have been lost in a failover.
+        All earlier rounds are finished and included in the result too, because their own responses
+        may have been lost in a failover. A read index that was confirmed for a later read is also
+        valid for an earlier one.
         """
         asked: dict[str, int] = {}
         if context in self._asked:

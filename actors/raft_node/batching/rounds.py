@@ -1,14 +1,17 @@
 """Group commit for Raft: decides when the leader starts its next replication or ReadIndex round.
 
 A round is one exchange between the leader and its followers, which commits entries or confirms
-reads. It costs every member the same messages and syncs, however many requests it carries. Requests
-that arrive while a round is in flight therefore wait for it to end. The busier the cluster, the
-more each round carries. The wait is bounded, because a round may be slow for a reason other than
-load, such as distance or an unresponsive member. Starting more rounds then does no harm.
+reads. A round costs every member the same messages and syncs, however many requests it carries.
+Requests that arrive while a round is in flight therefore wait, and share the next round. The busier
+the cluster, the more each round carries.
+
+The wait is limited to HOLD_SECONDS, or somewhat longer while the CPUs are busy. A round may be slow
+because of network distance or an unresponsive member rather than load, and overlapping rounds then
+do no harm.
 
 When a round ends, the clients that it answered send their next requests. The next replication round
-waits briefly for those requests (batch_window.py). A ReadIndex round does not, because gateways
-already wait to batch their reads.
+waits briefly for those requests (batch_window.py). A ReadIndex round has no such extra wait,
+because gateways already wait to batch their reads.
 """
 
 from __future__ import annotations
@@ -33,10 +36,11 @@ HELD_SPACINGS: Final = 2
 
 
 class Rounds:
-    """Tracks the leader's replication or ReadIndex round in flight, to time the next one.
+    """Times the leader's next exchange with its followers (a round), based on the one in flight.
 
-    A round ends when its measure of progress reaches a goal. The measure is the commit index for
-    replication, and the number of confirmed rounds for ReadIndex.
+    One instance tracks replication rounds, each of which ends when the commit index reaches the
+    round's last entry. Another tracks ReadIndex rounds, each of which ends when the count of
+    confirmed rounds includes it. The value to be reached is called the round's goal.
     """
 
     __slots__ = ("_goal", "_until")
@@ -46,22 +50,27 @@ class Rounds:
         self._until = -inf  # the next round does not wait beyond this time
 
     def is_over(self, reached: int) -> bool:
-        """Return whether the previous round has reached its goal."""
+        """Return whether the latest replication or ReadIndex round has ended.
+
+        `reached` is the current commit index, or the current count of confirmed ReadIndex rounds.
+        """
         return reached >= self._goal
 
     def due(self, reached: int) -> float:
-        """Return the time (CLOCK_MONOTONIC) at which the next round may start.
+        """Return when (CLOCK_MONOTONIC) the next replication or ReadIndex round may start.
 
-        The result is -inf if the progress `reached` has ended the previous round.
+        `reached` is the current commit index, or the current count of confirmed ReadIndex rounds.
+        The result is -inf, meaning at once, if `reached` shows that the previous round has ended.
         """
         return -inf if self.is_over(reached) else self._until
 
     def begun(self, goal: int, now: float, spacing: float = 0.0) -> None:
-        """Record the start of a round that ends when `goal` is reached.
+        """Record the start of a replication or ReadIndex round.
 
-        `spacing` is an extra delay in seconds that applies when the CPUs are busy
-        (cpu_pressure.py). The next round then waits longer, because it would only take CPU time
-        from this one.
+        The round ends when the commit index, or the count of confirmed ReadIndex rounds, reaches
+        `goal`. The next round waits for that end for at most HOLD_SECONDS + HELD_SPACINGS *
+        `spacing`. `spacing` is in seconds, and is positive only while the CPUs are busy
+        (cpu_pressure.py), when an overlapping round would only take CPU time from this one.
         """
         self._goal = goal
         self._until = now + HOLD_SECONDS + HELD_SPACINGS * spacing
@@ -71,7 +80,8 @@ class RequestBatcher:
     """Batches proposals and reads, both local and forwarded, and submits them to the Raft core.
 
     A follower forwards proposals at once, but asks its leader for only one read index at a time, as
-    etcd does. A leader answers a read at once if it needs no round (raft/read_only.py).
+    etcd does. A leader answers a follower's ReadIndex request at once if it can confirm its
+    leadership without another exchange of heartbeats (raft/read_only.py).
     """
 
     def __init__(
@@ -99,7 +109,7 @@ class RequestBatcher:
         self._may_append = may_append
         self._entry_rounds = Rounds()
         self._carried = 0
-        """Bytes of proposals in rounds that are not known to have ended."""
+        """The bytes of proposals submitted to Raft and not yet known to be committed."""
         self._window = BatchWindow()
         self._read_rounds = Rounds()
         self.copies = ProposalDeduplicator()
@@ -134,7 +144,7 @@ class RequestBatcher:
         self._props.append(MsgProp(own, own, 0, (entry,)))
 
     def submit_pending(self, now: float) -> tuple[int, float]:
-        """Submit to the Raft core the proposals and reads whose round may start now.
+        """Submit to the Raft core the queued proposals and reads whose batching delay has ended.
 
         Returns the number of proposals dropped because the queue was full, and the latest time for
         the next call. That time is inf if no request is being delayed.
@@ -177,7 +187,8 @@ class RequestBatcher:
     def _entries_due(self, now: float, waiting: int) -> float:
         """Return the time at which the queued proposals, `waiting` bytes in all, may be proposed.
 
-        They wait for the round in flight to end, and then briefly for more proposals to arrive.
+        They wait for the previously proposed entries to commit, and then briefly for more proposals
+        to arrive.
         """
         rounds, committed = self._entry_rounds, self._node.raft.log.committed
         if not rounds.is_over(committed):
@@ -206,10 +217,7 @@ class RequestBatcher:
         return dropped
 
     def _step_new(self, prop: MsgProp) -> None:
-        """On the leader, pass a proposal to the core without its unwanted entries.
-
-        Duplicates and invalid membership changes are removed.
-        """
+        """On the leader, pass a proposal to the core, minus duplicates and invalid changes."""
         self.copies.refresh(self._node.raft)
         entries = self.copies.entries_without_duplicates(prop.entries)
         entries = tuple(
