@@ -88,7 +88,7 @@ class _Fields:
         self._values = values
 
     def __get__(self, _: object, cls: type[Any]) -> Any:
-        """Build the class's `dataclasses.Field` objects, cache them on it, and return them by name."""
+        """Build the class's `dataclasses.Field` objects, cache them, and return them by name."""
         body = {"__annotations__": self._annotations, "__module__": cls.__module__, **self._values}
         body["__doc__"] = cls.__doc__ or "-"  # otherwise dataclass would generate one by inspection
         make = dataclasses.dataclass(init=False, repr=False, eq=False)
