@@ -1,8 +1,9 @@
 """`make bench`: compares the throughput and latency of trouped with those of etcd.
 
-Both servers run throughout, and the load alternates between them. The benchmark rewrites its
-section of docs/benchmarks.md, whatever the results are, and saves every run as JSON in build/. With
---only, --tls or --no-docs it prints the table and writes no file.
+One trouped server and one etcd server stay up for the whole benchmark, and the load alternates
+between them. The benchmark rewrites its section of docs/benchmarks.md, even if trouped misses a
+target, and saves every measurement as JSON in build/. With --only, --tls or --no-docs it prints the
+result table and writes no file.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ def parser(description: str | None = __doc__) -> argparse.ArgumentParser:
 def pairs_parser(
     description: str | None, workloads: Collection[str], pairs: int
 ) -> argparse.ArgumentParser:
-    """Return the argument parser of a benchmark that runs each workload on both servers in turn."""
+    """Return the argument parser for a benchmark that alternates a workload between two servers."""
     options = parser(description)
     add = options.add_argument
     add("--pairs", type=int, help=f"pairs of runs for each workload ({pairs})")
@@ -99,9 +100,10 @@ def paired(
 
 
 def servers(options: argparse.Namespace) -> list[Server]:
-    """Return the server under test and the reference server, as the options name them.
+    """Return the server under test and the reference server that it is compared with.
 
-    If both are the same program, the reference gets a different label.
+    The command-line options name both programs. If they name the same program, the reference server
+    gets a different label, so that the two can be told apart in the results.
     """
     subject, reference = Server.named(options.subject), Server.named(options.reference)
     if subject.label == reference.label:
@@ -186,9 +188,9 @@ def compare(
 
 
 def count_syncs(pair: Sequence[Member]) -> list[dict[str, Any]]:
-    """Use strace to count both servers' fsyncs during short runs of puts.
+    """Use strace to count both servers' fsyncs during short bursts of puts.
 
-    Returns one record for each concurrency level in TRACED_IN_FLIGHT.
+    Returns one record for each number of concurrent puts in TRACED_IN_FLIGHT (100 and 1,000).
     """
     return [
         {

@@ -78,7 +78,7 @@ class Calls(asyncio.Protocol):
         self.send(self.open(path, answered), message, end=True)
 
     def flush(self) -> None:
-        """Write the HTTP/2 engine's pending output."""
+        """Write the bytes that the HTTP/2 library has queued to the socket."""
         data = self._engine.data_to_send()
         if data and self._transport is not None:
             self._transport.write(data)

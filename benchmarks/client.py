@@ -1,13 +1,15 @@
-"""A gRPC load client with many HTTP/2 connections and streams, and no per-request coroutine.
+"""The load generator's gRPC client, which sends many concurrent requests at a low CPU cost.
 
-A `Load` decides when requests are sent, and a `LoadConnection` sends them. The connection parses
-responses and asks the Load for new requests within one `data_received` call, so each read is
-followed by a single write. The HTTP/2 engine is ngh2, as in the server, and costs 3 us per call.
+It uses many HTTP/2 connections and streams, and no coroutine per request. A `Load` decides when
+requests are sent, and a `LoadConnection` sends them. The connection parses responses and asks the
+Load for new requests within one `data_received` call, so each socket read is followed by a single
+write. HTTP/2 is handled by the ngh2 library, which the server also uses and which costs 3 us per
+call.
 
 Latency is measured from the moment a request was *due* to be sent, which avoids coordinated
-omission. In a closed loop, a request is due when the previous response arrives. In an open loop it
-is due at its scheduled time, so a one-second stall shows in every request that was due during that
-second.
+omission. In a closed loop (a fixed number of requests in flight), a request is due when the
+previous response arrives. In an open loop (a fixed request rate), it is due at its scheduled time,
+so a one-second stall shows in every request that was due during that second.
 """
 
 from __future__ import annotations
@@ -93,7 +95,10 @@ class Load:
         self._look_if_drained()
 
     def take(self, wanted: int) -> int:
-        """Return how many of the wanted requests may still be sent, and count them as sent."""
+        """Reserve up to `wanted` requests from the load's request limit; return how many to send.
+
+        Returns 0 once the load has stopped. Using up the limit stops the load.
+        """
         if self._left is None:
             return 0 if self.stopped else wanted
         granted = 0 if self.stopped else min(wanted, self._left)
@@ -167,7 +172,7 @@ class OpenLoop(Load):
         self._tick()
 
     def answered(self, connection: LoadConnection, free: int, now: float) -> None:
-        """Send overdue requests on the connection that has capacity again."""
+        """Send overdue requests on `connection`, whose responses have made room for more."""
         while self._next_due <= now and free and self._send(connection):
             free -= 1
         if self.stopped:
@@ -258,7 +263,7 @@ class LoadConnection(asyncio.Protocol):
         self.open[stream_id] = due
 
     def flush(self) -> None:
-        """Write the HTTP/2 engine's pending output."""
+        """Write the bytes that the HTTP/2 library has queued to the socket."""
         data = self._unsent()
         if data and self._transport is not None:
             self._transport.write(data)

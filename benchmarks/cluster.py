@@ -1,12 +1,14 @@
-"""`make bench-cluster`: like `make bench`, but with three members of trouped and three of etcd.
+"""`make bench-cluster`: compares the throughput and latency of trouped and etcd clusters.
 
-All six members run on this machine, and the load alternates between the two clusters. Connections
-are spread over all members, unless --target leader is given.
+Each cluster has three members. All six members run on this machine, and the load alternates between
+the two clusters. Client connections are spread over all members of a cluster, unless --target
+leader is given.
 
-A workload's floor is the minimum ratio of trouped's throughput to etcd's. With --tls, clients and
-peers use TLS, and the floors are derived from the ratios that were last measured without TLS.
+A workload may have a target, called its floor: the minimum acceptable ratio of trouped's throughput
+to etcd's. With --tls, clients and peers use TLS, and each floor is 0.9 times the ratio that was
+last measured without TLS.
 
-The benchmark rewrites its section of docs/benchmarks.md, whatever the results are. With --only,
+The benchmark rewrites its section of docs/benchmarks.md, even if a floor is missed. With --only,
 --quick or --no-docs it writes no file.
 """
 
@@ -65,7 +67,7 @@ def check_perf(cluster: Cluster) -> list[str]:
 def tls_workloads() -> list[Workload]:
     """Return the workloads for a TLS run, each with its minimum trouped/etcd throughput ratio.
 
-    The minimum is TLS_FLOOR times the ratio in the last saved run without TLS.
+    The minimum is TLS_FLOOR (0.9) times the ratio in the last saved results without TLS.
     """
     plain = results.load_sections().get("cluster", {"workloads": []})
     ratios = {each["name"]: report.ratio(each).median for each in plain["workloads"]}

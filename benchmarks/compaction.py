@@ -1,10 +1,11 @@
-"""`make bench-compaction`: checks that pruning compacted history does not stall puts.
+"""`make bench-compaction`: checks that deleting compacted key history does not stall puts.
 
 Puts are sent on a schedule, at half the server's measured maximum rate. Each put is timed from its
 scheduled time, so a stall shows in every put that it delays.
 
-Each round first builds up history and measures put latency for a fixed period. It then calls
-Compact (physical, on all history), and measures for an equally long period from that call on. The
+Each repetition of the measurement writes many revisions, and then measures put latency for a fixed
+period as a baseline. It then calls Compact on all history, with `physical` set so that the call
+waits for the deletion, and measures put latency for an equally long period from that call on. The
 benchmark rewrites its section of docs/benchmarks.md.
 """
 
@@ -37,7 +38,7 @@ GAP_SECONDS: Final = 1.0
 
 
 def saturation(member: Member, seconds: float) -> float:
-    """Measure the maximum puts per second, with IN_FLIGHT requests in flight and no rate limit."""
+    """Measure the maximum puts per second, with 100 puts in flight and no rate limit."""
     options = Options(op="put", in_flight=IN_FLIGHT, seconds=seconds, keys=KEYS)
     return load(member.endpoint, options).ops_per_second
 

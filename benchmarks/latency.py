@@ -1,4 +1,7 @@
-"""The statistics of one run: exact latency percentiles, and the worst latency per time bin."""
+"""Computes the load generator's statistics: latency percentiles and worst latency over time.
+
+The percentiles are exact. The worst latency is reported for each fixed-length time interval (bin).
+"""
 
 from __future__ import annotations
 

@@ -105,9 +105,9 @@ async def grant_all(endpoint: str, count: int, ttl: int) -> float:
 
 
 class Renewals:
-    """One LeaseKeepAlive stream, which renews a list of leases in turn and records latencies.
+    """One LeaseKeepAlive stream, which renews a list of leases round-robin and records latencies.
 
-    `_due` holds the scheduled times of the renewals in flight, oldest first.
+    `_due` holds the scheduled send times of the renewals in flight, oldest first.
     """
 
     def __init__(self, calls: Calls, leases: Sequence[int]) -> None:

@@ -1,8 +1,8 @@
-"""`make bench-maintenance`: measures puts while a million keys are backed up and defragmented.
+"""`make bench-maintenance`: measures put latency during a backup and a defragmentation.
 
-Puts are sent on a schedule, at a quarter of the server's measured maximum rate, and each is timed
-from its scheduled time. Latency is measured before and during each maintenance task. The same
-`etcdctl` is used for both servers.
+trouped and etcd are each measured with a million keys, using the same `etcdctl`. Puts are sent on a
+schedule, at a quarter of the server's measured maximum rate, and each is timed from its scheduled
+time. Latency is measured before and during each maintenance task.
 
 First a snapshot is saved, and restored into a separate directory. The snapshot is saved to memory
 (/dev/shm), because a real backup would not be written to the member's own disk. Then four fifths of
@@ -139,7 +139,10 @@ def delete_most(member: Member, keys: int) -> None:
 
 
 def settle(member: Member) -> None:
-    """Wait until the database's size in use stops changing, which means that pruning is done."""
+    """Wait until the server has finished deleting compacted history.
+
+    The deletion counts as finished when the database's size in use stops changing.
+    """
     before, in_use = 0.0, member.metrics()[IN_USE]
     while in_use != before:
         time.sleep(SETTLE_SECONDS)

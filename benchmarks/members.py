@@ -95,7 +95,7 @@ class Member:
 
     @property
     def pid(self) -> int:
-        """The pid of the server's top process. Raises MemberError if it is not running."""
+        """The pid of the server's main process. Raises MemberError if it is not running."""
         if self.process is None:
             raise MemberError(f"{self.server.label} is not running")
         return self.process.pid
@@ -184,7 +184,7 @@ class Member:
         _kill_session(pids[1:], process.pid)
 
     def kill(self) -> None:
-        """Send SIGKILL to the top process, and then to its remaining descendants."""
+        """Send SIGKILL to the server's main process, and then to its remaining descendants."""
         process, self.process = self.process, None
         if process is None:
             return

@@ -1,8 +1,9 @@
 """Compares two servers fairly on a machine whose speed drifts, by using paired runs.
 
-The servers run in the order A B, B A, A B, and so on, so that drift affects both equally. Each pair
-yields one ratio. Consecutive runs of the same server measure the noise, because their true ratio is
-1.
+A run is one measurement of one server. Servers A and B are measured in the order A B, B A, A B, and
+so on, so that drift affects both equally. Each pair of runs yields one ratio of A's result to B's.
+Measurement noise is estimated from the ratio between consecutive runs of the same server, which
+would be exactly 1 without noise.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""`make bench-scale`: measures startup time and memory with a million keys.
+"""`make bench-scale`: measures the startup time and memory of trouped and etcd at a million keys.
 
-Both servers run side by side, and are restarted alternately. A server is ready when it answers its
-first linearizable range. Writes its section of docs/benchmarks.md.
+The two servers run side by side, and are restarted alternately. Startup time lasts until the server
+answers its first linearizable read. The benchmark rewrites its section of docs/benchmarks.md.
 """
 
 from __future__ import annotations

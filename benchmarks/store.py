@@ -50,8 +50,10 @@ class Bench:
     def batch(self, keys: list[bytes]) -> bytes:
         """Encode the data of one Raft entry that puts `keys`.
 
-        The entry reports all but the last IN_FLIGHT earlier requests as answered, so that the state
-        machine can delete their stored results.
+        The state machine stores each request's result to detect duplicates, until a later entry
+        says that the request has been answered. This entry says so for all earlier requests except
+        the last 1,000 (IN_FLIGHT), so the stored results are deleted as they would be in a real
+        member.
         """
         requests = [PutRequest(key=key, value=self.value).SerializeToString() for key in keys]
         first_id = self.next_id

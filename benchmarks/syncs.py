@@ -1,8 +1,9 @@
-"""Measures group commit: how many puts share one fdatasync, by server metrics and by strace.
+"""Measures group commit: how many puts share one fdatasync.
 
-strace slows down every system call, so a traced run is short and is used only for counting. strace
-also sees syncs of files other than the Raft log (checkpoints, snapshots), so its counts are given
-per process.
+The syncs are counted in two ways: from the server's /metrics page, and with strace. strace slows
+down every system call, so a run under strace is short and is used only to count syncs, not to
+measure speed. strace also sees syncs of files other than the Raft log (checkpoints, snapshots). Its
+counts are given per process, so that those syncs can be told apart.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Makes single blocking gRPC calls over a plain socket, for example to probe for readiness.
 
-A gRPC library's channel would distort measured startup times, because it backs off between
-connection attempts.
+The benchmarks do not use a gRPC library for these probes. A library's channel backs off between
+connection attempts, so it would notice a started server late and inflate the measured startup time.
 """
 
 from __future__ import annotations

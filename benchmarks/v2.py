@@ -1,7 +1,7 @@
-"""`make bench-v2`: like `make bench`, but compares the v2 APIs of trouped and etcd.
+"""`make bench-v2`: compares the throughput and latency of the v2 HTTP API in trouped and etcd.
 
-Writes its section of docs/benchmarks.md, whatever the results are. With --only, --quick or
---no-docs it prints the table and writes no file.
+The benchmark rewrites its section of docs/benchmarks.md, even if trouped misses a target. With
+--only, --quick or --no-docs it prints the result table and writes no file.
 """
 
 from __future__ import annotations

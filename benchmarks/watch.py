@@ -47,9 +47,10 @@ _PREFIX: Final = struct.Struct(">BI")
 
 
 def puts(authority: str) -> Iterator[Request]:
-    """Yield put requests endlessly.
+    """Yield put requests endlessly, for the watch benchmark.
 
-    Each value ends with a marker and the request's creation time.
+    Each value ends with a fixed byte string (MARK) and the request's creation time. The watching
+    client counts events by searching for that string, and computes their latency from the time.
     """
     head = headers(PUT_PATH, authority)
     filling = b"x" * (VALUE_BYTES - len(MARK) - 8)

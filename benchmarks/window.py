@@ -1,4 +1,7 @@
-"""The measurement window of a run: after the warm-up, and before the final responses drain."""
+"""The period in which the load generator measures throughput.
+
+It begins after the warm-up, and ends before the generator waits for the last responses.
+"""
 
 from __future__ import annotations
 

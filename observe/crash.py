@@ -1,7 +1,10 @@
 """`troupectl crash`: reads the reports that the supervisor writes when an actor crashes.
 
-A report is a JSON file in `<data-dir>/member/crash`, named by time, actor and incarnation. It
-contains no stored values: the flight recorder holds no payloads, and quoted text is removed from
+A report is a JSON file in `<data-dir>/member/crash`. Its name consists of the time, the actor, and
+the actor's incarnation (a number that increases with each restart).
+
+A report contains none of the values that clients have stored. Its list of the actor's recent
+messages comes from the flight recorder, which holds no payloads, and quoted text is removed from
 exception messages.
 """
 

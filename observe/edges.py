@@ -16,10 +16,11 @@ INTERVAL_SECONDS: Final = 0.5
 def edges(view: MemberView, seconds: float = INTERVAL_SECONDS) -> list[dict[str, Any]]:
     """Measure the traffic on each edge (a sender and receiver pair) for `seconds`.
 
-    Returns one dict for each edge that was ever used. `sent` and `handled` count from the start of
-    the edge's current message stream. The byte, item, drop and loss counts include earlier streams
-    too. `per_second` is the send rate during the measurement. `batch_mean` is the mean number of
-    requests per message, or None if nothing was sent.
+    Returns one dict for each edge that was ever used. The messages on an edge are numbered in a
+    sequence, which can be reopened, for example when an actor restarts. `sent` and `handled` count
+    only the current sequence, whereas the byte, item, drop and loss counts include earlier
+    sequences too. `per_second` is the send rate during the measurement. `batch_mean` is the mean
+    number of requests per message, or None if nothing was sent.
     """
     before = {(edge.sender, edge.receiver): edge for edge in view.edges()}
     began = time.monotonic()

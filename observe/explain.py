@@ -29,9 +29,10 @@ from trouped.transport.shm.recorder import Kind, Record
 
 @frozen(kw_only=True)
 class Explanation:
-    """The latency breakdown of one batch of writes or one ReadIndex round.
+    """The latency breakdown of one batch of writes, or of one ReadIndex request.
 
-    `finished` is False while the request is in flight.
+    A ReadIndex request is the Raft leadership check that precedes linearizable reads. `finished` is
+    False while the request is in flight.
     """
 
     kind: str
@@ -51,7 +52,11 @@ class Explanation:
 
 
 class Explainer:
-    """Explains requests from one copy of a member's flight recorders."""
+    """Computes the latency breakdowns of a member's recent requests.
+
+    It works on one copy of the member's flight recorders, which are ring buffers of each actor's
+    recent messages.
+    """
 
     def __init__(self, view: MemberView, *, may_query: bool = False) -> None:
         """Copy the member's flight recorders.
@@ -62,7 +67,7 @@ class Explainer:
         self._causes = CauseFinder(self._index, may_query=may_query)
 
     def all(self, slower_than_ns: int = 0) -> list[Explanation]:
-        """Return every request that can be explained, slowest first."""
+        """Return the latency breakdown of each request in the flight recorders, slowest first."""
         found = [
             explained
             for name in self._index.by_actor
@@ -109,7 +114,11 @@ class Explainer:
 
 
 def explain(view: MemberView, *, slower_than_ms: float = 0.0, limit: int = 5) -> dict[str, Any]:
-    """Return the slowest writes and ReadIndex rounds that the flight recorders hold."""
+    """Return latency breakdowns of a member's slowest recent writes and ReadIndex requests.
+
+    Only requests that are still in the flight recorders (ring buffers of each actor's recent
+    messages) are considered.
+    """
     found = Explainer(view, may_query=True).all(round(slower_than_ms * 1e6))
     slowest = _with_timestamps([one.to_dict() for one in found[:limit]])
     return {"explained": len(found), "slowest": slowest}

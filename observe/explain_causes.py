@@ -32,10 +32,14 @@ SOLE_CAUSE_SHARE: Final = 0.8
 
 
 class CauseFinder:
-    """Determines what an actor was doing, or waiting for, during a span."""
+    """Determines what an actor was doing, or waiting for, during one span (stage) of a request."""
 
     def __init__(self, index: RecordIndex, *, may_query: bool) -> None:
-        """If `may_query` is set, the finder may block to ask the raft node which followers lag."""
+        """Create a finder that works on the flight recorder entries in `index`.
+
+        If `may_query` is set, the finder may also ask the raft node which followers lag, which
+        blocks.
+        """
         self._index = index
         self._may_query = may_query
 
@@ -65,7 +69,10 @@ class CauseFinder:
         return Span(span.actor, what, span.start_ns, span.length_ns, behind)
 
     def _completed_work(self, actor: str, start: int, end: int) -> tuple[int, str]:
-        """Return an actor's busy time within an interval, and its main kind of work."""
+        """Return how long an actor was busy between `start` and `end`, and what it mostly did.
+
+        The work is named by its message type or client operation. Raft log syncs are not counted.
+        """
         index = self._index
         sync = index.tag("Sync")  # may run on another thread, so it does not occupy the actor
         shares: dict[str, int] = {}

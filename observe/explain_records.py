@@ -1,8 +1,11 @@
 """Finds the flight recorder entries (records) that belong to one request.
 
-A message between two actors is recorded twice, by its sender and by its receiver. The two records
-are matched by the message's sequence number on that edge. A response is matched to its request by
-the correlation number, which is the number of the first client request in the batch.
+A flight recorder is a ring buffer of one actor's recent messages. A message between two actors is
+therefore recorded twice, by its sender and by its receiver. The two records are matched by the
+message's sequence number, which counts the messages from that sender to that receiver.
+
+A response is matched to its request by the correlation number that both carry. Client requests are
+numbered and sent in batches, and the correlation number is that of the batch's first request.
 """
 
 from __future__ import annotations
@@ -16,7 +19,10 @@ from trouped.transport.shm.recorder import Kind, Record
 
 
 class RecordIndex:
-    """A copy of all of a member's flight recorders, taken at `now_ns` and indexed by edge."""
+    """A searchable copy of a member's flight recorders, the buffers of actors' recent messages.
+
+    The copy was taken at `now_ns`. Its records are indexed by sender and receiver.
+    """
 
     def __init__(self, view: MemberView) -> None:
         self.view = view
@@ -35,7 +41,7 @@ class RecordIndex:
                     self._lookups.setdefault(name, []).append(record)
 
     def tag(self, type_name: str) -> int | None:
-        """Return the tag of a message type, or None if the member does not know that type."""
+        """Return a message type's numeric wire tag, or None if the member has no such type."""
         return self._tags.get(type_name)
 
     def sample(self, name: str) -> Sample:
@@ -79,7 +85,10 @@ class RecordIndex:
         return None
 
     def applied(self, gateway: str, sent: Record) -> Record | None:
-        """Find the applier's record of the Applied that answers a Propose."""
+        """Find the applier's record of sending the results (Applied) of a batch of writes.
+
+        `sent` is the gateway's record of sending that batch in a Propose message.
+        """
         tag = self.tag("Applied")
         for record in self._edge(APPLIER, Kind.OUT, gateway):
             if record.tag == tag and record.correlation and _covers(record, sent):
@@ -87,13 +96,15 @@ class RecordIndex:
         return None
 
     def read_states_sent(self, gateway: str, sent: Record) -> Record | None:
-        """Find the raft node's record of the ReadStates that answers a ReadIndex."""
+        """Find the raft node's record of sending its reply (ReadStates) to a ReadIndex request."""
         return self._read_states(self._edge(RAFT_NODE, Kind.OUT, gateway), sent)
 
     def read_states_received(self, gateway: str, sent: Record) -> Record | None:
-        """Find the gateway's record of the ReadStates that answers the ReadIndex in `sent`.
+        """Find the gateway's record of receiving the reply (ReadStates) to a ReadIndex request.
 
-        This record may still exist after the raft node's record has been overwritten.
+        `sent` is the gateway's record of that request. Each actor has its own ring buffer of
+        records, so the gateway's record may still exist after the raft node's record of the reply
+        has been overwritten.
         """
         return self._read_states(self._edge(gateway, Kind.IN, RAFT_NODE), sent)
 
@@ -115,9 +126,9 @@ class RecordIndex:
         return lookup if message is None or lookup.time_ns < message.time_ns else None
 
     def has_later_response(self, gateway: str, responder: str, sent: Record) -> bool:
-        """Return whether `responder` has answered a request that is later than `sent`.
+        """Return whether `responder` has answered a request that `gateway` sent after `sent`.
 
-        If so, the request in `sent` has been answered too.
+        True means that the earlier request, recorded in `sent`, has been answered too.
         """
         return any(
             record.correlation > sent.correlation and record.time_ns > sent.time_ns
@@ -150,21 +161,22 @@ class RecordIndex:
 
 
 def _covers(results: Record, sent: Record) -> bool:
-    """Return whether the record `results` answers the batch of requests recorded in `sent`.
+    """Return whether `results`, the record of a response, answers the request batch in `sent`.
 
-    It must include the batch's first request number, and must not be older than `sent`.
+    It does if the response's range of request numbers includes the batch's first request, and the
+    response is not older than the batch.
     """
     includes = results.correlation <= sent.correlation < results.correlation + results.items
     return includes and results.time_ns >= sent.time_ns
 
 
 def end_ns(record: Record) -> int:
-    """Return the time at which the recorded work ended."""
+    """Return the time at which an actor finished the work in a flight recorder entry."""
     return record.time_ns + record.work_ns
 
 
 def overlap_ns(record: Record, start: int, end: int) -> int:
-    """Return how much of the recorded work lies within an interval."""
+    """Return how many nanoseconds of the work in a flight recorder entry lie in an interval."""
     return max(0, min(end_ns(record), end) - max(record.time_ns, start))
 
 

@@ -1,9 +1,10 @@
 """Corrects the latency breakdown of a write that the applier executed speculatively.
 
-The raft node may send entries to the applier (Apply) before they are committed: before a quorum has
-acknowledged them or, if it is the sole voter, before its own log is synced. The client still has to
-wait for the commit. That wait is therefore attributed to the raft node, whatever the applier is
-doing meanwhile.
+The raft node may send entries to the applier, in an Apply message, before they are committed. In a
+cluster with several voters, that means before a quorum has acknowledged them. On a sole voter, it
+means before the Raft log is synced. The client gets no response until the entries are committed.
+The breakdown therefore attributes the time until the commit to the raft node, even if the applier
+was working during that time.
 """
 
 from __future__ import annotations
@@ -15,9 +16,11 @@ from trouped.transport.shm.recorder import Record
 
 
 def committing_message(index: RecordIndex, apply: Record | None) -> Record | None:
-    """Return the record of the message that allowed the applier to commit a write.
+    """Return the record of the message that told the applier that a write is committed in Raft.
 
-    That is `apply` itself, or the next CommittedTo message if the Apply was speculative.
+    `apply` is the record of the Apply message that carried the write. If that Apply was speculative
+    (sent before a quorum had the write), the raft node's next CommittedTo message is returned.
+    Otherwise `apply` itself is returned.
     """
     if apply is not None and apply.operations & Operation.AHEAD:
         return index.next_to_applier("CommittedTo", apply.time_ns)
@@ -45,7 +48,8 @@ def add_sync_after_apply(
 def _flush_end_ns(index: RecordIndex, apply: Record) -> int:
     """Return the time at which the raft node finished the Flush during which it sent `apply`.
 
-    Returns the current time if that Flush is still running, and 0 if no Flush sent the message.
+    A Flush is the step after a batch of messages in which the raft node writes its log. Returns the
+    current time if that Flush is still running, and 0 if `apply` was not sent during a Flush.
     """
     flush = index.tag("Flush")
     for record in index.by_actor[RAFT_NODE]:

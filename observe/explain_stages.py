@@ -45,7 +45,10 @@ class Stages:
 
 
 def write_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | None:
-    """Return the stages of a batch of writes, or None if too few of its records are left."""
+    """Return the latency stages of a batch of writes.
+
+    Returns None if too many of the batch's flight recorder entries have been overwritten.
+    """
     lookup = index.database_lookup(gateway, sent)
     timeline = Timeline(sent.time_ns, None if lookup is None else lookup.time_ns)
     answer = index.applied(gateway, sent)
@@ -64,7 +67,10 @@ def write_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | Non
 
 
 def read_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | None:
-    """Return the stages of a ReadIndex round, or None if too few of its records are left."""
+    """Return the latency stages of a ReadIndex request, which precedes linearizable reads.
+
+    Returns None if too many of the request's flight recorder entries have been overwritten.
+    """
     timeline = Timeline(sent.time_ns)
     answer = index.read_states_sent(gateway, sent)
     location: Location = (RAFT_NODE, AT_WORK)
@@ -89,7 +95,11 @@ def read_stages(index: RecordIndex, gateway: str, sent: Record) -> Stages | None
 def _follow_write(
     index: RecordIndex, timeline: Timeline, gateway: str, sent: Record, answer: Record | None
 ) -> Location:
-    """Add a write's spans in the raft node and the applier; return its last known location."""
+    """Add to `timeline` the time that a write spent in the raft node and in the applier.
+
+    Returns the (actor, stage) in which the flight recorders last show the write, or None if
+    unknown.
+    """
     proposed = index.received(RAFT_NODE, gateway, sent)
     if proposed is None:
         return _mailbox(index, RAFT_NODE, gateway, sent)
@@ -134,15 +144,16 @@ def _add_raft_spans(index: RecordIndex, timeline: Timeline, since: int, until: i
 
 
 def _mailbox(index: RecordIndex, receiver: str, sender: str, sent: Record) -> Location:
-    """Return where a message is, given that its receiver has no record of handling it.
+    """Locate a message for which the receiver's flight recorder has no entry.
 
-    It is either still in the receiver's mailbox, or its record was overwritten (None).
+    Returns (receiver, IN_MAILBOX) if the message is still queued. Otherwise its entry has been
+    overwritten, and the result is None.
     """
     return (receiver, IN_MAILBOX) if index.is_queued(receiver, sender, sent) else None
 
 
 def _finished(timeline: Timeline, gateway: str, responder: str, delivered: Record) -> Stages:
-    """Complete a timeline with the gateway's handling of the response."""
+    """Add a request's last span, in which the gateway handles the response, to its timeline."""
     if not timeline.spans:
         timeline.add(responder, UNRECORDED, delivered.time_ns - delivered.wait_ns)
     timeline.add(gateway, IN_MAILBOX, delivered.time_ns)

@@ -162,7 +162,10 @@ class MemberView:
         return self.shm.get("raft-node", self._raft[slot_name]) if slot_name in self._raft else 0
 
     def doing_operations(self, name: str) -> int:
-        """Return the client operations that an actor is executing now, as a kv.operations mask."""
+        """Return the kinds of client operation, such as Put, that an actor is executing now.
+
+        The result is a bit mask of the flags in kv.operations.
+        """
         return self.shm.get(name, Cell.OPERATIONS)
 
     def records(self, name: str) -> list[Record]:
@@ -197,7 +200,7 @@ class MemberView:
         return sorted(found, key=lambda waiting: -waiting.age_seconds)
 
     def edge(self, sender: str, receiver: str) -> EdgeSample:
-        """Sample one edge."""
+        """Return the current message counters of one edge (a sender and receiver pair)."""
         fields, first = self.shm.slots, self.shm.edge(sender, receiver)
         return EdgeSample(
             sender=sender,
@@ -215,7 +218,7 @@ class MemberView:
         )
 
     def edges(self) -> list[EdgeSample]:
-        """Return the edges that were ever used."""
+        """Return the message counters of each sender and receiver pair that was ever used."""
         names = self.shm.names
         found = [self.edge(sender, receiver) for sender in names for receiver in names]
         return [edge for edge in found if edge.stream or edge.dropped] + self._direct_edges()
@@ -241,7 +244,7 @@ class MemberView:
         return found
 
     def _direct_edges(self) -> list[EdgeSample]:
-        """Return the edges between the raft node and its peers."""
+        """Return the message counters of the raft node's direct connections to its peers."""
         found = []
         for member, fields in self.peer_table("direct").items():
             peer = f"{member:x}"

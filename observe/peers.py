@@ -1,4 +1,8 @@
-"""Statistics of the links to peers, for `troupectl edges`, `top` and the status page."""
+"""Reads the state, round-trip time and traffic of this member's connections to each peer.
+
+All connections to one peer together are called a link. `troupectl edges`, `troupectl top` and the
+status page show these figures.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +16,11 @@ from trouped.transport.shm.table import text_of
 
 @frozen(kw_only=True)
 class PeerSample:
-    """The state and counters of the link to one peer, covering all actors that use it.
+    """The state and traffic counters of this member's connections to one peer, over all actors.
 
     `round_trip_ns` is None while the peer is not responding. `direct` means that the two raft nodes
-    have their own connections in both directions. `disconnected` counts how often the peer has
-    stopped responding.
+    are connected to each other in both directions, bypassing the transport actor. `disconnected`
+    counts how often the peer has stopped responding.
     """
 
     id: str
@@ -32,7 +36,7 @@ class PeerSample:
 
 
 def samples(view: MemberView) -> dict[str, PeerSample]:
-    """Sample all links, by member ID in hexadecimal."""
+    """Return the connection state and counters for each peer, by member ID in hexadecimal."""
     direct, found = view.peer_table("direct"), {}
     for member, fields in view.peer_table("peers").items():
         own, is_active = direct.get(member, {}), bool(fields["active_since_ns"])
@@ -58,14 +62,17 @@ def _name(view: MemberView, slot: int) -> str:
 
 
 class PeerRates:
-    """Computes link rates between successive samples. Construction takes the first sample."""
+    """Computes the byte rates to and from each peer, between successive samples of the counters.
+
+    The constructor takes the first sample.
+    """
 
     def __init__(self, view: MemberView) -> None:
         self._view = view
         self._before, self._began = samples(view), time.monotonic()
 
     def rows(self) -> list[dict[str, Any]]:
-        """Return a dict for each peer link, with its state and its rates since the last sample."""
+        """Return a dict per peer: its connection state, and byte rates since the last sample."""
         now, at = samples(self._view), time.monotonic()
         found = rows(now, self._before, at - self._began)
         self._before, self._began = now, at
@@ -75,7 +82,7 @@ class PeerRates:
 def rows(
     now: dict[str, PeerSample], before: dict[str, PeerSample], seconds: float
 ) -> list[dict[str, Any]]:
-    """Return a dict of state and byte rates for each peer link, sorted by the peer's name.
+    """Return a dict per peer, with its connection state and byte rates, sorted by peer name.
 
     The rates compare the samples in `now` with those in `before`, taken `seconds` earlier.
     """
@@ -84,9 +91,10 @@ def rows(
 
 
 def row(now: PeerSample, then: PeerSample, seconds: float) -> dict[str, Any]:
-    """Return a peer link's state, and its byte rates between two samples `seconds` apart.
+    """Return one peer's connection state, and its byte rates between two samples `seconds` apart.
 
-    A restart of the transport resets the byte counters, so a negative rate is reported as 0.
+    A restart of the transport actor resets the byte counters, which would make a rate negative.
+    Such a rate is reported as 0.
     """
     return {
         "id": now.id,

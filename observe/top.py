@@ -16,7 +16,10 @@ def samples(view: MemberView, *, memory: bool = False) -> dict[str, Sample]:
 
 
 def rates(view: MemberView, before: dict[str, Sample], seconds: float) -> list[dict[str, Any]]:
-    """Return a dict of load figures for each actor, since the samples taken `seconds` ago."""
+    """Return a dict per actor, with its message rates, CPU use and memory.
+
+    The rates cover the time since the samples in `before`, which were taken `seconds` ago.
+    """
     return [
         row(view.sample(name, memory=True), before[name], seconds)
         for name in view.actors()
@@ -65,7 +68,7 @@ def row(now: Sample, then: Sample, seconds: float) -> dict[str, Any]:
 
 
 def once(view: MemberView, seconds: float = INTERVAL_SECONDS) -> list[dict[str, Any]]:
-    """Measure for `seconds`, and return a dict of load figures for each actor."""
+    """Measure for `seconds`; return a dict per actor with its message rates, CPU and memory."""
     before, began = samples(view), time.monotonic()
     time.sleep(seconds)
     return rates(view, before, time.monotonic() - began)

@@ -1,7 +1,8 @@
 """`troupectl tree`: the supervised actors, with their states and restart counts.
 
-Only the supervisor knows how close each actor is to its restart limit, and why the actor last
-exited. If the supervisor does not respond, everything else is still shown, from shared memory.
+Most of the output comes from shared memory, and is shown even if the supervisor does not respond.
+Two details are known only to the supervisor and are missing in that case: how close each actor is
+to its restart limit, and the full reason for its last exit.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ def ask_supervisor(view: MemberView, cmd: str) -> dict[str, Any] | None:
 
 
 def tree(view: MemberView) -> dict[str, Any]:
-    """Return the supervision tree as data."""
+    """Return a dict that describes the member and each actor under its supervisor.
+
+    For each actor, it gives the state, pid, restart count, restart limit and last exit.
+    """
     response = ask_supervisor(view, "tree")
     reported = {child["name"]: child for child in response["children"]} if response else {}
     specs = {spec["name"]: spec for spec in view.info["children"]}

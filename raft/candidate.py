@@ -46,13 +46,16 @@ def on_snap(r: Raft, message: MsgSnap) -> None:
 
 
 def on_vote_resp(r: Raft, message: MsgVoteResp) -> None:
-    """Count a vote. It is ignored if this node is only a pre-candidate."""
+    """Count a response to this candidate's vote request.
+
+    A pre-candidate ignores the response, because it has asked only for pre-votes.
+    """
     if r.state is CANDIDATE:
         _count(r, message)
 
 
 def on_pre_vote_resp(r: Raft, message: MsgPreVoteResp) -> None:
-    """Count a pre-vote."""
+    """Count a response to this pre-candidate's pre-vote request."""
     if r.state is PRE_CANDIDATE:
         _count(r, message)
 

@@ -84,9 +84,10 @@ class Changer:
         self._max_inflight_bytes = max_inflight_bytes
 
     def apply(self, change: ConfChangeV2) -> Configured:
-        """Return the configuration and progress after `change`. Raises ConfChangeError.
+        """Return the configuration, and each member's replication progress, after `change`.
 
-        The change is a simple one, enters a joint configuration, or leaves a joint configuration.
+        Depending on its contents, the change is made without joint consensus, enters a joint
+        configuration, or leaves one. Raises ConfChangeError.
         """
         if leaves_joint(change):
             return self.leave_joint()
@@ -96,7 +97,10 @@ class Changer:
         return self.simple(change.changes)
 
     def simple(self, changes: Sequence[ConfChangeSingle]) -> Configured:
-        """Change at most one voter. Raises ConfChangeError."""
+        """Compute a change without joint consensus, which may add or remove at most one voter.
+
+        Raises ConfChangeError.
+        """
         draft = self._draft()
         if draft.voters_outgoing:
             raise ConfChangeError("can't apply simple config change in joint config")
@@ -108,9 +112,10 @@ class Changer:
     def enter_joint(
         self, changes: Sequence[ConfChangeSingle], *, auto_leave: bool = False
     ) -> Configured:
-        """Enter a joint configuration of the current voters and those after `changes`.
+        """Compute the joint configuration that begins a membership change.
 
-        Raises ConfChangeError.
+        Its outgoing half holds the current voters, and its incoming half the voters after
+        `changes`. Raises ConfChangeError.
         """
         draft = self._draft()
         if draft.voters_outgoing:
@@ -264,11 +269,12 @@ def restore(
     max_inflight: int = 1,
     max_inflight_bytes: int = NO_LIMIT,
 ) -> Configured:
-    """Return the configuration that `conf_state` describes. Raises ConfChangeError.
+    """Rebuild the configuration that a stored `conf_state` describes. Raises ConfChangeError.
 
-    The configuration is rebuilt from an empty one by ordinary changes, so only reachable
-    configurations can be restored. For a joint configuration, the outgoing voters are added one by
-    one, and one joint change then produces the rest.
+    The function starts from an empty configuration and applies ordinary membership changes, so it
+    can restore only a configuration that such changes can produce. For a joint configuration, it
+    first adds the outgoing voters one by one. A single joint change then removes them from the
+    incoming half, and adds the incoming voters and the learners.
     """
 
     def changer(configured: Configured) -> Changer:

@@ -33,7 +33,10 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """raftpb.ConfChangeTransition: how a change uses joint consensus."""
+    """Whether a configuration change uses joint consensus, and how the joint configuration ends.
+
+    The values are those of raftpb.ConfChangeTransition.
+    """
 
     AUTO = 0
     """Use a simple change if there is a single operation; otherwise behave as JOINT_IMPLICIT."""
@@ -50,8 +53,8 @@ class ConfChangeTransition(IntEnum):
 class ConfChangeSingle:
     """One operation of a configuration change, such as adding or removing one node.
 
-    An operation with `node_id` 0 does nothing. The application applies such an operation in place
-    of a committed change that it rejects.
+    An operation with `node_id` 0 does nothing. If the application rejects a change that is already
+    committed, it passes Raft such a no-op in place of the change.
     """
 
     type: ConfChangeType

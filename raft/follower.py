@@ -88,8 +88,8 @@ def on_forget_leader(r: Raft, _: MsgForgetLeader) -> None:
 def on_timeout_now(r: Raft, message: MsgTimeoutNow) -> None:
     """Start an election at the leader's request, as the last step of a leadership transfer.
 
-    The election skips the pre-vote, and voters take part even if they have recently heard from the
-    leader.
+    The election skips the pre-vote. Voters normally ignore a vote request if they have recently
+    heard from the leader, but they answer this one.
     """
     r.trace(
         INFO,
@@ -116,12 +116,13 @@ def on_read_index(r: Raft, message: MsgReadIndex) -> None:
 def on_read_index_resp(r: Raft, message: MsgReadIndexResp) -> None:
     """Record the leader's answer to this follower's ReadIndex request.
 
-    The answer also carries the position (sequence number) of the leader's newest unconfirmed read.
-    The follower echoes that position in its next ReadIndex request, which the leader counts as a
-    heartbeat response.
+    The answer also carries the sequence number of the leader's newest unconfirmed read. The
+    follower echoes that number in its next ReadIndex request, and the leader counts the echo as a
+    heartbeat response that confirms its leadership.
 
-    Unlike in etcd-io/raft, the answer resets the election timer, as a heartbeat does. The echo
-    therefore tells the leader that this node still followed it, and that its lease was renewed.
+    For the echo to mean as much as a heartbeat response, the answer must have the effect of a
+    heartbeat. Unlike in etcd-io/raft, it therefore resets this follower's election timer, which
+    renews the leader's lease.
     """
     r.election_elapsed = 0
     if message.newest:
@@ -164,7 +165,7 @@ def handle_heartbeat(r: Raft, message: MsgHeartbeat) -> None:
 
 
 def handle_snapshot(r: Raft, message: MsgSnap) -> None:
-    """Restore the snapshot if it is needed, and acknowledge it."""
+    """Install the leader's snapshot if this node's Raft log lacks its contents, and reply."""
     metadata = message.snapshot.metadata
     restored = restore(r, message.snapshot)
     r.trace(

@@ -82,7 +82,10 @@ def on_prop(r: Raft, message: MsgProp) -> None:
 
 
 def _check_conf_change(r: Raft, place: int, entry: Entry) -> Entry:
-    """Return `entry`, or an empty entry if it holds a configuration change that is refused now."""
+    """Return a proposed `entry`, or an empty entry if it is a refused configuration change.
+
+    For example, a change is refused while an earlier one has not been applied yet.
+    """
     if entry.type == TYPE_NORMAL:
         return entry
     change = decode(entry.type, entry.data)
@@ -321,7 +324,12 @@ def release_pending_reads(r: Raft) -> None:
 
 
 def needs_round(r: Raft, message: MsgReadIndex) -> bool:
-    """Return whether this read needs a heartbeat round to confirm leadership (read_only.py)."""
+    """Return whether a ReadIndex request must wait for a quorum to answer a new heartbeat.
+
+    The heartbeat confirms that this node is still the leader. It is not needed if this node is the
+    only voter, if reads are lease-based, or if the request comes from a follower in the current
+    term that forms a quorum with the leader (see read_only.py).
+    """
     if r.tracker.singleton == r.id or r.read_only.option is ReadOnlyOption.LEASE_BASED:
         return False
     if message.follows != r.term:

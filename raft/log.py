@@ -238,7 +238,11 @@ class RaftLog:
         return self.unstable.snapshot is not None
 
     def max_appliable_index(self, allow_unstable: bool) -> int:
-        """Return the last index that may be applied now."""
+        """Return the last index that may be applied now.
+
+        That is the commit index, limited to entries that are durable locally unless
+        `allow_unstable`.
+        """
         if allow_unstable:
             return self.committed
         return min(self.committed, self.unstable.offset - 1)

@@ -32,7 +32,7 @@ It makes a voter consider the request even if the voter has recently heard from 
 
 @message
 class MsgHup:
-    """Local: start an election."""
+    """A message from the node to itself, which makes it start an election."""
 
     to: int
     from_: int
@@ -41,7 +41,7 @@ class MsgHup:
 
 @message
 class MsgBeat:
-    """Local: the leader's heartbeat interval has passed."""
+    """A message from the leader to itself: the heartbeat interval has passed."""
 
     to: int
     from_: int
@@ -50,7 +50,10 @@ class MsgBeat:
 
 @message
 class MsgCheckQuorum:
-    """Local: the leader must check that a quorum was active in the last election timeout."""
+    """A periodic message from the leader to itself, which makes it check that it has a quorum.
+
+    The leader steps down unless a quorum was active during the last election timeout.
+    """
 
     to: int
     from_: int
@@ -82,11 +85,12 @@ class MsgApp:
 
 @message
 class MsgAppResp:
-    """The answer to MsgApp. Unless `reject` is set, the logs match up to `index`.
+    """A follower's answer to MsgApp. Unless `reject` is set, the logs match up to `index`.
 
-    In a rejection, `index` is the index of the rejected MsgApp. `reject_hint` and `log_term` then
-    tell the leader where to retry. They are the index and term of the follower's last entry at or
-    before `index` whose term does not exceed the leader's term at `index`.
+    In a rejection, `index` repeats the `index` of the rejected MsgApp, and `reject_hint` and
+    `log_term` tell the leader where to retry. To find them, the follower searches its log backwards
+    from `index` for the first entry whose term is at most the rejected MsgApp's `log_term`.
+    `reject_hint` is that entry's index, and `log_term` is its term.
     """
 
     to: int
@@ -181,7 +185,7 @@ class MsgHeartbeatResp:
 
 @message
 class MsgUnreachable:
-    """Local: the transport could not deliver the last message to `from_`."""
+    """Tells the local node that the transport could not deliver a message to the member `from_`."""
 
     to: int
     from_: int
@@ -190,7 +194,10 @@ class MsgUnreachable:
 
 @message
 class MsgSnapStatus:
-    """Local: the snapshot transfer to the member `from_` has ended. `reject` means it failed."""
+    """Tells the local leader that its snapshot transfer to the member `from_` has ended.
+
+    `reject` means that the transfer failed.
+    """
 
     to: int
     from_: int
@@ -218,7 +225,7 @@ class MsgTimeoutNow:
 
 @message
 class MsgForgetLeader:
-    """Local: forget the leader, so that this follower can grant pre-votes immediately."""
+    """Tells the local follower to forget its leader, so that it can grant pre-votes at once."""
 
     to: int
     from_: int
@@ -278,7 +285,7 @@ class MsgStorageAppendResp:
 
 @message
 class MsgStorageApplyResp:
-    """From the apply thread: these committed entries are applied."""
+    """The report to Raft, from the thread that applies entries, that `entries` are now applied."""
 
     to: int
     from_: int
@@ -305,7 +312,10 @@ class MsgStorageAppend:
 
 @message
 class MsgStorageApply:
-    """To the apply thread: apply the committed `entries`, then deliver `responses`."""
+    """Asks the thread that applies entries to apply the committed `entries`.
+
+    The thread then delivers the messages in `responses`.
+    """
 
     to: int
     from_: int
@@ -394,5 +404,5 @@ RESPONSES: Final[frozenset[type[Message]]] = frozenset(
 
 
 def is_local_target(id_: int) -> bool:
-    """Return whether `id_` is one of this member's own storage threads."""
+    """Return whether `id_` is the special address of the local log-writing or apply thread."""
     return id_ >= LOCAL_APPLY_THREAD

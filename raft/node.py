@@ -273,17 +273,20 @@ class Raft:
     # Campaigning
 
     def promotable(self) -> bool:
-        """Return whether this node may become the leader."""
+        """Return whether this node may become the leader.
+
+        It may if it is a voter and has no snapshot waiting to be installed.
+        """
         progress = self.tracker.progress.get(self.id)
         if progress is None or progress.is_learner:
             return False
         return not self.log.has_next_or_in_progress_snapshot()
 
     def hup(self, campaign_type: CampaignType) -> None:
-        """Start an election campaign, if this node may.
+        """Start an election campaign, unless this node is not allowed to.
 
-        It may not if it is already the leader, is not promotable, or has committed configuration
-        changes that are not applied yet.
+        A node does not campaign if it is already the leader, is not a voter, has a snapshot waiting
+        to be installed, or has committed configuration changes that are not applied yet.
         """
         if self.state is LEADER:
             self.trace(DEBUG, f"{self.id:x} ignoring MsgHup because already leader")
@@ -307,7 +310,10 @@ class Raft:
         return any(entry.type != TYPE_NORMAL for page in pages for entry in page)
 
     def campaign(self, campaign_type: CampaignType) -> None:
-        """Request votes from all voters. This node's own vote counts only once it is durable."""
+        """Request votes from all voters.
+
+        This node's vote for itself is counted only after that vote has been written to disk.
+        """
         pre = campaign_type is CampaignType.PRE_ELECTION
         if pre:
             self.become_pre_candidate()

@@ -118,7 +118,11 @@ class Progress:
         self.inflights.reset()
 
     def become_probe(self) -> None:
-        """Enter the probe state, starting after the matched entries or the pending snapshot."""
+        """Switch to probing: one MsgApp at a time, to find where the follower's log matches.
+
+        Probing starts after the last entry known to match, or after the snapshot that was being
+        sent.
+        """
         self.next = max(self.match, self.pending_snapshot) + 1
         self._reset_state(PROBE)
         self.sent_commit = min(self.sent_commit, self.next - 1)
@@ -151,7 +155,7 @@ class Progress:
             raise InvariantError(f"sending append in unhandled state {self.state}")
 
     def can_bump_commit(self, index: int) -> bool:
-        """Return whether sending the commit index `index` could advance the follower's own."""
+        """Return whether sending the commit index `index` could advance the follower's commit."""
         return self.sent_commit < index and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:

@@ -88,7 +88,10 @@ def describe_ids(voters: Collection[int]) -> str:
 
 
 def describe(voters: Collection[int], acked: Mapping[int, int]) -> str:
-    """Return a text bar chart that shows, for each voter, how many others are behind it."""
+    """Return a text bar chart of the log indexes that the voters have acknowledged.
+
+    The length of a voter's bar is the number of voters that have acknowledged a lower index.
+    """
     count = len(voters)
     if count == 0:
         return "<empty majority quorum>"

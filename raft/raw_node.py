@@ -126,8 +126,8 @@ class RawNode:
     def campaign(self, force: bool = False) -> None:
         """Start an election now.
 
-        With `force`, the pre-vote is skipped, and voters take part even if they have recently heard
-        from a leader.
+        With `force`, the pre-vote is skipped, and even voters that have recently heard from a
+        leader answer the vote request instead of ignoring it.
         """
         if force:
             self.raft.hup(CampaignType.TRANSFER)
@@ -180,7 +180,10 @@ class RawNode:
         step(self.raft, MsgReadIndex(NONE, NONE, 0, context))
 
     def needs_round(self, request: MsgReadIndex) -> bool:
-        """Return whether this leader needs a heartbeat round before it can answer a read."""
+        """Return whether a ReadIndex request must wait for a quorum to answer a new heartbeat.
+
+        The heartbeat confirms that this node is still the leader. See `leader.needs_round`.
+        """
         return needs_round(self.raft, request)
 
     def transfer_leader(self, to: int) -> None:
@@ -215,7 +218,11 @@ class RawNode:
         return bool(r.msgs or r.read_states or self._has_changed())
 
     def _has_changed(self) -> bool:
-        """Return whether a Ready would hold more than `Raft.msgs` and read states."""
+        """Return whether the next Ready has anything to write or apply, or a change of state.
+
+        Messages that must wait for a write count too. Other outgoing messages (`Raft.msgs`) and
+        answers to ReadIndex requests do not.
+        """
         r = self.raft
         log = r.log
         unstable = log.unstable
@@ -238,7 +245,10 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Return the pending work, and mark it as in progress."""
+        """Return a Ready with the pending writes, messages and entries to apply.
+
+        That work is marked as in progress, so that no later Ready repeats it.
+        """
         r = self.raft
         log = r.log
         if self._on_advance:

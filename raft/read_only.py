@@ -72,7 +72,7 @@ class ReadOnly:
         self._unconfirmed.append((request, index))
 
     def newest(self) -> bytes:
-        """Return the position (sequence number) of the newest pending read, as a message context.
+        """Return the newest pending read's sequence number, encoded for a heartbeat's `context`.
 
         The result is empty if no read is pending.
         """
@@ -81,9 +81,9 @@ class ReadOnly:
         return (self._confirmed + len(self._unconfirmed)).to_bytes(8, "little")
 
     def recv_ack(self, from_: int, context: bytes) -> None:
-        """Record that a member has acknowledged all reads up to the position in `context`.
+        """Record that a member has acknowledged all reads up to the sequence number in `context`.
 
-        A position beyond the newest read was never sent by this leader, and is ignored.
+        A number beyond the newest read was never sent by this leader, and is ignored.
         """
         position = int.from_bytes(context, "little")
         if position <= self._confirmed + len(self._unconfirmed):

@@ -1,4 +1,8 @@
-"""The roles of a Raft node, and the small value types that a Ready reports."""
+"""Defines the Raft roles and campaign types, and the SoftState and ReadState records.
+
+SoftState (the leader and the node's role) and ReadState (the answer to a ReadIndex request) are
+reported to the caller in a Ready.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from trouped.raft.messages import NONE
 
 
 class StateType(IntEnum):
-    """The role of a node."""
+    """The Raft role of a node: follower, pre-candidate, candidate or leader."""
 
     FOLLOWER = 0
     CANDIDATE = 1
@@ -28,7 +32,7 @@ PRE_CANDIDATE: Final = StateType.PRE_CANDIDATE
 
 
 class CampaignType(Enum):
-    """Why a node campaigns."""
+    """The kind of election campaign: a pre-vote, a normal election, or a leadership transfer."""
 
     PRE_ELECTION = "CampaignPreElection"
     ELECTION = "CampaignElection"

@@ -1,4 +1,4 @@
-"""Measures the size of entries, and truncates a run of entries to a size limit."""
+"""Measures the size of Raft log entries, and truncates a list of entries to a size limit."""
 
 from __future__ import annotations
 

@@ -14,7 +14,11 @@ from trouped.raft.tracker import TrackerConfig
 
 @slotted
 class Status:
-    """A Raft node's state, with the fields of etcd-io/raft's Status."""
+    """A copy of a Raft node's term, vote, role, leader, log indexes and configuration.
+
+    A leader's status also has each member's replication progress. The fields follow etcd-io/raft's
+    Status.
+    """
 
     id: int
     hard_state: HardState

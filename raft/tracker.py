@@ -1,4 +1,4 @@
-"""Tracks the active configuration, each member's progress, and the current election's votes."""
+"""Tracks a Raft cluster's voters and learners, their replication progress, and their votes."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class Tracker:
         self.singleton = 0
 
     def switch(self, config: TrackerConfig, progress: Mapping[int, Progress]) -> None:
-        """Activate a configuration."""
+        """Replace the active set of voters and learners, and their replication progress."""
         self.config = config
         self.progress = {id_: progress[id_] for id_ in sorted(progress)}
         only = len(config.voters) == 1 and not config.voters_outgoing

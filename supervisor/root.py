@@ -78,7 +78,10 @@ ZYGOTE: Final = ChildSpec(
 
 @slotted(kw_only=True)
 class Child:
-    """The supervisor's current state for one child."""
+    """The supervisor's bookkeeping for one child: its policy, pid, exit history and timers.
+
+    The timers say when the child is to be restarted or killed.
+    """
 
     spec: ChildSpec
     history: History
@@ -96,7 +99,11 @@ class Child:
 
 @slotted(kw_only=True)
 class SupervisorEnvironment:
-    """The resources and settings that the supervisor is given and passes on to its children."""
+    """What the supervisor needs to run a member's actors, as prepared during startup.
+
+    That includes the directories, the actors' configuration, and the descriptors of the listening
+    sockets, the data directory lock and the log pipe.
+    """
 
     run_dir: Path
     data_dir: Path
@@ -361,11 +368,11 @@ class RootActor(pykka.ThreadingActor):
             self._report(ended, shm)
 
     def _failed_to_start(self, child: Child, status: int) -> bool:
-        """Return whether a child is a gateway that failed before it began to accept clients.
+        """Return whether a child's exit counts as a gateway's failure to start.
 
-        A gateway that was killed by a SIGKILL from outside the supervisor is not at fault, and does
-        not count as a failed start. The exception is a member in which no gateway has ever begun to
-        accept clients: there, that kill counts too.
+        It counts if the child is a gateway that exited before it began to accept clients. An exit
+        by a SIGKILL that the supervisor did not send is not the gateway's fault, so it counts only
+        if no gateway of this member has ever begun to accept clients.
         """
         accepted = {name: GatewayState(self._shm, name).accepted for name in self._children}
         if not child.spec.serves_clients or accepted[child.spec.name] == child.incarnation:
@@ -447,7 +454,7 @@ class RootActor(pykka.ThreadingActor):
                 self._check_progress(child, now)
 
     def _check_zygote_progress(self, now: float) -> None:
-        """Kill the zygote if it takes too long to fork a requested child.
+        """Kill the zygote (the process that forks the actors) if a fork takes it too long.
 
         The pending start requests are then sent to the zygote that replaces it.
         """
@@ -590,7 +597,10 @@ class RootActor(pykka.ThreadingActor):
         self._events.append({"ts": time.time(), "event": event, "actor": actor, **fields})
 
     def tree(self) -> dict[str, Any]:
-        """Return the supervision tree for troupectl. Read-only; called on the control thread."""
+        """Return each child's status and recent restarts, for `troupectl tree`.
+
+        This runs on the thread that serves control commands, so it must not modify any state.
+        """
         now = time.monotonic()
         return {
             "member": self._environment.member_name,
@@ -626,7 +636,10 @@ class RootActor(pykka.ThreadingActor):
         return self._zygote_client.pid if name == "zygote" else self._children[name].pid
 
     def stats(self) -> dict[str, Any]:
-        """Return the supervisor's own statistics. Read-only; called on the control thread."""
+        """Return the supervisor's own statistics, for the `stats` control command.
+
+        This runs on the thread that serves control commands, so it must not modify any state.
+        """
         return {
             "pid": os.getpid(),
             "log_lines_dropped": self._sink.dropped,

@@ -52,7 +52,11 @@ class StopRequested:
 
 
 class RootInbox:
-    """The pykka ActorInbox of the supervisor. All sources are polled on the supervisor's thread."""
+    """The supervisor's message queue, which implements pykka's ActorInbox interface.
+
+    It turns signals, the children's log output, replies from the zygote (the process that forks the
+    actors) and timers into messages. All of these are polled on the supervisor's own thread.
+    """
 
     def __init__(self, zygote_client: ZygoteClient, log_fd: int) -> None:
         self._zygote_client = zygote_client

@@ -66,7 +66,10 @@ def child_ended(
 
 
 def next_backoff(history: History, now: float) -> float:
-    """Return the longest delay, in seconds, that a restart would get if the child exited now."""
+    """Return the upper bound, in seconds, of the restart delay if the child were to exit now.
+
+    The actual delay has random jitter, and lies between half of this bound and the bound.
+    """
     earlier = sum(1 for when in history.ended if now - when <= history.spec.period)
     return _backoff(history.spec, earlier) if earlier else 0.0
 

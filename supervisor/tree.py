@@ -1,16 +1,16 @@
-"""The supervision tree as data: which actors run, how each is restarted, and why.
+"""Declares which actors the supervisor runs, and the restart policy of each with its reason.
 
-Children start in list order, without waiting for each other. An actor that is up first repeats its
-handshake message (Hello) until the others answer.
+Children start in list order, without waiting for each other. An actor that is up before the others
+repeats its handshake message (Hello) until they answer.
 
-Children stop in reverse order, in three phases. First the gateways drain their clients. Then the
-other actors stop, and the raft node transfers leadership. The transport stops last, because the
-leadership transfer needs it.
+Children stop in reverse order, in three phases. First the gateways drain their clients. Then all
+other actors except the transport stop, and the raft node transfers leadership. The transport stops
+last, because the leadership transfer needs it.
 
 The supervisor kills an actor as stuck if handling one message takes longer than the child's
-`stuck_after`. The `*_ALLOWANCES` tables list the exceptions: they map the wire tag of a message
-type to the seconds that it may take. FLUSH_TAG stands for the flush after a batch of messages, in
-which an actor waits for the disk.
+`stuck_after`. The `*_ALLOWANCES` tables list the message types that may take longer: they map a
+type's numeric wire tag to its limit in seconds. FLUSH_TAG stands for the flush after a batch of
+messages, in which an actor waits for the disk.
 """
 
 from __future__ import annotations
@@ -128,7 +128,10 @@ def gateway(slot: int, reason: str = GATEWAY_REASON) -> ChildSpec:
 
 
 def children(gateways: int, standbys: int = 0) -> tuple[ChildSpec, ...]:
-    """Return a member's children in start order, with the standby gateways last."""
+    """Return the supervision policy of each of a member's actors, in start order.
+
+    Standby gateways, the spares that serve clients while the active gateway is stuck, come last.
+    """
     slots = range(gateways, gateways + standbys)
     waiting = (gateway(slot, STANDBY_REASON) for slot in slots)
     return (*CORE_ACTORS, *map(gateway, range(gateways)), *waiting)

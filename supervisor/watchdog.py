@@ -8,15 +8,15 @@ An actor is stuck in either of two cases:
 - It has neither completed an event-loop iteration nor handled a message for `stuck_after` seconds.
   Even an idle actor iterates ten times a second.
 
-Pinging the actor would not work, because its control thread answers even while its main thread
-spins forever.
+Pinging the actor would not work, because a separate thread answers control commands even while the
+actor's main thread spins forever.
 
-Time that an actor spends waiting for a CPU does not count (runnable_time.py). The longer limits in
-`allowances` apply only to an actor that can do work. A process that is stopped by SIGSTOP or a
-debugger is detected after `stuck_after`, whatever message it was handling.
+Time that an actor spends waiting for a CPU does not count (runnable_time.py). A process that is
+stopped by SIGSTOP or a debugger cannot be doing slow work, so it does not get the longer limits in
+`allowances`. It counts as stuck after `stuck_after`, whatever message it was handling.
 
-Suspending the machine must not get every actor killed, so all timers restart when the supervisor
-itself has not run for a while.
+After the machine resumes from suspend, every actor could appear to be stuck. All timers therefore
+restart whenever the supervisor itself has not run for more than a second.
 """
 
 from __future__ import annotations
@@ -81,7 +81,11 @@ class StuckDetector:
         """The time since which the supervisor has been running without a pause."""
 
     def begin_round(self, now: float) -> None:
-        """Start a round of `check` calls, and detect whether the supervisor itself was paused."""
+        """Note that the supervisor is about to call `check` for each of its children.
+
+        If the previous such pass was more than a second ago, the supervisor itself was paused, for
+        example by a machine suspend. The time before `now` then does not count against any child.
+        """
         if now - self._last_round > SUPERVISOR_PAUSE_SECONDS:
             self.awake_since = now
         self._last_round = now

@@ -106,7 +106,10 @@ def _set_members(peers: Peers, database: Path) -> None:
 def _request_hashes(
     peers: Peers, loop: PollLoop, own: PeerHashResponse, timeout_seconds: float
 ) -> dict[int, PeerHashResponse | None]:
-    """Request each peer's hash. Peers that refuse the connection are not waited for."""
+    """Ask each peer for the hash of its key-value history, and return the answers by member ID.
+
+    A peer that refuses the connection is skipped at once, without waiting for the timeout.
+    """
 
     def send(to: int, payload: bytes) -> None:
         peers.send([to], [Lane.HASH], [payload])

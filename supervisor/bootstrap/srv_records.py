@@ -1,6 +1,7 @@
 """Looks up DNS SRV records such as `_etcd-client._tcp.DOMAIN`.
 
-Service names with `-ssl` list servers that use TLS. Error texts match Go's.
+A service name with `-ssl`, such as `_etcd-client-ssl`, lists servers that use TLS. The error
+messages match those of Go's resolver, which etcd uses.
 """
 
 from __future__ import annotations

@@ -198,7 +198,10 @@ class Config:
 
     @property
     def speaks_peer_tls(self) -> bool:
-        """Whether this member uses TLS with peers, at least with those that have https URLs."""
+        """Whether this member is configured for TLS with peers.
+
+        True guarantees TLS only with the peers that have https URLs.
+        """
         given = self.peer_cert_file or self.peer_key_file or self.peer_trusted_ca_file
         listens = any(url.scheme == "https" for url in self.listen_peer_urls)
         return listens or bool(given) or self.peer_auto_tls

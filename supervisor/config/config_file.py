@@ -1,11 +1,11 @@
 """Reads the configuration file (YAML or JSON) with etcd's keys and etcd's rules.
 
-Values have the types of etcd's structs. Durations are integer nanoseconds. URL lists, `cors`,
-`host-whitelist` and `feature-gates` are strings. `cipher-suites`, `log-outputs`, `allowed-cn` and
-the discovery endpoints are lists.
+Each value must have the type of the Go struct field into which etcd decodes it. Durations are
+integer nanoseconds. URL lists, `cors`, `host-whitelist` and `feature-gates` are comma-separated
+strings. `cipher-suites`, `log-outputs`, `allowed-cn` and the discovery endpoints are lists.
 
-Unknown keys are ignored, as in etcd, but are also logged. An error message is etcd's text followed
-by the offending line of the file.
+Unknown keys are ignored, as in etcd, but trouped also logs them. An error message is etcd's text
+followed by the offending line of the file.
 """
 
 from __future__ import annotations

@@ -81,10 +81,13 @@ def complete(config: Config) -> Config:
 def _gateways(given: int, cores: int) -> tuple[int, int]:
     """Return the number of active gateway actors and the number of standby gateways.
 
-    `given` is the value of --gateways. If it is not 0, it is used as is, without a standby.
-    Otherwise the number depends on the available cores and memory. If that yields a single gateway,
-    one standby is added, so that HTTP endpoints and new clients are still served while that gateway
-    is stuck. Two or more gateways need no standby, because they cover for each other.
+    A standby gateway is a spare that serves HTTP endpoints and new clients while the active gateway
+    is stuck.
+
+    `given` is the value of --gateways. If it is not 0, it is the number of active gateways, and
+    there is no standby. Otherwise the number depends on the available cores and memory, and one
+    standby is added if that number is 1. Two or more active gateways need no standby, because the
+    others keep serving while one is stuck.
     """
     gateways = given or host_limits.default_gateways(cores, host_limits.usable_memory_bytes())
     return gateways, int(not given and gateways == 1)

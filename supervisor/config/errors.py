@@ -35,9 +35,10 @@ class ConfigError(Exception):
 
     @classmethod
     def at_start(cls, text: str) -> ConfigError:
-        """Create an error for a problem that etcd detects in StartEtcd, after flag validation.
+        """Create an error for a problem that etcd would detect only after validating its flags.
 
-        As in etcd, the error is logged at level fatal and the exit code is 1.
+        etcd finds such problems in its StartEtcd function. As in etcd, the error is logged at level
+        fatal and the exit code is 1.
         """
         return cls(text, level="fatal", msg="discovery failed")
 
@@ -62,5 +63,9 @@ class StartError(Exception):
 
     @classmethod
     def as_etcd(cls, text: str) -> StartError:
-        """Create an error that is logged as "discovery failed", as etcd logs startup errors."""
+        """Create a startup error that is logged with the message "discovery failed".
+
+        etcd uses that message even for startup errors that have nothing to do with discovery, and
+        trouped matches it.
+        """
         return cls(text, "discovery failed")

@@ -64,7 +64,7 @@ class Flag:
 
     @property
     def field(self) -> str:
-        """The name of the flag's field in Config, which ends with the unit."""
+        """The name of the flag's field in Config, including a unit suffix such as `_ms` if any."""
         unit = "seconds" if self.kind is Kind.DURATION else self.unit
         return self.name.replace("-", "_") + (f"_{unit}" if unit else "")
 

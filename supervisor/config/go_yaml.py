@@ -77,7 +77,7 @@ def read_yaml(data: bytes) -> Node:
 
 
 def _row(mark: Any) -> int:
-    """Return the zero-based line of a parser mark, or 0 if there is no mark."""
+    """Return the zero-based line number of a PyYAML source position (a Mark), or 0 for None."""
     return int(mark.line) if mark else 0
 
 

@@ -1,7 +1,7 @@
 """Resolves host names for a member that is about to bootstrap or join a cluster.
 
 Under a container orchestrator, a new container's name is often not yet in DNS when its process
-starts. Like etcd, the member therefore retries for a while.
+starts. Like etcd, the member therefore retries failed lookups, for up to 30 seconds in total.
 """
 
 from __future__ import annotations

@@ -83,7 +83,8 @@ def validate(config: Config) -> None:
 def _check_utf8(flag: str, text: str) -> None:
     """Raise ConfigError if a flag's value is not valid UTF-8.
 
-    MemberList returns the value in a protobuf string, which must be valid UTF-8.
+    This check is for values that the MemberList RPC later returns to clients. They are sent as
+    protobuf strings, which must be valid UTF-8.
     """
     try:
         text.encode()

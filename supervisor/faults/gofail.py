@@ -1,18 +1,22 @@
-"""Implements gofail's HTTP API and variables, so that etcd's failpoint tests can drive trouped.
+"""Implements the API of gofail, etcd's failpoint library, so that etcd's tests can drive trouped.
 
-It is active only with --enable-faults and one of two variables. GOFAIL_HTTP is the host:port on
-which the supervisor serves the API (loopback if the host is empty). GOFAIL_FAILPOINTS holds
-`name=terms;name=terms`. The failpoints and their actions are in actors.runtime.failpoints.
+A failpoint is a named place in the code at which a test can inject an action such as a sleep.
+gofail calls the description of that action the failpoint's *terms*. The failpoints and their
+actions are in actors.runtime.failpoints.
 
-Like every injected fault, a failpoint expires: after POINT_SECONDS, or TROUPED_FAILPOINT_SECONDS if
-set. Another PUT restarts that time.
+This module is active only with --enable-faults and at least one of two environment variables.
+GOFAIL_HTTP is the host:port on which the supervisor serves the API (loopback if the host is empty).
+GOFAIL_FAILPOINTS lists the failpoints to enable at startup, as `name=terms;name=terms`.
 
-Status codes and texts are gofail's (runtime/http.go):
+Like every injected fault, a failpoint expires: after 60 seconds (POINT_SECONDS), or after
+TROUPED_FAILPOINT_SECONDS if that variable is set. Another PUT of the failpoint restarts its timer.
+
+The HTTP API has gofail's status codes and texts (runtime/http.go):
 
 - GET / lists `name=terms` lines.
-- GET /name returns a failpoint's terms, and GET /name/count how often it was triggered.
-- PUT /name enables one failpoint, and PUT /failpoints several.
-- DELETE /name disables one.
+- GET /name returns a failpoint's terms, and GET /name/count returns how often it was triggered.
+- PUT /name enables one failpoint, and PUT /failpoints enables several.
+- DELETE /name disables one failpoint.
 """
 
 from __future__ import annotations
@@ -72,7 +76,7 @@ class FailpointTable:
         seconds: float = POINT_SECONDS,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create an empty table, with the files in `run_dir` from which the actors read it.
+        """Create an empty failpoint table, and the files in `run_dir` from which actors read it.
 
         A failpoint expires `seconds` after it is enabled, as measured by `clock`. The actors check
         the expiry time themselves, so they must use the same clock.
@@ -86,9 +90,10 @@ class FailpointTable:
         self._clock = clock
 
     def enable(self, wanted: Mapping[str, str]) -> None:
-        """Enable the failpoints in `wanted`, which maps names to gofail terms.
+        """Enable the failpoints in `wanted`, and reset their trigger counts.
 
-        Their trigger counts are reset. Raises FailpointRefusedError.
+        `wanted` maps each failpoint's name to its action in gofail's syntax, such as `sleep(100)`.
+        Raises FailpointRefusedError.
         """
         for name, text in wanted.items():
             with self._lock:
@@ -113,7 +118,7 @@ class FailpointTable:
             self._publish()
 
     def status(self, name: str) -> tuple[str, int]:
-        """Return a failpoint's gofail terms, and how often it has been triggered.
+        """Return a failpoint's action in gofail's syntax, and how often it has been triggered.
 
         Raises FailpointRefusedError if the failpoint is unknown or disabled.
         """
@@ -192,7 +197,7 @@ class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        """List all failpoints, or return the terms or count of one."""
+        """List all failpoints, or return one failpoint's action or its trigger count."""
         key = self.path[1:]
         try:
             if not key:

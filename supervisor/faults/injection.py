@@ -152,8 +152,9 @@ class SupervisorFaults:
     def _thaw(self, actor: str, only: int | None = None) -> None:
         """Resume an actor that a `freeze` fault has stopped.
 
-        If `only` is given, the actor is resumed only if its current freeze uses that pidfd. A
-        freeze's timer passes its own pidfd here, so that it does not end a later freeze.
+        Each freeze has its own pidfd for the actor, so the pidfd identifies the freeze. If `only`
+        is given, the actor is resumed only if that pidfd belongs to its current freeze. The timer
+        that ends a freeze passes `only`, so that it cannot end a later freeze of the same actor.
         """
         with self._lock:
             frozen = self._frozen.get(actor)

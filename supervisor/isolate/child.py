@@ -1,7 +1,8 @@
-"""The entry point of an isolated actor's process. It imports only what the actor needs.
+"""The entry point of the process in which one actor runs by itself, for tests and debugging.
 
-The only command-line argument is a JSON object that says which actor to run and with which
-settings. It has the format of the start requests that the supervisor sends to the zygote.
+The process imports only the modules that this actor needs. Its only command-line argument is a JSON
+object that says which actor to run and with which settings. In a real member, the supervisor sends
+an object of the same format to the zygote (the process that forks the actors) to start an actor.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
 """Runs one actor in its real process, with scripted stubs in place of the other actors.
 
-Like a member, an IsolatedActor has a data directory and a run directory, so `troupectl
-state|peek|tap|fault --data-dir ...` works on it. The calling process acts as the supervisor: when
-the caller exits, the actor exits too.
+Like a member, an IsolatedActor has a data directory and a run directory (for sockets and shared
+memory), so `troupectl state|peek|tap|fault --data-dir ...` works on it. The calling process acts as
+the supervisor: when the caller exits, the actor exits too.
 
-The data directory is either new or a copy of an existing one, which is never used in place. Copying
-takes the lock of the original directory, and therefore fails if a member is running on it.
+The actor gets either a new data directory or a copy of an existing one, so it never modifies the
+original. Copying takes the lock of the original directory, and therefore fails if a member is
+running on it.
 """
 
 from __future__ import annotations
@@ -63,12 +64,13 @@ class IsolatedActor(Running):
 
     As a context manager, it starts the actor on entry and kills it on exit. It is not thread-safe.
 
-    The data directory `data` and the file `log` are created in `folder`. `source` is an existing
-    data directory to copy. `flags` are trouped's usual flags.
+    The actor's data directory and log file are created in `folder`, under the names `data` and
+    `log`. `source` is an existing data directory to copy. `flags` are trouped's usual flags.
 
-    `have` and `info` set, by stub name, what each stub reports in its handshake with the actor.
-    `have` is the stream position in the stub's Hello message, and `info` is the contents of its
-    Welcome message (see actors.runtime.stub_actors).
+    A message stream between two actors opens with a handshake: the receiver sends a Hello with its
+    position in the stream, and the sender answers with a Welcome. `have` maps a stub's name to the
+    position in its Hello, and `info` maps it to the contents of its Welcome (see
+    actors.runtime.stub_actors).
     """
 
     def __init__(
@@ -168,7 +170,10 @@ class IsolatedActor(Running):
 
     @property
     def endpoint(self) -> str:
-        """The host:port on which a gateway listens for clients, or the transport for peers."""
+        """The host:port on which the isolated actor listens.
+
+        A gateway listens there for clients, and the transport actor for peers.
+        """
         for entries in self._bound.values():
             return entries[0].address
         raise IsolatedActorError(f"{self.name} listens nowhere")
@@ -267,7 +272,7 @@ class IsolatedActor(Running):
         return exit_words(-code if code < 0 else code << 8)
 
     def trace(self) -> str:
-        """Return the traceback of a crashed incarnation, or "" if there is none."""
+        """Return the traceback that the actor wrote when it crashed, or "" if there is none."""
         return take_trace(self.run_dir, self.name, self.incarnation)
 
     def close(self) -> None:
@@ -414,15 +419,15 @@ class IsolatedActor(Running):
         return self.ask("fault", verb="heal") if self.alive else {}
 
     def set_metric(self, name: str, word: Slot | int, value: int) -> None:
-        """Set a value in the shared memory of the stub actor `name`, for the real actor to read.
+        """Set a shared-memory value of the stub actor `name`, for the real actor to read.
 
-        `word` identifies the slot or counter.
+        `word` identifies which of the stub's values or counters to set.
         """
         self.neighbours.player(name)
         self.shm.set(name, cell_of(word), value)
 
     def metric(self, word: Slot | int) -> int:
-        """Return the value of one of the actor's own shared-memory slots or counters."""
+        """Return one of the values or counters that the actor publishes in shared memory."""
         return self.shm.get(self.name, cell_of(word))
 
     def log(self, lines: int = 20) -> str:

@@ -23,7 +23,7 @@ from trouped.transport.shm.table import Cell, SharedTable
 def write(
     run_dir: Path, data_dir: Path, name: str, ended: ExitRecord, shm: SharedTable, now: float
 ) -> None:
-    """Write a crash report, and delete old reports if there are more than REPORTS_MAX.
+    """Write a crash report, and delete old reports if there are more than 20 (REPORTS_MAX).
 
     This is best effort: if the report cannot be written, no error is raised.
     """

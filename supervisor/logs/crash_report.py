@@ -4,8 +4,9 @@ When a child exits, the supervisor's main thread only copies the shared memory (
 background thread then imports crash_file.py, builds the report from the copy and writes it. This
 way a restart never waits for a report, and a hung disk cannot hang the supervisor.
 
-A gateway is restarted without limit and may crash any number of times. Therefore at most
-REPORTS_MAX reports are kept on disk, and at most that many wait to be written.
+The supervisor restarts a gateway however often it crashes, so reports could accumulate without
+bound. Therefore at most 20 reports (REPORTS_MAX) are kept on disk, and at most 20 wait to be
+written.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class CrashReporter:
         return name
 
     def settle(self) -> None:
-        """Wait briefly for the last report to be written, before the supervisor exits."""
+        """Wait up to 2 seconds for the last report to be written, before the supervisor exits."""
         if self._writing is not None:
             self._writing.join(WRITE_SECONDS)
 

@@ -29,7 +29,7 @@ _QUOTED: Final = r"b?('(?:[^'\\]|\\.)*'|\"(?:[^\"\\]|\\.)*\")"
 
 
 def trace_path(run_dir: Path, name: str, incarnation: int) -> Path:
-    """Return the path of the trace file of one incarnation of a child."""
+    """Return the path of a child's traceback file. Each start (incarnation) has its own file."""
     return run_dir / f"{name}.{incarnation}.trace"
 
 

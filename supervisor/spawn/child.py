@@ -1,8 +1,12 @@
 """Sets up a newly forked child process, runs its actor's `main`, and reports a crash.
 
-The child waits until the supervisor has adopted it, asks the kernel to kill it when the supervisor
-exits, and then checks that the supervisor is still its parent. It ignores SIGINT and SIGTERM,
-because the supervisor alone decides when it stops. It closes the descriptors that it does not need.
+A child is forked through an intermediate process, and the supervisor becomes its parent when that
+process exits. The child waits for that, and asks the kernel to kill it when its parent exits. It
+then checks that the supervisor is still its parent, in case the supervisor exited before the
+request took effect.
+
+The child ignores SIGINT and SIGTERM, because the supervisor alone decides when it stops. It closes
+the descriptors that it does not need.
 """
 
 from __future__ import annotations

@@ -79,8 +79,8 @@ class _Finder:
 def _listed(directory: str) -> frozenset[str] | None:
     """Return the file names in a directory, or None if the directory cannot be listed.
 
-    For each module that is stored as a .so or .pyc file, the result also holds the module's name
-    followed by a dot. The finder leaves modules with that mark to Python's own importer.
+    If the directory has a module `foo` as a .so or .pyc file, the result also contains the extra
+    entry "foo.". That entry tells the fast importer to leave `foo` to Python's own importer.
     """
     try:
         names = os.listdir(directory)

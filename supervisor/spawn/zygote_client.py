@@ -2,14 +2,16 @@
 
 This module starts the zygote, sends it a start request for each child, and receives the pids.
 
-The first zygote is a fork of the supervisor, which at that point has already imported half of the
-modules and has only one thread. Later zygotes are spawned as new programs, because the fork of a
-multi-threaded process may deadlock on a lock that another thread held. An exiting thread is also
-such a hazard until Linux has removed it, because its last step takes an OpenSSL lock.
+The first zygote is a fork of the supervisor, which saves time because the supervisor has already
+imported half of the modules. That fork is safe only while the supervisor has one thread: the fork
+of a multi-threaded process may deadlock on a lock that another thread held. A thread that is
+exiting still counts until Linux has removed it, because its last step takes an OpenSSL lock. By the
+time a replacement zygote is needed, the supervisor has several threads, so the replacement is
+spawned as a new program.
 
-Invariant: a request is outstanding until the child's pid is known. When the zygote dies, every
-process that could still reply exits soon after, and the socket reaches end-of-file. Only then are
-the outstanding requests sent to a new zygote, so no child is ever started twice.
+Invariant: a start request is outstanding until the child's pid is known. When the zygote dies,
+every process that could still reply exits soon after, and the socket reaches end-of-file. Only then
+are the outstanding requests sent to a new zygote, so no child is ever started twice.
 
 If no process can be created, because of a container's pids.max or a lack of memory, the running
 actors are unaffected and `retry` tries again.

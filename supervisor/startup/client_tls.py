@@ -1,7 +1,8 @@
 """Checks the client TLS files at startup, and generates the certificates for --auto-tls.
 
-etcd opens the certificate and key files later in its startup than trouped does, but the error
-messages are the same. As in etcd, the files are not checked if no listener uses TLS.
+A missing or invalid certificate or key file is reported with etcd's error message, although trouped
+detects the problem earlier in its startup than etcd does. As in etcd, the files are not checked if
+no listener uses TLS.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ def with_certificates(config: Config, sink: LogSink) -> Config:
 
 
 def warn_about_certificates(settings: TlsSettings, sink: LogSink) -> None:
-    """Warn about certificates that load but will fail in handshakes, and suggest a fix."""
+    """Log a warning, with a suggested fix, if a certificate loads but will fail some handshakes."""
     for warning in warnings_for(settings):
         sink.log("warn", "some TLS connections will be refused", **warning)
 

@@ -1,10 +1,12 @@
 """Creates the data directory with private permissions, checks it, and locks it.
 
-The lock is a flock on `<data-dir>/member/lock`, held through a descriptor that children can
-inherit. No other member can open the directory while any process that writes to it is alive.
+The lock is a flock on `<data-dir>/member/lock`, held through a descriptor that the actor processes
+can inherit. No other member can therefore open the directory while any process that writes to it is
+alive.
 
-As in etcd, a member that finds the directory locked waits instead of failing. It may have been
-started on another machine to replace a member that is still shutting down.
+As in etcd, a member that finds the directory locked waits instead of failing, because the lock may
+be released soon. For example, the directory may be on shared storage, and the member may have been
+started on a second machine while its predecessor is still shutting down on the first.
 """
 
 from __future__ import annotations
@@ -178,7 +180,8 @@ def repair_after_failed_sync(database: Path) -> bool:
 def check_wal_not_left_behind(wal_dir: str | Path, usual: Path) -> None:
     """Raise StartError if --wal-dir is empty but the default location, `usual`, has a Raft log.
 
-    Call this only after finding that `wal_dir` has no Raft log.
+    That happens if --wal-dir was set for an existing member without moving its Raft log there. Call
+    this only after finding that `wal_dir` has no Raft log.
     """
     if Path(wal_dir) != usual and is_initialized(usual):
         raise StartError(

@@ -1,6 +1,6 @@
-"""The last step of a member's startup, which ends in running the supervisor.
+"""The last step of a member's startup: creates its shared memory and runs the supervisor.
 
-It first creates the member's shared memory and its info file, which describes the member to
+Before the supervisor runs, this module also writes info.json, the file that describes the member to
 troupectl.
 """
 
@@ -150,10 +150,11 @@ def own_certificate(config: Config) -> tuple[str, str] | None:
 
 
 def make_key(run_dir: Path) -> None:
-    """Write a random secret to the run directory, to authenticate fault injection over HTTP.
+    """Write the random secret that authorizes fault injection over HTTP.
 
-    A request to inject a fault uses the secret to prove that its sender can read the run directory.
-    See observe.fault_client.
+    The secret is stored in the member's private run directory, next to its sockets. A request to
+    inject a fault uses the secret to prove that its sender can read that directory. See
+    observe.fault_client.
     """
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
     descriptor = os.open(run_dir / KEY_FILE, flags, 0o600)

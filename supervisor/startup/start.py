@@ -116,8 +116,8 @@ def start(config: Config, sink: LogSink) -> int:
 def _checked(config: Config, sink: LogSink) -> Config:
     """Run the startup checks that need no ports or locks, and return `config`.
 
-    If a member without data uses --discovery-srv, the returned `config` has the initial cluster
-    that was found in DNS.
+    If the member has no data yet and uses --discovery-srv, this function also looks up the initial
+    cluster in DNS, and sets it in the returned `config`.
     """
     check_data_dir(config.data_dir)
     if not is_initialized(config.wal_directory):
@@ -141,8 +141,8 @@ def _checked(config: Config, sink: LogSink) -> Config:
 def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) -> Config:
     """For a member without data, find its cluster and ask the peers whether it may start.
 
-    Returns `config`, with the initial cluster filled in if a discovery service is used. The only
-    member of a new cluster has no peers to ask.
+    A member that is creating a single-member cluster has no peers, and asks nothing. Returns
+    `config`, with the initial cluster filled in if a discovery service is used.
     """
     if config.discovery_endpoints:
         from trouped.supervisor.bootstrap.discovery import join
@@ -156,10 +156,12 @@ def _find_cluster(config: Config, sink: LogSink, peer: Sequence[BoundSocket]) ->
 
 
 def _rule_out_fallback(config: Config) -> None:
-    """Write the marker file which records that this member was created after release 0.1.
+    """Write a marker file that forbids this new member to fall back to plaintext with peers.
 
-    Release 0.1 has no peer TLS, so a member that may have peers of that release can fall back to
-    plaintext. The marker rules out that fallback, in case this member is given peer TLS later.
+    The fallback exists for members that may still have peers running trouped 0.1, which has no peer
+    TLS. The marker records that this member was created by a later release, and so does not get the
+    fallback. It is written even if the member has no peer TLS now, because the member may be given
+    peer TLS later. With --unsafe-peer-plaintext, no marker is written.
     """
     if config.unsafe_peer_plaintext:
         return
