@@ -91,7 +91,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         known = {workload.name: workload for workload in tls_workloads()}
     both = bench.servers(given)
     result = bench.paired(given, both, PAIRS, given.keys) | {
-        "target": "the leader" if given.target == "leader" else "all three in turn",
+        "target": "the leader" if given.target == "leader" else "all three members, round-robin",
         "tls": given.tls,
         "check_perf": {},
     }

@@ -159,8 +159,9 @@ def _noise(result: Mapping[str, Any]) -> str:
     if not found:
         return ""
     return (
-        f"Noise: with the same server and workload, a run had {min(found):.2f} to "
-        f"{max(found):.2f} times the throughput of the previous run.\n"
+        "The measurements are noisy. When a workload was repeated on the same server, its "
+        f"throughput was between {min(found):.2f} and {max(found):.2f} times that of the run "
+        "before.\n"
     )
 
 
@@ -222,8 +223,9 @@ def cluster_section(result: Mapping[str, Any]) -> str:
     parts = [
         f"## Three members{' by TLS' if tls else ''}\n",
         facts_line(result["facts"], f"make bench-cluster{'-tls' if tls else ''}"),
-        "This benchmark compares clusters of three members. All six members run on the same "
-        f"machine throughout, and clients connect to {result['target']}. Each request uses a "
+        "This benchmark compares a cluster of three trouped members with a cluster of three etcd "
+        "members. Both clusters run on the same machine, and only one is under load at a time. "
+        f"Client connections go to {result['target']}. Each request uses a "
         f"random one of {result['keys']:,} preloaded keys, with values of {result['value_bytes']} "
         "bytes. Each row names an operation and the number of requests in flight.\n",
         TLS_WORDS if tls else "",
@@ -441,7 +443,7 @@ def watch_section(result: Mapping[str, Any]) -> str:
             f"of {result['seconds']:g} s in which the servers take turns. {SPREAD_WORDS}\n",
             table(["", *result["labels"], "floor"], rows),
             "The benchmark also checks that every watcher receives all its events before a "
-            f"timeout. Runs in which a watcher was not told everything in time: {incomplete}.\n",
+            f"timeout. Number of runs that failed this check: {incomplete}.\n",
         ]
     )
 

@@ -40,7 +40,7 @@ def section(subject: float) -> dict[str, Any]:
         "seconds": 1.0,
         "keys": 10,
         "value_bytes": 256,
-        "target": "all three in turn",
+        "target": "all three members, round-robin",
         "tls": False,
         "check_perf": {"trouped": ["PASS: Throughput is 1 writes/s"]},
         "workloads": [workload],

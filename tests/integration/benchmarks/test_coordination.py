@@ -41,7 +41,7 @@ def test_the_report_has_the_scenarios_that_were_run() -> None:
         in text
     )
     assert "100 watchers" not in text
-    assert "not told everything in time: 0." in text
+    assert "failed this check: 0." in text
 
 
 def test_a_watcher_that_missed_events_is_reported() -> None:
