@@ -33,7 +33,7 @@ from trouped.raft.state import EntryType
 CLASSES: Final[dict[str, type[Any]]] = {cls.__name__: cls for cls in WIRE.values()}
 _HINTS: Final[dict[type[Any], dict[str, Any]]] = {}
 STREAM_MESSAGES: Final = frozenset({"Hello", "Welcome"})
-"""The handshake messages of mailbox streams, which scripts may not send."""
+"""The handshake messages that open a stream between two actors. Scripts may not send them."""
 SHOWN: Final[dict[int, type[Any]]] = {
     Op.PUT: pb.PutRequest,
     Op.DELETE_RANGE: pb.DeleteRangeRequest,
@@ -51,7 +51,7 @@ PUBLIC: Final = frozenset(
         *SHOWN, *PACKED, Op.CLUSTER_VERSION, Op.LEASE_EXPIRE, Op.LEASE_CHECKPOINT,
     }
 )  # fmt: skip
-"""The requests that contain nothing more sensitive than keys and values."""
+"""The request types that may be shown in full: they hold no password or token."""
 NUMBERS_AS_BYTES: Final = frozenset({"LeaseFacts", "LeaseAsk"})
 
 
@@ -113,9 +113,10 @@ def fields_from_json(cls: type[Any], fields: Mapping[str, Any]) -> dict[str, Any
 
 
 def replayable(message: Any) -> bool:
-    """Return whether a message may be shown in full to a user who asks for values.
+    """Return whether a message may be shown unredacted, including its keys and values.
 
-    Such a message may contain keys and values, but no request that can hold a password or a token.
+    A message may be shown only if it is certain to contain no password, token or URL with
+    credentials.
     """
     if isinstance(message, messages.Propose):
         return _is_public(message.batch)

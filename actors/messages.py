@@ -91,7 +91,11 @@ class Apply:
 
     @property
     def operations(self) -> int:
-        """The kv.operations mask that the flight recorder stores for this message."""
+        """Tells the flight recorder whether a new leader may still overwrite these entries.
+
+        The value is a kv.operations bit mask: Operation.AHEAD if `contested` is set, and otherwise
+        0.
+        """
         return _AHEAD if self.contested else 0
 
 
@@ -113,9 +117,12 @@ class TakeBack:
 class Applied:
     """applier -> gateway: the database has applied all entries up to `index`.
 
-    `batches` holds [session, first_id, results] for the receiving gateway's sessions. A result is a
-    revision, [revision, body], or a negative error number from kv.errors. `index` also wakes reads
-    and watchers. `ahead` is always 0; it remains so that existing scripts can still name it.
+    `batches` holds [session, first_id, results] for each applied batch that the receiving gateway
+    proposed. A result is a revision, [revision, body], or a negative error number from kv.errors.
+    The message also prompts the gateway to serve the reads and watchers that wait for new entries.
+
+    The field `ahead` is unused and always 0. It is kept so that existing scripts that name it still
+    work.
     """
 
     index: int
@@ -135,7 +142,8 @@ class AppliedTo:
 class Committed:
     """applier -> snapshotter: the SQLite WAL has grown to `log_bytes` at `applied_index`.
 
-    `at_once` means that the applier is waiting for a checkpoint, however small.
+    The snapshotter uses the size to decide when to checkpoint the WAL. `at_once` asks for a
+    checkpoint now, even if the WAL is small, because the applier is waiting for one.
     """
 
     applied_index: int
@@ -171,9 +179,10 @@ class CompactionScheduled:
 
 @message
 class Prune:
-    """compactor -> applier: delete at most `rows` rows of history, between two batches.
+    """compactor -> applier: delete at most `rows` rows of compacted history from the database.
 
-    Pruning stops at `revision`, because watchers may still need history that was compacted later.
+    The applier does this between two batches of Raft entries. It deletes only up to `revision`,
+    even if a later revision has been compacted, because watchers may still need the newer history.
     """
 
     rows: int
@@ -192,9 +201,9 @@ class Pruned:
 
 @message
 class Vacuum:
-    """compactor -> applier: run one defragmentation step, between two batches.
+    """compactor -> applier: run one defragmentation step, between two batches of Raft entries.
 
-    A step moves some database pages into free ones. With `shorten`, it is the final step, which
+    A step moves some database pages into free pages. With `shorten`, it is the final step, which
     truncates the file.
     """
 
@@ -222,10 +231,11 @@ class Vacuumed:
 class Grant:
     """raft-node -> lessor, compactor: a leader lease for `term`, valid until `deadline_ns`.
 
-    A leader lease allows the receiver to act for the leader. The deadline is a CLOCK_BOOTTIME
-    value; 0 means that this member is not the leader. `first_index` is the index of the term's
-    first entry. The receiver must have seen the state up to that index before it acts for the
-    leader.
+    Until the deadline, the receiver may do work that only the Raft leader may do, such as expiring
+    client leases or proposing compactions. The deadline is a CLOCK_BOOTTIME value, and 0 means that
+    this member is not the leader. `first_index` is the index of the term's first entry. Before it
+    starts that work, the receiver must have seen the state as of `first_index`, which includes
+    everything that earlier leaders committed.
     """
 
     term: int
@@ -262,10 +272,10 @@ class PeerReceived:
 
 @message
 class PeerLinks:
-    """transport -> raft-node: links to peers have failed.
+    """transport -> raft-node: connections to other members have failed.
 
-    Messages for `unreachable` members were dropped. `lost` members closed their connection, as
-    happens when their process dies.
+    `unreachable` lists the members for which messages were dropped. `lost` lists the members that
+    closed their connection, as happens when their process dies.
     """
 
     unreachable: list[int]
@@ -288,7 +298,10 @@ class PeerPlaces:
 
 @message
 class PeersChanged:
-    """raft-node -> transport: the membership changes when the database has applied `index`."""
+    """raft-node -> transport: the Raft log entry at `index` changes the cluster's membership.
+
+    The transport rereads the member list from the database until that entry has been applied.
+    """
 
     index: int
 
@@ -404,6 +417,6 @@ class LeaseTold:
 
 @message
 class Noise:
-    """any -> any neighbour: meaningless `padding`, sent by `troupectl fault flood`."""
+    """any -> any neighbour: filler that `troupectl fault flood` sends to load an actor."""
 
     padding: bytes

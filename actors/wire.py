@@ -3,23 +3,28 @@
 A tag identifies a message's class on the wire, so a tag must never be reused. Two actors that
 exchange messages are *neighbours*. The one-way stream from one actor to another is an *edge*.
 
-Every edge has a bounded queue. Its messages are numbered, so the receiver sees a gap in the numbers
-if one is dropped. Each edge avoids or survives a full queue as follows:
+Every edge has a bounded queue, and a message is dropped if the queue is full. An edge's messages
+are numbered, so the receiver detects a drop as a gap in the numbers. The edges deal with a full
+queue as follows:
 
-- gateway -> raft-node: client requests cannot overflow the queue, because a gateway limits the
-  requests that it has in flight. A membership change may be dropped, and the gateway retries it.
-- raft-node -> applier: the queue cannot overflow, because the raft node limits the bytes that it
-  has sent and that the applier has not applied yet.
-- applier -> gateway: results cannot overflow the queue, because each answers one of the gateway's
-  limited requests in flight. A notification of progress may be dropped. The gateway then sees a
-  gap, and reads the database.
-- raft-node -> gateway: a message may be dropped. After a gap, the gateway repeats its ReadIndex.
-- raft-node -> transport: messages are dropped, and the peer is reported to Raft as unreachable.
-- snapshotter, lessor, compactor -> transport: messages are dropped, and the sender retries.
+- From a gateway to the raft node, client requests cannot overflow the queue, because a gateway
+  limits the requests that it has in flight. A membership change may be dropped, and the gateway
+  retries it.
+- From the raft node to the applier, the queue cannot overflow, because the raft node limits the
+  bytes that it has sent and that the applier has not applied yet.
+- From the applier to a gateway, results cannot overflow the queue, because each answers one of the
+  gateway's limited requests in flight. A notification of newly applied entries may be dropped. The
+  gateway then sees a gap, and reads the database.
+- From the raft node to a gateway, a message may be dropped. After a gap, the gateway repeats its
+  ReadIndex.
+- From the raft node to the transport, a message may be dropped. Its destination is then reported to
+  Raft as unreachable.
+- From the snapshotter, the lessor or the compactor to the transport, a message may be dropped, and
+  its sender retries.
 
-Reports of state changes (such as LeaseFacts) and of progress may also be dropped. Their receiver
-sees the gap, and reads the current state from the database. A dropped leader lease (Grant) does no
-harm, because the next one replaces it.
+Messages that report state changes (such as LeaseFacts) or progress may also be dropped. Their
+receiver sees the gap, and reads the current state from the database. A dropped leader lease (Grant)
+does no harm, because the next Grant replaces it.
 """
 
 from __future__ import annotations

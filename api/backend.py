@@ -1,4 +1,8 @@
-"""The interface between the client API's services and the gateway actor that runs them."""
+"""The interface between the client API's services and the gateway actor that runs them.
+
+A service uses `Backend` to propose writes and to queue reads, `View` to read the database in one
+transaction, and `MemberStatus` for the member's Raft state and database size.
+"""
 
 from __future__ import annotations
 
@@ -121,13 +125,15 @@ class Backend(Protocol):
     def read(
         self, call: Call, serve: Serve, *, serializable: bool, found: Found | None = None
     ) -> None:
-        """Call `serve(view, call)` with a read view that is recent enough for the request.
+        """Queue a read, and call `serve(view, call)` with a read transaction when it may run.
 
-        If `serve` raises EtcdError, the call fails with that error.
+        A serializable read uses the local database as it is. A linearizable read first waits until
+        the database is known to be up to date. If `serve` raises EtcdError, the call fails with
+        that error.
 
-        `found(view)` allows a speculative read before the view is confirmed to be recent enough. It
-        returns the response that `serve` would send, or None if the response depends on more than
-        the view.
+        The optional `found(view)` lets the gateway compute the response speculatively, while a
+        ReadIndex is in flight. It returns the response that `serve` would send, or None if the
+        response depends on more than the view.
         """
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
@@ -162,11 +168,13 @@ class Backend(Protocol):
     def ask_lessor(self, kind: int, lease: int, answer: Any, token: Any = None) -> None:
         """Ask the lessor to renew a lease (`kind` 1) or for its remaining TTL (`kind` 2).
 
-        The request does not go through the Raft log. `answer` must have:
-        - `closed`, true once the response is no longer wanted;
-        - `responded(token, seconds)`, called with the TTL, or with -1 if the lease does not exist;
-        - `refused(token, status)`, called on failure;
-        - `settle()`, called after each batch of responses.
+        The request does not go through the Raft log. The outcome is passed to `answer` along with
+        `token`, an arbitrary value that identifies the request to the caller:
+
+        - `answer.responded(token, seconds)` receives the TTL, or -1 if the lease does not exist.
+        - `answer.refused(token, status)` receives the error if the request fails.
+        - `answer.settle()` is called after each batch of responses.
+        - `answer.closed` must be true once the response is no longer wanted.
         """
 
     def move_leader(self, call: Call, target: int) -> None:
@@ -227,9 +235,9 @@ class MemberStatus(Protocol):
 
     @property
     def lowest_release(self) -> int:
-        """The oldest trouped release that any member runs, plus one.
+        """The number of the oldest trouped release that any member runs, plus one.
 
-        It is 0 while the release of some member is unknown.
+        The offset leaves the value 0 to mean that the release of some member is not known yet.
         """
 
     @property

@@ -65,10 +65,11 @@ class Gateway(LoopActor):
         self._timers: Timers | None = None
 
     def have(self, sender: str) -> int:
-        """Return the value that this gateway reports to `sender` when their message stream opens.
+        """Return the id of this gateway's session if `sender` is the applier, and otherwise 0.
 
-        The applier gets the id of the gateway's session, so that it sends the results of that
-        session's proposals here. Other senders get 0.
+        The value is sent to the actor `sender` in the handshake that opens its message stream to
+        this gateway. The applier uses the session id to route the results of proposals to this
+        gateway.
         """
         return self._resources.session_id if sender == "applier" else 0
 
@@ -118,7 +119,7 @@ class Gateway(LoopActor):
     # --- the event loop ---------------------------------------------------------------------------
 
     def run_timers(self, now: float) -> float:
-        """Run one tick, and return the seconds until the next."""
+        """Run the gateway's periodic work (one tick), and return the seconds until the next."""
         serving = self._serving
         if serving is not None and self._timers is not None:
             self._reopen_if_replaced(serving)
@@ -159,9 +160,10 @@ class Gateway(LoopActor):
         return pause
 
     def _reopen_if_replaced(self, serving: Components) -> None:
-        """Switch to the new database file after a snapshot has been installed.
+        """Switch to the new database file if a Raft snapshot has replaced the open one.
 
-        The snapshot may already hold the results and indexes that requests are waiting for.
+        Pending writes and reads are then checked against the new file, because the snapshot may
+        already include the entries that they are waiting for.
         """
         generation = self._status.applier.generation
         if generation == self._generation:
@@ -236,10 +238,10 @@ class Gateway(LoopActor):
             backend.lease_calls.ask_again(time.monotonic())
 
     def welcome(self, receiver: str, have: int) -> list[int]:
-        """Prepare the Welcome message that reopens the message stream to the actor `receiver`.
+        """Prepare the Welcome, the handshake that reopens the message stream to `receiver`.
 
-        Requests to the raft node may have been lost, so they are resent once its Welcome has gone
-        out.
+        If `receiver` is the raft node, proposals and ReadIndex requests may have been lost on the
+        old stream. The gateway resends the unanswered ones after the Welcome has been sent.
         """
         if receiver == "raft-node":
             self.loop.call_soon(self._resend_to_raft_node)
@@ -253,7 +255,7 @@ class Gateway(LoopActor):
     # --- the control mailbox ----------------------------------------------------------------------
 
     def control_verbs(self) -> dict[str, Handler]:
-        """Add the verb `slow`, which returns the explanations of recent slow requests."""
+        """Add the control command `slow`, which returns timing breakdowns of slow requests."""
         return {"slow": lambda _: dict(self._resources.slow_requests.to_list())}
 
     def stats(self) -> dict[str, Any]:

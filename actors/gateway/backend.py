@@ -1,8 +1,9 @@
-"""The gateway's implementation of api.backend.Backend, which the API services call.
+"""The gateway's implementation of api.backend.Backend, through which the API reads and writes.
 
-A write is proposed to the Raft log in one batch with the other writes of its event-loop iteration.
-A read waits for a view (a read transaction) that is fresh enough. Admission checks run before a
-request is queued, so a refused request costs almost nothing.
+Writes are queued, and all writes of one event-loop iteration are proposed to the Raft log as one
+batch. Reads are queued until they can be served from a *view* (an SQLite read transaction) that is
+recent enough for the requested consistency. Overload and quota checks run before a request is
+queued, so a refused request costs almost nothing.
 """
 
 from __future__ import annotations
@@ -54,9 +55,10 @@ from trouped.transport.peers.frame import MembershipStatus
 UNAPPLIED_MAX: Final = 5000
 """New writes are refused while more committed entries than this are waiting to be applied."""
 UNREAD_BYTES_MAX: Final = 256 << 20
-"""The most unread bytes that a client may have before it loses responses to its writes.
+"""The most bytes of responses that a client may leave unread.
 
-Beyond this, an error replaces each such response that is larger than SMALL_RESPONSE_BYTES.
+Beyond this limit the client's writes are still applied, but a write's response that is larger than
+SMALL_RESPONSE_BYTES is replaced by an error, to bound the gateway's memory.
 """
 NEEDS_CALLER: Final = frozenset(
     (Op.PUT, Op.DELETE_RANGE, Op.TXN, Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.AUTH)
@@ -141,9 +143,12 @@ class GatewayBackend:
     # --- called by the gateway --------------------------------------------------------------------
 
     def check_member(self) -> None:
-        """Follow changes of leader and membership, and decide whether to refuse new writes.
+        """Poll the member's leader and membership, and decide whether to refuse new writes.
 
-        This runs once per event-loop iteration, so a single request only has to test a flag.
+        Pending leadership transfers and membership changes are answered if they have finished.
+        Writes are refused while the disk is full or too many committed entries are unapplied. Both
+        conditions are computed here, once per event-loop iteration, so that each request only tests
+        two flags.
         """
         status = self._status
         now = time.monotonic()
@@ -162,7 +167,7 @@ class GatewayBackend:
         self._log_stalled = self._status.is_log_stalled(time.monotonic_ns())
 
     def finish_physical_compactions(self) -> None:
-        """Answer the `when_pruned` calls whose revision has been pruned."""
+        """Answer the physical Compact calls whose compacted history is now deleted from disk."""
         pruned_to = self._status.applier.pruned_to
         waiting, self._physical = self._physical, []
         for revision, call, done in waiting:
@@ -261,7 +266,7 @@ class GatewayBackend:
         self._actor.schedule_flush()
 
     def scan(self, call: Call, request: RangeRequest, *, serializable: bool, stream: bool) -> None:
-        """Start a large range scan as soon as a view is fresh enough."""
+        """Queue a large range read, which then runs in short steps between other requests."""
 
         def serve(view: Any, call: Call) -> None:
             guard = self.guard
@@ -272,7 +277,7 @@ class GatewayBackend:
         self.read(call, serve, serializable=serializable)
 
     def scan_txn(self, call: Call, request: TxnRequest, *, serializable: bool) -> None:
-        """Start a read-only txn over ranges as soon as a view is fresh enough."""
+        """Queue a large read-only txn, which then runs in short steps between other requests."""
 
         def serve(view: Any, call: Call) -> None:
             guard = self.guard

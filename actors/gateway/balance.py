@@ -1,16 +1,18 @@
-"""Balances new connections between gateways, which share one listening socket.
+"""Balances new connections between a member's gateway processes, which share a listening socket.
 
-The kernel does not distribute connections fairly. A gateway that has clearly more connections than
-the least loaded live one therefore stops accepting. The least loaded live gateway always accepts,
-so no client waits long. A frozen or dead gateway is not counted, so no client waits for it.
+The kernel does not distribute connections fairly. A gateway therefore stops accepting when it
+exceeds the least loaded gateway by more than 4 connections and by more than an eighth. The least
+loaded gateway always accepts, so no client waits long. A frozen or dead gateway is left out of the
+comparison, so no client waits for it.
 
-A *standby* gateway accepts clients while no regular gateway is alive. On a machine with several
-cores it also takes a share when there are many clients. A small number of clients stays on one
-gateway, because the requests of one gateway travel in one batch.
+A *standby* is a spare gateway process, which accepts clients while no regular gateway is alive. On
+a machine with several cores it also accepts clients once every regular gateway has 16 connections
+(TOGETHER_CONNECTIONS). Fewer clients are faster on a single gateway, because their requests are
+then batched together.
 
-For addresses that serve only HTTP endpoints the roles are reversed. The standby accepts those
-connections, so that a metrics scrape does not delay clients. Regular gateways accept them only
-while no standby is alive.
+On addresses that serve only HTTP endpoints, such as metrics, the standby accepts all connections,
+so that a scrape does not delay the regular gateways' clients. Regular gateways accept on those
+addresses only while no standby is alive.
 """
 
 from __future__ import annotations
@@ -55,9 +57,10 @@ class Balance:
     def __init__(
         self, shm: SharedTable, name: str, standbys: Collection[str] = (), *, shares: bool = False
     ) -> None:
-        """`standbys` names the standby gateways, which take clients when no regular one is alive.
+        """`name` is this gateway's name, and `standbys` names the member's spare gateways.
 
-        With `shares`, the standbys also take some of the clients under heavy load.
+        A spare gateway accepts clients when no regular gateway is alive. With `shares`, it also
+        accepts clients once every regular gateway has TOGETHER_CONNECTIONS connections.
         """
         self._shared = GatewayStateWriter(shm, name)
         self._others = [
@@ -75,9 +78,10 @@ class Balance:
         self._shared.connections = 0
 
     def tick(self, now: float) -> None:
-        """Publish this gateway's heartbeat and check the others'. Called ten times a second.
+        """Publish this gateway's heartbeat, and work out which other gateways are alive.
 
-        The heartbeat has its own counter. The loop counter that every actor publishes also advances
+        It is called ten times a second. The heartbeat is a dedicated counter in shared memory. The
+        event-loop counter that every actor publishes would not do: that counter keeps advancing
         during a long, legitimate wait, in which the gateway accepts no clients.
         """
         self._shared.turns += 1

@@ -28,7 +28,11 @@ def tls_protocols(
     log: Logger,
     servers: Iterable[ClientServer],
 ) -> dict[str, Callable[[ClientServer], ClientProtocol]]:
-    """Return the protocol factories for TLS-only and mixed sockets, and log rejected clients."""
+    """Return the asyncio protocol factories for client sockets that speak TLS.
+
+    The key "tls" is for sockets that accept only TLS, and "both" for sockets that also accept
+    plaintext. This function also makes each of `servers` log the connections that it rejects.
+    """
 
     def log_reload(msg: str, error: str) -> None:
         if error:

@@ -43,7 +43,7 @@ class Listeners:
         metric: Callable[[int, int], None],
         log: Logger,
     ) -> None:
-        """`metric(slot, value)` sets one of this gateway's metrics in shared memory."""
+        """`metric(slot, value)` sets this gateway's metric number `slot`, in shared memory."""
         self._context = context
         self._shm = shm
         self._shared = GatewayStateWriter(shm, context.name)

@@ -1,17 +1,18 @@
 """Publishes the member's name and client URLs through Raft, which makes the gateway ready.
 
-The name and URLs are the member's *attributes*. Gateway 0 proposes them, and the other gateways
-wait to see them applied. `ready to serve client requests` is logged after that, so the line implies
-a quorum and a leader.
+The name and URLs are the member's *attributes*. The member's first gateway process (gateway 0)
+proposes them, and the other gateways wait to see them applied. `ready to serve client requests` is
+logged after that, so the line implies a quorum and a leader.
 
-A single-member cluster also waits for the cluster version (admin/cluster_version.py), which it
-decides at the same moment. In a larger cluster, an unreachable member does not delay readiness. If
-all members have reported their versions, readiness also waits for the leader to record the cluster
-version and the lowest trouped release, so that the first requests find every feature enabled.
+Readiness may also wait for the leader to record the cluster's etcd version and the lowest trouped
+release that any member runs (admin/cluster_version.py), so that the first requests find every
+feature enabled. A single-member cluster always waits for the version, which it decides at once. A
+larger cluster waits only if all members have reported their versions, and for at most
+AGREEMENT_SECONDS, so an unreachable member does not delay readiness.
 
 As in etcd, gRPC clients that connect before the gateway is ready must wait, because they would
-otherwise see an outdated or missing name and URLs. A member whose attributes are unchanged serves
-clients at once, even without a leader.
+otherwise see an outdated or missing name and URLs. If the database already holds the current
+attributes, as after a plain restart, the member serves clients at once, even without a leader.
 """
 
 from __future__ import annotations
@@ -31,8 +32,9 @@ from trouped.kv.version import RELEASE
 from trouped.storage.read.reader import Reader
 
 AGREEMENT_SECONDS: Final = 2.0
-"""How long readiness waits for the leader to record the cluster version and release.
+"""The longest that a starting gateway waits for the leader to record the members' versions.
 
+The leader records the cluster's etcd version and the lowest trouped release that any member runs.
 The wait is bounded because the leader may be unable to reach every member.
 """
 
@@ -72,7 +74,7 @@ class Publisher:
         self.done = False
 
     def is_known(self) -> bool:
-        """Whether the database already holds the attributes that this member would publish."""
+        """Whether the database already holds this member's current name and client URLs."""
         with self._reader.view() as view:
             return self._is_in(view.members())
 
@@ -81,15 +83,19 @@ class Publisher:
         return me is not None and (me.name, tuple(me.client_urls)) == self._attributes
 
     def attributes(self, release: int) -> bytes:
-        """Encode this member's attributes, with the lowest release that all members support."""
+        """Encode the request that publishes this member's name and client URLs.
+
+        The request also records `release`, the lowest trouped release that any member runs.
+        """
         name, urls = self._attributes
         data: bytes = msgpack.packb((self._member_id, name, list(urls), release))
         return data
 
     def start(self, *, publish: bool) -> None:
-        """Call `ready` if the database holds this member's current name and client URLs.
+        """Report the gateway as ready once the database holds the member's name and client URLs.
 
-        If it does not, and `publish` is set, propose them.
+        If the stored name and URLs are missing or outdated, and `publish` is set, propose the
+        current ones. Call this repeatedly until `done` is set.
         """
         if self.done or self._in_flight:
             return
@@ -131,7 +137,7 @@ class Publisher:
 
 
 class _PublishResult:
-    """Receives the result of one proposal. It then closes, so a later result is ignored."""
+    """Receives the result of proposing the member's name and client URLs, at most once."""
 
     def __init__(self, publisher: Publisher) -> None:
         self._publisher = publisher

@@ -1,9 +1,10 @@
-"""Decides whether the member is ready, so that all of its gateways give the same answer.
+"""Decides whether the member is ready, so that all its gateway processes give the same answer.
 
-The member is ready as soon as one gateway is (publish.py). The line `ready to serve client
-requests` is never logged before that moment, at which the init daemon is notified. Another gateway
-may be a moment behind, or may have been restarted. It reports the member as ready too, because it
-queues its clients' requests until its own session is open.
+The member is ready as soon as any one of its gateways is ready (publish.py). At that moment the
+init daemon is notified, and only from then on is `ready to serve client requests` logged.
+
+A gateway that is still starting, or has been restarted, then also reports the member as ready. That
+is safe, because such a gateway queues its clients' requests until it can propose them.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ class Session:
         self._actor.schedule_flush()
 
     def applied(self, message: Applied) -> None:
-        """Deliver the results that belong to this session."""
+        """Pass the results in the applier's message to this gateway's waiting proposals."""
         for session, first_id, results in message.batches:
             if session != self._id:
                 continue
@@ -81,9 +81,10 @@ class Session:
                 self._opened()
 
     def recover(self) -> None:
-        """Answer each in-flight batch from the database, or else propose it again.
+        """Answer each in-flight batch from its results in the database, or else propose it again.
 
-        Call this after a failover, an actor restart or a gap in a stream.
+        Call this when proposals or their results may have been lost: after a failover, after an
+        actor has restarted, or after messages between actors were dropped.
         """
         if not self._proposals.open:
             return

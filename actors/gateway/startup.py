@@ -1,7 +1,8 @@
-"""What a gateway does between opening its session and reporting that it is ready.
+"""The last steps of a gateway's start-up, from when it can propose to Raft until it is ready.
 
-It publishes the member's name and client URLs (publish.py), helps to decide the cluster version
-(admin/cluster_version.py), and then releases the clients that connected early.
+The gateway publishes the member's name and client URLs (publish.py). If it is the leader's first
+gateway, it also proposes the cluster version (admin/cluster_version.py). It then starts to serve
+the clients that connected early and were kept waiting.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ from trouped.api.v3.health import HealthService
 
 
 class Startup:
-    """Drives a gateway to readiness, and owns the gRPC health service that reports it."""
+    """Runs a gateway's last start-up steps, and reports readiness as its gRPC health status.
+
+    The steps are to publish the member's name and client URLs, and to set the cluster version.
+    """
 
     def __init__(self, resources: Resources, backend: GatewayBackend) -> None:
         actor, status = resources.actor, resources.status

@@ -1,15 +1,18 @@
 """Chooses the error for a request that timed out, as etcd's parseProposeCtxErr does.
 
+For a write, the first rule that matches applies:
+
 1. If the request arrived within two election timeouts before the current leader was elected, the
-   cause is the previous leader's failure.
-2. If the connection to the leader was not up the whole time, the cause is a lost connection. On the
-   leader itself, the same holds for the connections to a quorum.
-3. Anything else is a plain timeout.
+   error blames the previous leader's failure.
+2. If a follower was not connected to the leader for the whole duration of the request, or the
+   leader was not connected to a quorum, the error blames a lost connection.
+3. Any other request gets a plain timeout error.
 
 A linearizable read that times out across a change of leader fails with "leader changed", because
-Raft drops pending ReadIndex requests at such a change.
+Raft drops pending ReadIndex requests when the leader changes.
 
-Streams that require a leader end after NO_LEADER_TIMEOUTS election timeouts without one.
+The module also decides when to end the streams that require a leader: after three election timeouts
+(NO_LEADER_TIMEOUTS) without a leader.
 """
 
 from __future__ import annotations
@@ -29,7 +32,10 @@ NO_LEADER_TIMEOUTS: Final = 3
 
 
 class Timeouts:
-    """Tracks leader changes to explain timeouts. Times are seconds of CLOCK_MONOTONIC."""
+    """Tracks leader changes, in order to choose the right error for a request that timed out.
+
+    Times are seconds of CLOCK_MONOTONIC.
+    """
 
     def __init__(self, status: SharedMemberStatus, election_timeout: float) -> None:
         """`election_timeout` is in seconds."""
@@ -52,7 +58,10 @@ class Timeouts:
         return True
 
     def is_leaderless(self, now: float) -> bool:
-        """Whether there has been no leader for so long that streams that require one must end."""
+        """Whether the member has had no leader for NO_LEADER_TIMEOUTS election timeouts.
+
+        The gateway then ends the streams whose clients have asked to require a leader.
+        """
         limit = NO_LEADER_TIMEOUTS * self._election_timeout
         return self._led_at is not None and now - self._led_at >= limit
 

@@ -1,7 +1,8 @@
 """The periodic work of a serving gateway: retries, timeouts, background proposals and gauges.
 
-A tick also polls for everything that a message normally announces, so a lost message delays a
-client by at most one tick.
+The work runs ten times a second, and each pass is called a *tick*. A tick also polls for the
+progress that other actors normally announce by message, such as newly applied entries. If such a
+message is lost, a client is therefore delayed by at most one tick.
 """
 
 from __future__ import annotations

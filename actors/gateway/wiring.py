@@ -59,7 +59,7 @@ class Components:
     token_upkeep: TokenUpkeep | None
     call_counts: CallCounts
     refresh_metrics: Callable[[], None]
-    """Updates the database sizes and request times, which can otherwise be a second old."""
+    """Updates the metrics for database size and request latency, which may lag by a second."""
 
 
 def open_database(resources: Resources) -> Reader | None:

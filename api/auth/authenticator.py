@@ -1,12 +1,14 @@
 """Identifies the user behind each call and checks that user's read permissions.
 
 Rules:
-1. Users and roles come from the newest read transaction that the authenticator has been shown. A
-   response served from a read view is therefore checked against an auth state at least as new as
-   that view.
-2. Writes are checked when they are applied. The gateway only attaches the user name and the auth
-   revision to the proposal. If the auth revision has changed by then, the state machine rejects the
-   request, and the gateway refreshes its auth state and proposes the request again.
+
+1. The authenticator caches users and roles, and the gateway refreshes the cache from each read
+   transaction before it serves reads. Permissions are therefore never older than the data that a
+   read returns.
+2. The state machine checks the permissions of a write when it applies the write. The gateway only
+   attaches the user name and the auth revision (a counter of changes to users and roles) to the
+   proposal. If the auth revision has changed by then, the state machine rejects the request, and
+   the gateway refreshes its cache and proposes the request again.
 3. A token is looked up once, not for each call. The result is cached until users or roles change.
 """
 
@@ -26,7 +28,10 @@ TOKEN_BYTES_MAX: Final = 8192
 TOKENS_BYTES_MAX: Final = 8 << 20
 """Limit on the total size of cached tokens: even an unauthenticated client can send any token."""
 EVICTED_SECONDS: Final = 1.0
-"""How long an Identity stays valid after another object for its token replaced it in the cache."""
+"""How long a token lookup stays valid in an Identity that is no longer in the token cache.
+
+A connection may keep using such an Identity after the cache has been cleared and refilled.
+"""
 _UNKNOWN: Final = -1
 
 
@@ -34,8 +39,9 @@ class Identity:
     """The cached result of a token lookup, shared by all calls that carry the token.
 
     `caller` is the token's user and auth revision, and `reads` holds the keys that the user may
-    read. They are valid while users and roles are at the version `packed` (see `AuthState.packed`),
-    and until the time `ends`, in seconds on the clock `Authenticator.now`.
+    read. `packed` is the version of users and roles at the time of the lookup (see
+    `AuthState.packed`). The token must be looked up again when that version changes, or when the
+    clock `Authenticator.now` reaches `ends` (in seconds).
     """
 
     __slots__ = ("caller", "ends", "header", "packed", "reads", "token", "used")
@@ -53,7 +59,7 @@ class Identity:
 class Authenticator:
     """One gateway's cache of users, roles and tokens, with the permission checks based on it.
 
-    The owner must keep `now` set to the current CLOCK_BOOTTIME, in seconds.
+    It reads no clock. The gateway must regularly set `now` to CLOCK_BOOTTIME, in seconds.
     """
 
     def __init__(self, tokens: Tokens, *, by_certificate: bool = False) -> None:
@@ -183,7 +189,11 @@ class Authenticator:
         return identity.reads.holds(key)
 
     def may_still_read(self, call: Any, key: bytes) -> bool:
-        """Return whether an authenticated caller may read `key` now, even if its token expired."""
+        """Return whether the call's user may still read `key` under the current permissions.
+
+        This is for long-running calls that were authenticated when they began, so it ignores
+        whether the token has expired since.
+        """
         if not self.on:
             return True
         identity: Identity | None = call.identity

@@ -36,7 +36,10 @@ MISSING_KEY: Final = "auth: missing key data"
 MISMATCH: Final = "auth: public and private keys don't match"
 VERIFY_ONLY: Final = "auth: token signing attempted with verify-only key"
 _MALFORMED: Final = (ValueError, TypeError, OverflowError, RecursionError)
-"""Exceptions that some PyJWT versions leak, e.g. for deeply nested JSON before verification."""
+"""Built-in exceptions that some PyJWT versions raise for a bad token, instead of PyJWTError.
+
+For example, a token with deeply nested JSON causes RecursionError before it is verified.
+"""
 _KEY_TYPES: Final[dict[str, Any]] = {
     "RS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),
     "PS": (rsa.RSAPrivateKey, rsa.RSAPublicKey),

@@ -1,12 +1,14 @@
-"""Measures how long simple tokens have been unused, using only this member's clock.
+"""Measures how long simple auth tokens have been unused, using only this member's clock.
 
-A token's database row holds a *stamp*, written by the member that issues or renews the token. A
-stamp is never compared with the local time, because members' clocks may differ by any amount.
-Instead, each member records when it first saw a stamp, and a token's age is the time since then.
+A token's database row holds a *stamp*, a timestamp written by the member that issues or renews the
+token. A stamp is never compared with the local time, because members' clocks may differ by any
+amount. Instead, each member records when it first saw a stamp, and a token's age is the time since
+then.
 
-Stamps come from a hybrid logical clock in whole seconds. It never falls behind the newest stamp in
-the database, so a renewal always raises a token's stamp. When the members' clocks agree it equals
-the wall clock, which is how members of release 0.2 interpret it.
+Stamps come from a hybrid logical clock that counts whole seconds. That clock never falls behind the
+newest stamp in the database, so a renewal always raises a token's stamp. When the members' clocks
+agree, a stamp equals the wall-clock time. This keeps stamps compatible with members that run
+trouped 0.2, which read them as wall-clock times.
 """
 
 from __future__ import annotations
@@ -27,10 +29,11 @@ class TokenAges:
         self.wall_clock: Callable[[], float] = time.time
         self.first_seen: dict[int, float] = {}
         self.inheriting = False
-        """Whether unknown stamps were left by release 0.2, which kept no record of their ages.
+        """Whether the member was just upgraded from trouped 0.2, which saved no token ages.
 
-        If so, the age of such a stamp is computed once by reading the stamp as a wall-clock time,
-        so that an upgrade revives no expired token.
+        While this is set, the age of a newly seen stamp (a token's time of issue or renewal) is
+        computed by reading the stamp as a wall-clock time. If its age started at zero as usual, the
+        upgrade would revive expired tokens.
         """
         self._offset = -inf  # the logical clock minus `now`
 
@@ -41,7 +44,7 @@ class TokenAges:
         return now - self.first_seen[stamp]
 
     def note(self, stamp: int, seen: float) -> None:
-        """Record when a stamp was first seen."""
+        """Record that this gateway first saw the token timestamp `stamp` at local time `seen`."""
         self.first_seen[stamp] = seen
         self._offset = max(self._offset, stamp - seen)
 
@@ -50,7 +53,7 @@ class TokenAges:
         return int(max(self.wall_clock(), now + self._offset))
 
     def forget(self, stamps: Iterable[int]) -> None:
-        """Forget stamps that no token has any more."""
+        """Discard the recorded ages of token timestamps that are no longer in the database."""
         for stamp in stamps:
             del self.first_seen[stamp]
         if not self.first_seen:  # a clock that was once far ahead has no lasting effect

@@ -22,10 +22,11 @@ from trouped.kv.errors import INVALID_AUTH_TOKEN, EtcdError
 LETTERS: Final = 16
 TTL_SECONDS: Final = 300
 KEEP_ALL: Final = 1 << 40
-"""The TTL sent in requests that add or renew tokens. It is so long that no token exceeds it.
+"""A TTL so long that no token exceeds it, sent in the requests that add or renew tokens.
 
-With the real TTL, the state machine would delete other tokens by comparing their stamps with the
-proposer's. That would compare the clocks of different members (see token_ages.py).
+When the state machine applies such a request, it also deletes the tokens whose timestamps are too
+old relative to the request's timestamp and TTL. Those timestamps come from the clocks of different
+members, which may disagree (see token_ages.py). This TTL disables the deletion.
 """
 
 

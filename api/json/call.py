@@ -123,10 +123,11 @@ class JsonCall(Call):
             self.cut_off(INTERNAL_ERROR)
 
     def reserve_capacity(self, size: int) -> bool:
-        """Return whether a response may be produced, which is true unless the call is closed.
+        """Return whether the handler may produce a response: always, unless the call is closed.
 
-        Unlike a gRPC call, this reserves no buffer space: a connection's responses are produced one
-        at a time and are written as the client reads them.
+        For a call over gRPC, this method reserves `size` bytes of send buffer. A JSON call needs no
+        reservation, because its connection produces one response at a time and writes it only as
+        fast as the client reads.
         """
         return not self.closed
 

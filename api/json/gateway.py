@@ -93,10 +93,11 @@ _SERVICES: Final = {
 _METADATA: Final = "grpc-metadata-"
 PARTS_MAX: Final = 10_000
 PARTS_PER_OP: Final = 16
-"""A body may have PARTS_MAX parts, plus PARTS_PER_OP for each operation that a txn may have.
+"""PARTS_MAX and PARTS_PER_OP limit the number of JSON values in a request body.
 
-The number of parts estimates the number of JSON values without parsing: it counts commas and
-opening braces. Braces count because top-level values need no separator.
+The limit is PARTS_MAX + PARTS_PER_OP * --max-txn-ops. The number of values is estimated without
+parsing, by counting commas and opening braces ("parts"). Braces are counted because consecutive
+top-level objects need no comma between them.
 """
 NOT_FOUND: Final = failure(Code.NOT_FOUND, "Not Found")
 Later = Callable[[float, Callable[[], None]], Any]

@@ -1,11 +1,14 @@
-"""Serves /v2/keys: writes go through Raft, reads use a read view, and watches wait for events.
+"""Serves /v2/keys: writes go through Raft, reads use the database, and watches wait for events.
 
 Rules:
-1. As in etcd, an error has index 0 if the request was rejected before it was proposed, or if the
-   proposal itself failed.
-2. trouped's v2 API has no users. While v3 authentication is enabled, all v2 requests are rejected,
-   unless the member is configured to serve them without authentication (`unguarded`).
-3. A write gets its timestamp here, from this member's clock, because the state machine has none.
+
+1. As in etcd, the `index` field of an error response is 0 if the request was rejected before it was
+   proposed, or if the proposal itself failed.
+2. trouped's v2 API has no users, so it cannot check permissions. While v3 authentication is
+   enabled, all v2 requests are therefore rejected, unless the member runs with
+   --unsafe-v2-without-users (`unguarded` in the code).
+3. The member that receives a write adds a timestamp from its own clock, because the deterministic
+   state machine may not read a clock.
 """
 
 from __future__ import annotations
@@ -40,9 +43,10 @@ from trouped.net.http.messages import Request, Response
 
 SHORT_PIECES: Final = 300
 SHORT_CHARACTERS: Final = 1 << 20
-"""The limits for sending a response at once. A larger one is built incrementally.
+"""A v2 response is sent at once only if it is within SHORT_PIECES and SHORT_CHARACTERS.
 
-A piece is a fragment of the JSON text, and there is about one per key or directory.
+A larger response is built incrementally. A piece is a fragment of the JSON text, and there is about
+one per key or directory.
 """
 JSON: Final = "application/json"
 VALUE_BYTES_MAX: Final = 128 << 20
@@ -58,11 +62,13 @@ V2_RELEASE: Final = 2
 OLD_MEMBERS: Final = b"trouped: a member of an older release cannot apply this request"
 SILENT_MEMBERS: Final = b"trouped: a member has not started yet and may be too old for v2 writes"
 START_SECONDS: Final = 5.0
-"""How long a write waits for members that have not been heard from since the cluster's bootstrap.
+"""How long a v2 write waits to learn whether all members of a new cluster can apply it.
+
+A member's trouped release is unknown until that member has first connected.
 """
 POLL_SECONDS: Final = 0.05
 PREFETCH_MAX: Final = 200
-"""The maximum number of paths from one event-loop iteration that are fetched in one query."""
+"""The most v2 keys that are fetched in one database query for concurrent GET requests."""
 NO_USERS: Final = b"Insufficient credentials"
 _HEADERS: Final = (
     b"X-Etcd-Cluster-Id: %x\r\nX-Etcd-Index: %d\r\nX-Raft-Index: %d\r\nX-Raft-Term: %d\r\n"
@@ -91,11 +97,12 @@ class Listings(Protocol):
         found: Callable[[int], bytes],
         refused: Callable[[V2Error, int], None],
     ) -> None:
-        """Answer `request` with the JSON text that `write(reads)` yields.
+        """Build a large directory listing in short steps, and send it in response to `request`.
 
-        `reads` is a reader of the v2 key tree that reflects at least the applied index `floor`. On
-        success, `found(index)` is called with the v2 store's index, and returns the header lines
-        (`Response.lines`). On an error, `refused(error, index)` is called.
+        `write(reads)` yields the listing's JSON text, given a reader of the v2 keys that reflects
+        at least the applied index `floor`. On success, `found(index)` is called with the v2 store's
+        index, and returns the response's HTTP header lines. On an error, `refused(error, index)` is
+        called.
         """
 
 
@@ -233,10 +240,10 @@ class KeysService:
             )
 
     def put(self, request: Request, result: bytes) -> None:
-        """Send the response for an applied put.
+        """Send the HTTP response for a v2 PUT that the state machine has applied.
 
-        If the put replaced an existing key's value, the response takes a fast path. Otherwise
-        `done` sends it.
+        If the PUT replaced an existing key's value, the response is written directly from a
+        prepared template, which is faster. Any other result is passed to the general method `done`.
         """
         index, code, rest = decode_result(result)
         is_text = code == DONE and rest.startswith(b"{")

@@ -1,11 +1,12 @@
 """The etcdserverpb.Auth service: users, roles, permissions and password authentication.
 
 Rules:
+
 1. Changes go through the Raft log, with any password replaced by its bcrypt hash. The caller's
    permission is checked before a password is hashed, and again when the change is applied.
-2. Reads are linearizable, as in etcd, where every Auth method goes through the Raft log.
-3. A password is verified against one auth revision. If users have changed by the time the token's
-   Raft log entry is applied, the password is verified again.
+2. Reads are linearizable. This matches etcd, which sends even Auth reads through the Raft log.
+3. Authenticate verifies the password, and then registers a simple token through the Raft log. If
+   users change between those two steps, the password is verified again.
 """
 
 from __future__ import annotations
@@ -42,17 +43,21 @@ from trouped.net.grpc.connection import Call, Method
 M = TypeVar("M", bound=Message)
 PREFIX: Final = b"/etcdserverpb.Auth/"
 FIRST_RELEASE: Final = 1
-"""The value of `lowest_release` while a member runs the first release, which has no auth.
+"""The value of `MemberStatus.lowest_release` while any member runs trouped's first release.
 
-While such a member runs, auth changes are refused, even if the cluster earlier recorded that all
-members run a newer release.
+That release does not support authentication. Changes to users and roles are therefore refused while
+such a member runs, even if the cluster earlier recorded that all members run a newer release.
 """
 OLD_MEMBERS: Final = (
     "trouped: not all members are known to check permissions: "
     "upgrade all members and run them at the same time"
 )
 AGREEMENT_SECONDS: Final = 3.0
-"""How long a change waits for a new cluster to record that all members check permissions."""
+"""How long a change to users or roles waits in a new cluster before it is refused.
+
+The change may proceed only after the leader has recorded that every member runs a trouped release
+that supports authentication.
+"""
 AGREEMENT_POLL_SECONDS: Final = 0.02
 CHANGES: Final = {
     b"AuthEnable": (AuthOp.ENABLE, pb.AuthEnableRequest),
@@ -355,9 +360,10 @@ class _Authentication:
                 self._reply(revision, token)
 
     def answered(self, revision: int, body: bytes) -> None:
-        """Respond with the registered token. `body` is the index of its Raft log entry.
+        """Respond with the new token, now that the Raft log entry that registers it is applied.
 
-        The index in the token lets any member catch up to that entry before it checks the token.
+        `body` is the index of that entry, and becomes part of the token. A member that receives the
+        token can then tell whether it must catch up before it looks the token up.
         """
         self._reply(revision, f"{self._letters}.{body.decode()}")
 

@@ -155,7 +155,7 @@ class RecipeRunner:
             self._backend.scan(reader, step, serializable=False, stream=False)
 
     def step_done(self, value: Any) -> None:
-        """Resume the recipe with the result of its current step."""
+        """Resume the Lock or Election generator with the result of the step that it yielded."""
         self._advance(lambda: self._recipe.send(value))
 
     def event_arrived(self, event: Event) -> None:
@@ -171,7 +171,7 @@ class RecipeRunner:
             self.step_done(None)
 
     def step_failed(self, status: Status) -> None:
-        """Resume the recipe by raising the error of its current step inside it."""
+        """Raise a failed step's error inside the Lock or Election generator that yielded it."""
         self._advance(lambda: self._recipe.throw(EtcdError(status)))
 
 
@@ -195,7 +195,10 @@ class _StepAnswer:
         self.closed = True
 
     def reserve_capacity(self, size: int) -> bool:
-        """Always grant buffer space: a recipe's reads are not subject to client backpressure."""
+        """Return True: a Lock or Election call's internal reads are not sent to the client.
+
+        They therefore need no space in the client's send buffer.
+        """
         return True
 
     def answered(self, revision: int, body: bytes) -> None:
@@ -218,7 +221,10 @@ class _StepAnswer:
 
 
 class _EventWaiter:
-    """The internal watcher behind a `Wait` step. Implements `kv.watch.Sink`."""
+    """Watches a key range for a Lock or Election call, until the awaited event occurs.
+
+    It executes one `Wait` step, and receives events by implementing `kv.watch.Sink`.
+    """
 
     def __init__(self, runner: RecipeRunner, hub: Hub, wait: Wait) -> None:
         self._runner = runner

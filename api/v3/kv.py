@@ -50,9 +50,10 @@ from trouped.net.grpc.frames import MALFORMED_MESSAGE, MALFORMED_REQUEST
 
 M = TypeVar("M", bound=Message)
 SMALL_RESPONSE_BYTES: Final = 1024
-"""Responses up to this size are sent without regard to backpressure.
+"""Responses up to this size are sent even if the client's send buffer is full.
 
-A client must spend about as many bytes on a request as such a response takes.
+Such a response is not much larger than its request, so a client that does not read cannot make the
+server buffer much more than the client has sent.
 """
 NO_CUSTOM_SORT = "RangeStream does not support custom sort orders"
 NO_FILTERS = "RangeStream does not support revision filters"
@@ -146,9 +147,9 @@ class KvService:
     def range_stream(self, call: Call, data: bytes) -> None:
         """Stream a range in chunks that are all read at one revision.
 
-        Together the chunks equal the response of Range. This differs from etcd if the request has a
-        sort target but no sort order. etcd then sorts each chunk separately, so it repeats and
-        loses keys when the range has more than ten keys.
+        Concatenated, the chunks always equal the response that Range would give. That is not true
+        in etcd if the request has a sort target but no sort order: etcd then sorts each chunk
+        separately, and so repeats and loses keys in a range of more than ten keys.
         """
         request = self._parse_and_check(RangeRequest, call, data, check_range_request)
         if request is None:
@@ -238,9 +239,10 @@ def check_space(view: Any) -> None:
 def refused(backend: Backend, call: Call, status: Status) -> None:
     """Fail a call whose proposal the state machine has rejected with `status`.
 
-    A txn may have several errors, and etcd reports the first. To report the same one, a rejected
-    txn is checked again against a read view. The txn changed nothing, so an error found in this
-    slightly later state is equally valid.
+    A txn may be invalid for several reasons, and the state machine may find a different error first
+    than etcd would. A rejected txn is therefore checked again in etcd's order, in a read
+    transaction, and fails with the first error found there, or else with `status`. The txn changed
+    nothing, so an error found in this slightly later state is equally valid.
     """
     request = call.context
     if not isinstance(request, TxnRequest) or status not in CHECKS:

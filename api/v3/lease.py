@@ -1,16 +1,18 @@
 """The etcdserverpb.Lease service.
 
 Grants and revocations go through the Raft log. Keep-alives and remaining TTLs are handled by the
-leader's lessor.
+leader's lessor, the actor that tracks when leases expire.
 
 Rules (from etcd's v3rpc/lease.go and v3_server.go):
-1. A grant's lease ID and minimum TTL are fixed here, before it is proposed, so that every member
-   applies the same values.
+
+1. Before a grant is proposed, this module chooses its lease ID if it has none and raises its TTL to
+   the minimum, so that every member applies the same values.
 2. The keep-alives of a stream are answered in order, and an unknown lease gets TTL 0. The response
-   header is built before the lessor is asked, so its revision is never later than the renewal.
+   header is built before the lessor is asked, so the header's revision is never later than the
+   renewal.
 3. TimeToLive returns -1 for an unknown lease, not an error. The keys and the granted TTL come from
-   the database, and the remaining TTL from the leader's lessor. Keys are read last, because there
-   may be many.
+   the database, and the remaining TTL from the leader's lessor. The keys are read after the lessor
+   has answered, so that a large list is not held in memory while the call waits.
 4. A response that may be large is built only when the client's send buffer has space, so a client
    that stops reading uses little memory.
 """
@@ -106,8 +108,9 @@ class LeaseService:
     def _require_user(self, call: Call, proceed: Callable[[], None]) -> None:
         """Call `proceed` if authentication is disabled or the caller is a known user.
 
-        The state machine checks a user only through the permissions on a lease's keys. For a lease
-        without keys it would accept any user name in a token, so the check is made here.
+        When the state machine applies a lease request, it checks only the user's permissions on the
+        lease's keys. For a lease without keys it would thus accept a user that does not exist, so
+        this method checks the user before the request is proposed.
         """
         guard = self._backend.guard
         if not guard.on:
@@ -168,9 +171,10 @@ class LeaseService:
 
 
 def _defer_if_buffer_full(backend: Backend, call: Call, serve: Callable[[Any, Call], None]) -> bool:
-    """Return True, and run `serve` again later, if the client's send buffer is full.
+    """If the client's send buffer is full, postpone the read `serve` and return True.
 
-    The repeated read is serializable, because no later view is older than the current one.
+    The read runs again when the buffer has drained. It can then be serializable, because the local
+    database is at least as new as it was for the first attempt.
     """
     if call.reserve_capacity(0):
         return False
@@ -260,7 +264,11 @@ class _Renewal:
 
 
 class _PermissionCheck:
-    """Stands in for a Call while a keep-alive waits for the read view that authorises it."""
+    """The pending permission check of one lease keep-alive.
+
+    The check needs a database read, and the read queue expects a client's Call. This object takes
+    the Call's place, and passes a failure on to the keep-alive stream.
+    """
 
     def __init__(self, stream: KeepAlives, renewal: _Renewal) -> None:
         self._stream = stream

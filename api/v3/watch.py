@@ -92,8 +92,8 @@ class Hub(Protocol):
 class WatchService:
     """The Watch method of etcdserverpb.Watch, and the set of its open streams.
 
-    The gateway drives it: periodically for progress notifications, and after each delivery of
-    events for pending progress requests.
+    The gateway calls `tick` periodically to send progress notifications. It calls `after_read`
+    after each delivery of events, to answer the clients' pending progress requests.
     """
 
     def __init__(
@@ -223,10 +223,11 @@ class WatchStream:
         self._live = 0
 
     def _resolve_caller(self, message: bytes) -> bool:
-        """Return whether the stream's user is identified well enough to handle `message` now.
+        """Return True if the watch create request `message` can be handled now.
 
-        If not, start to look up the stream's token, and queue `message` until the lookup has
-        finished.
+        It can if authentication is disabled, or if the lookup of the stream's token has already
+        succeeded or failed. Otherwise this starts the lookup, queues `message` until the lookup has
+        finished, and returns False.
         """
         guard, call = self._service.backend.guard, self.call
         self._hub.revision_now()  # also refreshes the cached users and roles

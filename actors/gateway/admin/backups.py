@@ -1,9 +1,9 @@
-"""Serves the Snapshot RPC: a child process writes the backup, and the event loop streams it.
+"""Serves the Snapshot RPC: a child process writes a backup file, and the gateway streams it.
 
-The backup is an unnamed file in the database's directory, so nothing is left behind when a process
-dies. It is complete before its first byte is sent, so a slow client does not prolong the read
-transaction. When the CPUs are busy, sending pauses to leave most of the event loop's time to other
-clients.
+The file is created without a name in the database's directory, so nothing is left behind when a
+process dies. Streaming starts only when the file is complete, so a slow client cannot keep the
+child's database transaction open. When the CPUs are busy, the gateway pauses between bursts of
+sending, to leave most of its event loop's time to other clients.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ class _Backup:
         self._send()
 
     def _send(self) -> None:
-        """Send a few blobs, or wait for the client if it applies backpressure."""
+        """Send the next few chunks of the backup, or wait if the client is not reading."""
         if self._call.closed:
             return
         begun = time.monotonic()

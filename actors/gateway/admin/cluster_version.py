@@ -1,16 +1,17 @@
 """Maintains the cluster version: the etcd version that all members of the cluster support.
 
-Gateway 0 of the leader sets the version, and raises it after an upgrade. It lowers the version
-during a downgrade, and raises it again if the downgrade is cancelled.
+The leader's first gateway process (gateway 0) proposes the cluster version through Raft. It raises
+the version after an upgrade, lowers it during a downgrade, and raises it again if the downgrade is
+cancelled. A new leader continues where the previous one stopped.
 
-Every member reports its version to its peers (transport/peers/manager.py), so the leader knows the
-lowest. If a member has not reported and no version is set yet, the leader waits briefly and then
-sets the oldest version, as etcd does. A later poll raises the version. A new leader continues where
-the previous one stopped.
+Every member reports its etcd version to its peers (transport/peers/manager.py), so the leader knows
+the lowest. If no cluster version is set yet and some member has not reported, the leader waits for
+one second (SILENCE_SECONDS). It then sets the oldest supported version, as etcd does, and raises
+the version once all members have reported.
 
-The leader also records the *common release*: the lowest trouped release (kv.version.RELEASE) that
-any member runs. It determines the features that all members support, and is recorded once every
-member has reported.
+trouped also numbers its own releases (kv.version.RELEASE), independently of the etcd version. Once
+every member has reported, the leader records the lowest release that any member runs. This *common
+release* determines which trouped features the cluster may use.
 """
 
 from __future__ import annotations
@@ -101,9 +102,9 @@ class ClusterVersion:
         self._proposals.add(Op.CLUSTER_VERSION, wanted.encode(), _Update(self, wanted))
 
     def release_finished(self) -> None:
-        """Note that proposing the members' lowest release has finished, so another may start.
+        """Note that the proposal to record the members' lowest trouped release has ended.
 
-        The next `poll` reads from the database whether the release was recorded.
+        `poll` may now propose again. It learns from the database whether the proposal succeeded.
         """
         self._in_flight = False
 

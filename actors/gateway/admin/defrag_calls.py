@@ -1,8 +1,9 @@
-"""Serves the Defragment RPC: each call waits until a defragmentation run has ended.
+"""Serves the Defragment RPC: each call waits until the database has been defragmented.
 
-The gateway requests a run by setting `defrag_awaited` in shared memory, which the compactor polls.
-The end of the run is also reported in shared memory. A run needs neither a leader nor the Raft log,
-and continues if its callers disconnect.
+The gateway requests a defragmentation by setting `defrag_awaited` in shared memory. The compactor
+actor polls that value, drives the defragmentation, and reports its end in shared memory.
+Defragmentation is local to the member, so it needs neither a leader nor the Raft log. It continues
+even if the clients that requested it disconnect.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Serves the MoveLeader RPC: each call waits until shared memory shows the target as leader."""
+"""Serves the MoveLeader RPC, which transfers Raft leadership to another member.
+
+The gateway asks the raft node to start the transfer, and gets no reply. It polls the leader's id in
+shared memory, and answers the call once the requested member is the leader.
+"""
 
 from __future__ import annotations
 

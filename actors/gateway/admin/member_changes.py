@@ -1,17 +1,20 @@
 """Serves MemberAdd, MemberRemove, MemberUpdate and MemberPromote.
 
 Rules:
-1. A change is validated against a linearizable view, and refused with etcd's error if it is
-   invalid. With --strict-reconfig-check it is also checked against the peers that are connected to
-   this member (kv/reconfiguration.py). That check comes first, because a linearizable read needs a
-   quorum. A lagging learner gets a short grace period, because its log position is only as recent
-   as its last ping.
-2. The change goes to the raft node with a random request id, which is replicated with it. The
-   leader validates it again (raft_node/conf_changes.py). No message reports the outcome: the
-   gateway finds the request id in the database.
-3. A change is resent if it has not been applied after half a second, or when the leader changes. A
-   duplicate is harmless. If another change is applied first, this one is validated again, and then
-   fails or is resent. It also fails when it times out.
+
+1. The gateway validates a change against a linearizable read of the membership, and refuses an
+   invalid change with etcd's error.
+2. With --strict-reconfig-check, the gateway also checks that the members connected to this one
+   would still form a quorum (kv/reconfiguration.py). This check runs before the linearizable read,
+   because without a quorum that read could only time out.
+3. The promotion of a learner that seems to lag is refused only after one second (READY_SECONDS).
+   The learner's known log position dates from its last ping, so it may have caught up since.
+4. The gateway sends the change to the raft node with a random request id, which is replicated with
+   the change. The leader validates the change again (raft_node/conf_changes.py). No message reports
+   the outcome: the change has succeeded when its request id appears in the database.
+5. The gateway resends a change that has not been applied after half a second, or when the leader
+   changes. A duplicate is harmless. If a different change is applied first, the pending change is
+   validated again, and then fails or is resent. A change also fails when it times out.
 """
 
 from __future__ import annotations
@@ -133,8 +136,8 @@ class MemberChanges:
     def _check(self, view: View, change: MemberChange) -> MemberChange:
         """Validate a change against the membership in `view`. Raises EtcdError if it is invalid.
 
-        Returns the change with `after` set to the newest change in the view, which records the
-        membership that was checked.
+        Returns a copy of the change whose field `after` identifies the latest membership change in
+        `view`. The field shows later whether the membership has changed since this validation.
         """
         members, past = {member.id: member for member in view.members()}, view.past()
         check_member_change(members, past, change, self._learners_max)

@@ -26,7 +26,10 @@ WAITING_MAX: Final = 100_000
 IN_FLIGHT_MAX: Final = 16
 VERIFIED_MAX: Final = 10_000
 HASH_BYTES_MAX: Final = 255
-"""The longest hash that fits in a frame. A stored hash can be any length; bcrypt's are shorter."""
+"""The longest password hash that a request to the bcrypt child process can carry.
+
+A stored hash may be longer, and is then truncated. Valid bcrypt hashes are always shorter.
+"""
 DEATHS_MAX: Final = 10
 """After this many consecutive child deaths without a result, all waiting requests fail."""
 COSTS: Final = range(4, 32)
@@ -143,7 +146,7 @@ class Passwords:
         self._send_waiting()
 
     def _ended(self, process: Any) -> None:
-        """Reap the child, which exited when idle or was killed, and queue its jobs again."""
+        """Reap the bcrypt child process after it has exited, and requeue its unfinished jobs."""
         self._loop.remove_reader(process.stdout.fileno())
         process.stdin.close()
         process.stdout.close()

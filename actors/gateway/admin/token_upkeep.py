@@ -4,13 +4,16 @@ Each token is a row in the database. The row holds a *stamp*, a number that chan
 is renewed. A member measures a token's age from the moment it first saw that stamp
 (api/auth/token_ages.py).
 
-Every gateway scans the token rows, a few per tick, so that a token's age counts from when it was
-written and not from when a client first presents it here. The ages are saved in the data directory
-and survive restarts. The leader deletes tokens at twice their TTL, which leaves time for renewals
-in flight and keeps old tokens from members that join later.
+Every gateway therefore scans the token rows continuously, SCAN_ROWS at a time. Without the scan, a
+member would first see a stamp when a client presents the token, and would take an old token for a
+new one. The ages are saved in the data directory and survive restarts.
 
-This module proposes only requests that release 0.2 applies in the same way, so members of different
-releases do not diverge.
+The leader deletes a token when its age reaches twice the TTL. The margin leaves time for renewals
+that are in flight. The deletion keeps a member that joins later from taking the expired token for a
+new one.
+
+This module proposes only requests that trouped 0.2 applies in the same way as later releases, so
+the members of a mixed cluster do not diverge.
 """
 
 from __future__ import annotations
@@ -84,7 +87,10 @@ class AgesFile:
 
 
 class _Outcome:
-    """Tracks a proposal whose result does not matter: a failed one is repeated later."""
+    """Records that a token renewal or deletion has finished, whether or not it succeeded.
+
+    A failure needs no handling, because the periodic work on tokens proposes the request again.
+    """
 
     closed = False
 
@@ -190,12 +196,16 @@ class TokenUpkeep:
 
 
 def deletion(bucket: int, below: int) -> bytes:
-    """Return a request that deletes old tokens whose digests begin with the byte `bucket`.
+    """Return a request that deletes old auth tokens whose digests begin with the byte `bucket`.
 
-    A token's stamp is the number stored when it was issued or last renewed. The request deletes all
-    tokens with stamps under `below - 1`, and none with a stamp of `below` or more. It is a
-    TOKENS_USED request, which sweeps the bucket `now % 256` for stamps under `now - 2 * ttl`. Its
-    `now` and `ttl` are chosen to select this bucket and limit.
+    A token's stamp is the logical time at which it was issued or last renewed. The request deletes
+    all of the bucket's tokens with stamps under `below - 1`, and none with a stamp of `below` or
+    more.
+
+    The request is a renewal (TOKENS_USED) that names no tokens. When the state machine applies a
+    renewal with the fields `now` and `ttl`, it also deletes the tokens of bucket `now % 256` whose
+    stamps are under `now - 2 * ttl`. This function chooses `now` and `ttl` to get the wanted bucket
+    and limit.
     """
     now = below + (bucket - below) % 256
     return encode_tokens_used((), now, (now - below + 1) // 2)

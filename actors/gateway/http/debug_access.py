@@ -62,7 +62,11 @@ _REFUSALS: Final = {
 
 
 class _Client:
-    """The credentials of one HTTP request, shaped like a gRPC call for Authenticator and Reads."""
+    """The credentials of one HTTP request to a debug route.
+
+    It has the attributes of a gRPC call that the authenticator and the read queue use, so both can
+    handle an HTTP request unchanged.
+    """
 
     def __init__(self, request: Request, guard: Authenticator, *, on_metrics_url: bool) -> None:
         self.request = request

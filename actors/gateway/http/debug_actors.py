@@ -187,7 +187,10 @@ class DebugRoutes:
         return self._on_thread(request, lambda: of_actor(name))
 
     def _explain(self, request: Request) -> Response | None:
-        """Answer as `troupectl explain --over=.. --limit=.. --kept` would."""
+        """Respond with timing breakdowns of the slowest requests, as `troupectl explain` does.
+
+        The query parameters `over`, `limit` and `kept` correspond to that command's options.
+        """
         query = request.query
         try:
             over = milliseconds(query.get("over", ["0"])[-1])

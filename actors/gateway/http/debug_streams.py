@@ -71,7 +71,11 @@ class EventStreams:
         return len(self._open)
 
     def events(self, request: Request, view: MemberView) -> Response | None:
-        """Stream the supervisor's events, from the oldest or else from after Last-Event-ID."""
+        """Stream the supervisor's events, such as actor restarts, as server-sent events.
+
+        The stream starts after the event that the header Last-Event-ID names. Without that header,
+        it starts at the oldest event that the supervisor still has.
+        """
         after = request.headers.get("last-event-id", "")
         return self._start(request, lambda stream: _stream_events(stream, view, after))
 
@@ -177,9 +181,10 @@ class _Heartbeat:
         self._last_sent = time.monotonic()
 
     def filled(self, text: str) -> str:
-        """Return `text`.
+        """Return the text to send next on a stream: `text` itself, unless it is empty.
 
-        If `text` is empty and the stream has been idle, return a heartbeat event.
+        For an empty `text`, return a heartbeat event if nothing was sent for ALIVE_SECONDS, and
+        otherwise the empty string.
         """
         now = time.monotonic()
         if not text and now - self._last_sent < ALIVE_SECONDS:

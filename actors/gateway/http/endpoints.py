@@ -78,11 +78,12 @@ class MemberEndpoints:
         refresh: Callable[[], None] = lambda: None,
         access: DebugAccess | None = None,
     ) -> None:
-        """`read(call, serve, serializable=...)` queues a read. `count` increments a metric.
+        """Take the callbacks that the HTTP endpoints need.
 
-        `refresh()` is called before each scrape. The factories `collector` and `debug` are called
-        on first use, because their modules are slow to import and rarely needed. `access` guards
-        the debug routes.
+        `read(call, serve, serializable=...)` queues a database read, `count` increments a metric,
+        and `refresh()` updates the metrics before each scrape. The factories `collector` (for
+        /metrics) and `debug` (for /debug/) are called on first use, because their modules are slow
+        to import and rarely needed. `access` checks the credentials of debug requests.
         """
         self._refresh = refresh
         self.add_more: Callable[[HttpRoutes], None] = lambda routes: None

@@ -1,13 +1,15 @@
-"""Finds a gateway's slow requests, and stores an explanation of where each spent its time.
+"""Finds a gateway's slow requests, and stores a breakdown of where each spent its time.
 
-An explanation is built from the actors' flight recorders (ring buffers of recent messages), so it
-must be made before those records are overwritten.
+Such a breakdown is called an *explanation*. It is built from the actors' flight recorders (ring
+buffers of recent messages), so it must be made before the request's records are overwritten.
 
-Each tick scans the gateway's new records, which takes tens of microseconds. A request that took
-longer than the threshold is explained at once. Explaining reads all recorders and takes
-milliseconds, so it may use only 1% of the time: otherwise it would make an overloaded member slower
-still. One request every ten seconds is also explained as a sample, whatever its duration. With
-tracing enabled, there is one sample a second.
+Ten times a second the gateway scans its own new records, which takes tens of microseconds. A
+request that took longer than --warning-unary-request-duration is explained at once. An explanation
+reads the recorders of all actors and takes milliseconds. Explanations are therefore limited to 1%
+of the gateway's time, so that they do not slow an overloaded member further.
+
+As a sample of normal behaviour, one request is also explained every ten seconds, or every second if
+tracing is enabled.
 """
 
 from __future__ import annotations
@@ -133,7 +135,7 @@ class SlowRequests:
             self._traces.send(explained)
 
     def to_list(self) -> dict[str, list[dict[str, Any]]]:
-        """Return the stored explanations, oldest first."""
+        """Return the stored timing breakdowns of slow and of sampled requests, oldest first."""
         return {"slow": list(self._slow), "samples": list(self._samples)}
 
     def _note(self, record: Record, found: list[tuple[Record, int]]) -> None:
@@ -165,9 +167,10 @@ class SlowRequests:
 
 
 def _stats(explained: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields of etcd's "request stats" log line that are available here.
+    """Return the fields of etcd's "request stats" log line, from a request's timing breakdown.
 
-    The extra field `verdict` summarises why the request was slow.
+    Fields that trouped does not measure are omitted. The extra field `verdict` summarises why the
+    request was slow.
     """
     return {
         "time spent": f"{explained['total_ns'] / 1e9:.6f}s",

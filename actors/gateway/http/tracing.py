@@ -1,10 +1,12 @@
-"""Exports request explanations as OpenTelemetry traces, with OTLP over gRPC.
+"""Exports the timing breakdowns of requests as OpenTelemetry traces, with OTLP over gRPC.
 
 It needs --enable-distributed-tracing and `pip install trouped[tracing]`. Tracing adds no
-measurements: a trace is an explanation (observe.explain) that the gateway has made anyway. Every
-explained slow request is exported. Of the other requests at most one a second is, with the
-probability that --distributed-tracing-sampling-rate sets. One thread builds the spans, and the
-SDK's thread sends them. Spans that the collector does not accept are dropped.
+measurements: the gateway already builds timing breakdowns (observe.explain) of slow requests and of
+at most one sampled request per second. Every breakdown of a slow request is exported. A sampled
+request is exported with a probability that follows from --distributed-tracing-sampling-rate.
+
+A background thread builds the spans, and the OpenTelemetry SDK's thread sends them. Spans that the
+collector does not accept are dropped.
 """
 
 from __future__ import annotations
@@ -71,7 +73,7 @@ class TraceExporter:
         threading.Thread(target=self._run, name="tracing", daemon=True).start()
 
     def send(self, explained: Explained) -> None:
-        """Queue an explanation for export, or drop it if the queue is full."""
+        """Queue a request's timing breakdown for export, or drop it if the queue is full."""
         try:
             self._waiting.put_nowait(explained)
         except Full:

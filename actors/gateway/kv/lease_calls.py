@@ -1,16 +1,18 @@
-"""A gateway's requests to the lessor: lease keep-alives and remaining TTLs.
+"""A gateway's keep-alive and TTL requests to the lessor, the actor that tracks lease expiry.
 
 Rules:
-1. The requests of one event-loop iteration travel in one message. They do not go through the Raft
-   log and never wait behind it.
-2. An unanswered request is resent after half a second, because the lessor, the leader or a link may
-   have failed. Renewing a lease twice is harmless.
-3. When the lessor does not know a lease, the gateway checks the database with a linearizable read.
-   If the lease exists there, it asks the lessor again.
-4. After `timeout` the request fails as in etcd, with "no leader" or "request timed out".
 
-Request ids start at a random number, so a response meant for an earlier incarnation of the gateway
-matches nothing.
+1. The requests of one event-loop iteration are sent in one message. They do not go through the Raft
+   log, so a backlog of writes does not delay them.
+2. An unanswered request is resent after half a second, because the lessor, the leader or the
+   connection to either may have failed. Renewing a lease twice is harmless.
+3. When the lessor does not know a lease, the gateway checks the database with a linearizable read.
+   If the lease exists there, the gateway asks the lessor again.
+4. A request that is still unanswered after the request timeout fails as in etcd, with "no leader"
+   or "request timed out".
+
+Request ids start at a random number, so a restarted gateway does not mistake a response to its
+previous process for a response to a new request.
 """
 
 from __future__ import annotations
@@ -54,9 +56,10 @@ class LeaseAnswer(Protocol):
 class _Request:
     """One pending keep-alive or TTL request to the lessor.
 
-    If the lessor does not know the lease, this object takes the place of a client's call in a
-    database read. Its `closed` is always False, so that read is never skipped: it ends in either
-    `_check_database` or `fail`.
+    If the lessor does not know the lease, the gateway looks it up in the database, and passes this
+    object to the read queue in place of a client's call. The read queue skips calls that are
+    `closed`. Here `closed` is always False, so that every lookup ends in `_check_database` or
+    `fail`, which finish or retry the request.
     """
 
     closed = False

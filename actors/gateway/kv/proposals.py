@@ -1,17 +1,21 @@
 """A gateway's write path: batches requests, proposes them, and matches results to their calls.
 
 Each gateway process has a *session*, which makes each request take effect exactly once, as in RIFL
-(Lee et al., SOSP 2015). The session's requests are numbered from 1 and travel in batches. A batch
-never changes its content or its numbers, so it is safe to propose it again: the state machine
-answers a duplicate with the first result. The session's *mark* (low-water mark) is the lowest
-unanswered number. The state machine may forget the results below the mark.
+(Lee et al., SOSP 2015). The session's requests are numbered from 1 and are proposed in batches. A
+batch never changes its content or its numbers, so it is safe to propose it again: the state machine
+stores each request's result, and answers a duplicate with the stored result. Each batch also
+carries the session's low-water *mark*, the lowest request number that is still unanswered. The
+state machine may delete the stored results below the mark.
 
-The *credit* (CREDIT_REQUESTS and CREDIT_BYTES) limits how much may be in flight. Further requests
-wait in a queue. Lease revocations have a queue of their own. They do not wait behind other
-requests, and are accepted when the main queue is full.
+At most CREDIT_REQUESTS requests and CREDIT_BYTES bytes may be in flight, and further requests wait
+in a queue. Lease revocations have a separate queue, so they do not wait behind other requests and
+are accepted even when the main queue is full.
 
-Invariants: the numbers of unanswered batches ascend; the requests and bytes in flight never exceed
-the credit; a call is answered at most once.
+Invariants:
+
+- The unanswered batches are kept in ascending order of their request numbers.
+- The requests and bytes in flight never exceed CREDIT_REQUESTS and CREDIT_BYTES.
+- A call is answered at most once.
 """
 
 from __future__ import annotations
@@ -226,7 +230,7 @@ class Proposals:
         return len(self._urgent) + len(self._queue)
 
     def is_congested(self) -> bool:
-        """Whether the queue is so long that backpressure should apply to large requests."""
+        """Whether the queued writes total CREDIT_BYTES or more, so large requests should wait."""
         return self._queue.bytes >= CREDIT_BYTES
 
     def refuses(self, op: int, *, overloaded: bool = False) -> bool:
@@ -311,8 +315,8 @@ class Proposals:
     def check(self, results: Sequence[Any]) -> None:
         """Check whether a batch's results say that the state machine has closed this session.
 
-        If so, and the member was removed from the cluster, all requests fail from now on. If the
-        session was closed for another reason, raises SessionClosedError.
+        If the session was closed because the member was removed from the cluster, all pending and
+        future requests fail. If it was closed for any other reason, this raises SessionClosedError.
         """
         if results and results[0] == CLOSED:
             if not self._is_removed():
@@ -395,8 +399,8 @@ class Proposals:
     def check_overdue(self, now: float) -> list[tuple[int, int]]:
         """Fail the calls that have timed out, and return (first id, count) of each batch to retry.
 
-        Call this method regularly: queued requests have no timestamps, so their age is measured
-        from one invocation to the next.
+        Call this method regularly. Queued requests have no timestamps, so a request's timeout
+        starts when this method first finds it in the queue.
         """
         for queue in (self._urgent, self._queue):
             for answer, start in queue.take_older(now, self._timeout):
@@ -425,10 +429,11 @@ class Proposals:
             self._resend(batch, now)
 
     def propose_mark_if_idle(self, now: float) -> None:
-        """After one idle second, propose an empty batch that carries the current low-water mark.
+        """After one second without writes, let the state machine delete this session's results.
 
-        The mark is the lowest unanswered request number. The state machine deletes the stored
-        results below it.
+        The state machine stores each request's result in order to answer duplicates. It deletes the
+        results below the session's low-water mark (the lowest unanswered request number), which
+        normally arrives with the next batch. An idle gateway sends the mark in an empty batch.
         """
         if self._batches or self._queued or self._mark_sent == self._next_id or not self.open:
             self._idle_since = None

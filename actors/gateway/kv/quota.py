@@ -1,13 +1,17 @@
 """The space quota: a write that would exceed it is refused, and raises the NOSPACE alarm.
 
 The rules follow etcd's quotaAlarmer:
-1. The gateway checks the quota before proposing. Once a request is in the Raft log, only the
-   replicated alarm can refuse it.
-2. The quota counts the database pages that hold data, minus the amount by which an empty database
-   exceeds etcd's, so the same quota means the same in both. Requests in flight count as an
-   estimate. Close to the quota, the gateway measures the database itself.
-3. A refused client is answered after the alarm has been applied, so that it can list the alarm at
-   once. A request that adds no data is never refused.
+
+1. The gateway checks the quota before it proposes a write. When the write is applied, the quota is
+   not checked again: only an active NOSPACE alarm can then refuse the write.
+2. Usage is the size of the database pages that hold data, minus EMPTY_BYTES. An empty trouped
+   database is up to that much larger than etcd's, so the deduction makes a quota mean the same in
+   both.
+3. Between periodic measurements of the database, the gateway adds an estimate for each write. When
+   the estimate comes within NEAR_BYTES of the quota, it measures the database for each write.
+4. A refused client is answered only after the alarm has been applied, so that the client finds the
+   alarm if it lists alarms at once.
+5. A request that adds no data is never refused.
 """
 
 from __future__ import annotations
@@ -25,7 +29,10 @@ from trouped.storage.read.reader import Reader
 NEAR_BYTES: Final = 1 << 20  # more than the error in the estimate for one request
 WAITING_MAX: Final = 10_000
 EMPTY_BYTES: Final = 32 << 10
-"""How much larger than etcd's 20 KiB an empty database can be, with 4 KiB pages."""
+"""The most by which an empty trouped database, with 4 KiB pages, exceeds etcd's 20 KiB.
+
+It is added to the quota, so that this overhead does not count against the quota.
+"""
 
 
 class SpaceQuota:

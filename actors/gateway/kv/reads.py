@@ -1,14 +1,17 @@
 """A gateway's read path: queues reads, and serves them once the database is fresh enough.
 
-A batch of linearizable reads shares one ReadIndex request. The reads wait until the raft node has
-confirmed an index and a *view* (one SQLite read transaction) has applied that index. One view
-serves all reads that are due. Messages about progress are only wake-ups. The applied index that
-counts is read in the same transaction as the data, so a read can be late but never stale.
-speculative_read.py adds a shortcut for a single read.
+A batch of linearizable reads shares one ReadIndex request. The raft node answers it with a commit
+index, and the reads wait until the database has applied that index. All reads that are due are then
+served from one *view* (an SQLite read transaction).
+
+The applier's notifications only prompt the gateway to check the database. The gateway reads the
+applied index in the same transaction as the data, so a lost or early notification can make a read
+late but never stale. speculative_read.py lets a lone read execute while its ReadIndex is in flight.
 
 Invariants:
-- ReadIndex ids always increase, even across restarts of the gateway. A response meant for an
-  earlier incarnation therefore confirms nothing in this one.
+
+- ReadIndex ids always increase, even across restarts of the gateway. A response meant for the
+  gateway's previous process therefore confirms no read of the current process.
 - A read is served by a view whose applied index is at least the index confirmed for a ReadIndex
   that was sent *after* the read arrived.
 """
@@ -39,7 +42,7 @@ Read = tuple[Call, Serve]
 RETRY_SECONDS: Final = 0.5
 SOON_SECONDS: Final = 0.001
 NAMED_MAX: Final = 8
-"""The flight recorder notes the operations of at most this many reads per round."""
+"""The most reads of one ReadIndex batch whose kind (range, txn, ...) the flight recorder notes."""
 OPERATIONS: Final = {
     b"/etcdserverpb.KV/Range": Operation.RANGE,
     b"/etcdserverpb.KV/RangeStream": Operation.RANGE,
@@ -56,7 +59,7 @@ class _Round:
     asked: float
     deadline: float
     found: SpeculativeResult | None = None
-    """The speculative result, if this round has a single read."""
+    """The response computed before the ReadIndex was confirmed, if the batch has one read."""
 
 
 @slotted
@@ -82,7 +85,11 @@ class Reads:
     on_view: Callable[[View], None] = lambda view: None
     """Called with each view before any read is served from it."""
     failed: int = 0
-    """The number of rounds that timed out, waiting either for confirmation or for the database."""
+    """The number of batches of linearizable reads that have timed out.
+
+    A batch times out while it waits for its ReadIndex to be confirmed, or for the database to apply
+    the confirmed index.
+    """
     _new: list[Read] = field(default_factory=list)
     _now: list[Read] = field(default_factory=list)
     _rounds: deque[_Round] = field(default_factory=deque)
@@ -203,10 +210,11 @@ class Reads:
                 self._window.answered(len(due))
 
     def serve_all(self, view: View, reads: list[Read]) -> list[Read]:
-        """Serve reads from one view. An exception in one read fails only that read.
+        """Serve reads from one read transaction. An exception in one read fails only that read.
 
-        Returns the reads that were not served because their auth token may be newer than this view.
-        If such a token exists, a linearizable read is certain to find it.
+        Returns the reads that were not served because their auth token may have been issued after
+        the state that `view` shows. The caller can repeat those as linearizable reads, which see
+        every token issued so far.
         """
         self.on_view(view)
         token_too_new: list[Read] = []
@@ -229,7 +237,7 @@ class Reads:
             self.ask(self._next_id)
 
     def fail_linearizable(self, status: Status) -> None:
-        """Fail every read that needs the raft node or the applier to make progress."""
+        """Fail all linearizable reads that wait for a ReadIndex or for an index to be applied."""
         self.wake()
         reads, self._new = self._new, []
         for waiting in (self._rounds, self._parked):

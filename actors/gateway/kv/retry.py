@@ -1,7 +1,8 @@
 """Recovers proposals whose results may have been lost: checks the database, then proposes again.
 
-Results are replicated with the data. A batch that was applied, but whose Applied message never
-arrived, is therefore answered from the database. Only the other batches are proposed again.
+The state machine stores the result of each proposal in the database, along with the data. If a
+batch was applied but the applier's Applied message was lost, the gateway therefore reads the
+batch's results from the database. It proposes again only the batches that have no results there.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ from trouped.actors.shared.process_state import ProcessState
 from trouped.storage.read.reader import Reader
 
 BUSY_SECONDS: Final = 0.25
-"""After this long in one message the applier counts as busy. It is half the retry interval."""
+"""The applier counts as busy once it has spent this long handling a single message.
+
+It is half the interval after which an unanswered proposal is retried.
+"""
 Found = Callable[[int, int], None]
 """Called with (first id, count) for a batch that was answered from the database."""
 
@@ -22,9 +26,12 @@ Found = Callable[[int, int], None]
 def applier_is_busy(applier: ProcessState, now: float) -> bool:
     """Whether the applier has been handling one message for at least BUSY_SECONDS.
 
-    `now` is in seconds of CLOCK_MONOTONIC. An applied index that does not advance would be the
-    wrong test, because the applier may be idle: the last entries may have been lost on their way to
-    it, and only a later entry, such as a retry, reveals that gap.
+    The gateway does not resend overdue proposals while the applier is busy. `now` is in seconds of
+    CLOCK_MONOTONIC.
+
+    A stalled applied index would be the wrong test for "busy". The index also stalls when the last
+    entries were lost on their way to an idle applier. The applier notices such a loss only when a
+    later entry arrives, so after a loss the gateway must resend.
     """
     since = applier.since_ns / 1e9
     return bool(applier.tag) and now - since >= BUSY_SECONDS
@@ -60,9 +67,9 @@ def retry_late(
 ) -> int:
     """Answer the overdue batches from the database or resend them. Return how many were due.
 
-    While the applier is busy, nothing is resent and the result is 0. The applier may be working on
-    these batches or on earlier ones, and a duplicate of a txn over a large range would cost it as
-    much time again.
+    While the applier is busy with one long message, nothing is resent and the result is 0. The
+    batches are then probably delayed and not lost, and a duplicate would add to the applier's work:
+    a txn over a large range would take as long a second time.
     """
     due = proposals.check_overdue(now)
     answer_from_database(reader, proposals, due, found)

@@ -2,10 +2,12 @@
 
 The work for one call is a *job*, and a *slice* is about a millisecond of that work.
 
-A job whose client is not reading is *stalled*. It gets no slices and holds no database connection
-until the client is writable again. A stream stalls when its own queue is full, and a unary call
-when its whole connection has too much unsent data. A job that has stalled once counts only against
-its own connection's limit, and not against SCANS_MAX, so slow clients cannot keep other clients'
+A job is *stalled* while its client is not reading. A streaming call stalls when its own send queue
+is full, and a unary call when its whole connection has too much unsent data. A stalled job gets no
+slices and holds no database connection until the client reads again.
+
+At most SCANS_MAX jobs run at once. A job that has ever stalled no longer counts against that limit,
+but against a limit per connection (BACKLOG_MAX). Slow clients therefore cannot keep other clients'
 jobs from running.
 """
 
@@ -40,8 +42,8 @@ Finished = Callable[[int, int, int, int], None]
 def slice_scheduler(backend: Backend, reader: Reader) -> Callable[[Callable[[], None]], None]:
     """Return a function that schedules the next step of a long read on the event loop.
 
-    The step runs in the next iteration, or after a short delay while `reader` is pausing long
-    reads.
+    Normally the step runs in the next iteration. While long reads are suspended so that the SQLite
+    WAL can be reset (`reader.rests()`), it runs after PAUSE_POLL_SECONDS.
     """
 
     def schedule(callback: Callable[[], None]) -> None:

@@ -1,12 +1,14 @@
 """An optimisation: executes a single linearizable read while its ReadIndex is still in flight.
 
-A client that sends one read at a time mostly waits for processes to wake up. The gateway is idle
-during that round trip, so it executes the read speculatively. This takes the SQLite query and the
-encoding of the response off the critical path.
+When a client sends one read at a time, most of the latency is spent waiting for processes to wake
+up. The gateway would be idle during the ReadIndex round trip to the raft node, so it executes the
+read speculatively. This takes the SQLite query and the encoding of the response off the critical
+path.
 
-The result is sent only if its view had already applied the index that is then confirmed. That is
-linearizable: the view was opened after the read arrived, just like a view opened after the
-confirmation. Otherwise the result is discarded and reads.py serves the read as usual.
+The speculative result is sent only if the read transaction that produced it had already applied the
+index that the ReadIndex then confirms. Such a result is linearizable, because the transaction began
+after the read arrived and includes every write committed before then. Otherwise the result is
+discarded and reads.py serves the read as usual.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ SpeculativeResult = tuple[bytes, int]
 
 @slotted
 class SpeculativeRead:
-    """The newest linearizable read of a gateway, as a candidate for speculative execution."""
+    """Holds a gateway's newest linearizable read, to run it before its ReadIndex is confirmed."""
 
     query: Found | None = None
     """Computes the response from a view. None if there is no candidate."""

@@ -1,10 +1,13 @@
-"""Builds large v2 API responses (directory listings) in slices, so other clients are not delayed.
+"""Builds large v2 API responses (directory listings) in short steps, between other requests.
 
-A few listings are read at a time, as database connections allow, and at most WAITING_MAX wait. The
-v2 tree keeps no history from which a scan could resume. A response is therefore built completely
-before it is sent, so a slow client holds no transaction open. All responses that are being built or
-sent take at most BYTES_MAX together, and one that would exceed this is refused. No listing starts
-while the SQLite WAL is waiting to be reset (actors/shared/sqlite_wal_reset.py).
+Only as many listings are read at a time as there are free database connections, and at most
+WAITING_MAX are queued. The v2 store keeps no old versions of its keys, so a listing must be read in
+a single transaction. The whole response is built in memory before it is sent, so that a slow client
+cannot keep that transaction open.
+
+The responses that are being built or sent may take BYTES_MAX of memory in total, and a listing that
+would exceed this limit is refused. No listing starts while the SQLite WAL is waiting to be reset,
+because an open transaction would prevent the reset (actors/shared/sqlite_wal_reset.py).
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ Refused = Callable[[V2Error, int], None]
 
 
 class V2Listings:
-    """The v2 listings of one gateway. Each event-loop iteration reads one slice of one listing."""
+    """Builds one gateway's large v2 directory listings, one short step per event-loop iteration."""
 
     def __init__(
         self,

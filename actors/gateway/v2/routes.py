@@ -25,7 +25,7 @@ from trouped.storage.read.reader import Reader
 
 VERBS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE")
 PATH_BYTES_MAX: Final = 4096
-"""The limit on a whole request line on etcd's plaintext port."""
+"""The longest v2 request path. etcd's plaintext port limits the whole request line to this size."""
 BAD_ESCAPE: Final = Response(400, b"400 Bad Request", headers=(("Connection", "close"),))
 KEYS: Final = b"/v2/keys"
 KEYS_METHODS: Final = ("HEAD", "GET", "PUT", "POST", "DELETE")

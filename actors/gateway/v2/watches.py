@@ -1,12 +1,15 @@
 """Watches of the v2 API: long polls and streams, fed from the database's event table.
 
 Rules:
-1. Messages are only wake-ups. Events are read from the table, so an actor's crash neither loses nor
-   repeats one.
-2. A watch is ended if its next event may have been deleted, and a stream is ended if its client
-   does not read. The client then watches again from the index that it has reached.
+
+1. Events are always read from the table, and the applier's messages only prompt the gateway to read
+   it. An actor's crash therefore neither loses nor repeats an event.
+2. The table keeps only the newest events. The gateway ends a watch whose next event may have been
+   deleted from it, and ends a streaming watch whose client does not read. The client must then
+   start a new watch from the index that it has reached.
 3. A watch receives the events of its own path and the removal of any directory above it. With
-   `recursive` it also receives the events below its path, except those of hidden nodes.
+   `recursive` it also receives the events below its path, except those of hidden nodes (nodes whose
+   names start with `_`).
 """
 
 from __future__ import annotations
@@ -25,7 +28,10 @@ from trouped.storage.read.reader import Reader
 
 READ_EVENTS: Final = 500
 BURST_BYTES: Final = 8 << 20
-"""The most that one poll may write to a stream. Nothing is sent until the poll has finished."""
+"""The most bytes of events that one call of `V2Watches.poll` may buffer for a streaming watch.
+
+Nothing is sent until that call returns, so the client's backpressure cannot limit the buffer.
+"""
 
 
 class Watch:
@@ -144,7 +150,11 @@ class V2Watches:
             self._seen = index
 
     def _candidates(self, path: bytes, kind: int) -> list[Watch]:
-        """Return the watches on a path and its ancestors, and those below a removed directory."""
+        """Return the watches that an event at `path` may match.
+
+        These are the watches on `path` and on its ancestors. If the event removes a directory, they
+        include the watches on paths below it.
+        """
         found = list(self._of_path.get(path, ()))
         if kind == REMOVED_DIRECTORY:
             first, end = (bisect_left(self._paths, path + mark) for mark in (b"/", b"0"))

@@ -1,8 +1,8 @@
-"""Decides whether the applier notifies a gateway of every commit, or only of its own results.
+"""Decides whether the applier notifies a gateway of every commit, or only of its own writes.
 
-Each message wakes the gateway's process, which costs a lightly loaded cluster more than the commit
-itself. A gateway therefore subscribes to all commits only while it has watchers, or reads that wait
-for an index to be applied.
+Each notification wakes the gateway's process, and under light load that wake-up costs more than the
+commit itself. A gateway therefore subscribes to all commits only while it needs them: while it has
+watchers, or linearizable reads that wait for an index to be applied.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ class CommitSubscription:
                 self.v2.poll()
 
     def tick(self) -> None:
-        """Unsubscribe if nothing waits for commits. Doing this only per tick avoids flapping."""
+        """Unsubscribe from the applier's commit notifications if no watcher or read needs them.
+
+        This runs only ten times a second, so that the subscription does not flap with every read.
+        """
         if self._follows and not self._is_needed:
             self._follows = False
             self._shared.follows = 0

@@ -1,4 +1,7 @@
-"""The watchers in state WAITING (see hub.py), ordered by the revision at which they start."""
+"""Holds the watchers that start at a future revision, ordered by that revision.
+
+hub.py calls their state WAITING.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from trouped.actors.gateway.watch.history_scan import WatchCursor
 from trouped.kv.watch import Watcher
 
 CANCELLED_SPARE: Final = 64
-"""The heap is rebuilt when cancelled entries exceed half of it by this many."""
+"""The heap of future watchers is rebuilt when `cancelled > len(heap) // 2 + CANCELLED_SPARE`."""
 
 
 class FutureWatchers:
@@ -35,7 +38,7 @@ class FutureWatchers:
         heapq.heappush(self._heap, (watcher.next, self._serial, watcher))
 
     def note_cancelled(self) -> None:
-        """Record that one of the held watchers has just been removed from `active`."""
+        """Record that a watcher in the heap was cancelled; rebuild the heap if too many are."""
         self._cancelled += 1
         if self._cancelled > CANCELLED_SPARE + len(self._heap) // 2:
             self._heap = [entry for entry in self._heap if entry[2] in self._active]

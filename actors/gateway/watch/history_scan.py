@@ -28,9 +28,10 @@ SLICE_ROWS_MIN: Final = 16
 class WatchCursor:
     """A position in the key history, shared by the watchers that all need revision `next`.
 
-    `rows` is how many history rows to read in the next step. How many watchers a row matches is
-    known only after it has been read. A step is therefore cut short once it has produced enough
-    bytes, and the next step reads no more rows than that one used.
+    `index` holds those watchers. `rows` is how many history rows (changes to keys) to read in the
+    next step, and adapts to the fan-out. A row may match many watchers, so a step stops early once
+    it has produced its limit of event bytes. `rows` then drops to the number of rows that the step
+    used, and it doubles again after each step that stays under the limit.
     """
 
     __slots__ = ("index", "next", "rows")
@@ -42,14 +43,16 @@ class WatchCursor:
 
 
 class HistoryScan:
-    """Reads the history from `cursor.next` in steps, and collects events for the watchers.
+    """Reads the key history from revision `cursor.next` in steps, and collects watch events.
 
-    `join(end)` returns the other cursors that start within the scanned range, which then share the
-    scan. When `step` returns True, either all events up to revision `end` have been collected for
-    `cursors`, or `compact_revision` is set because the history at `cursor.next` is gone.
+    A cursor is a group of watchers that need the same revision next. The callback `join(end)`
+    returns other cursors that start within the scanned revisions, and the scan serves those too.
+    When `step` returns True, either all events up to revision `end` have been collected for
+    `cursors`, or `compact_revision` is set because revision `cursor.next` has been compacted.
 
-    A `live` scan serves synced watchers. It also accepts rows below the compact revision that have
-    not been pruned yet, because its watchers were registered before those rows were written.
+    A `live` scan serves the watchers that are up to date. It also reads revisions that are
+    compacted but not yet deleted from disk. Its watchers were registered before those revisions
+    were written, so a compaction must not cancel them.
     """
 
     def __init__(
@@ -96,9 +99,11 @@ class HistoryScan:
         return done
 
     def _cut(self, rows: list[HistoryRow], following: int) -> bool:
-        """Drop from the end of `rows` those of revision `following`, which was read only in part.
+        """Trim `rows` to whole revisions, and return whether any whole revision was read.
 
-        If all rows belong to that revision, keep them and return False: the next step continues it.
+        The revision `following` was read only in part, so its rows are dropped. If all rows belong
+        to that revision, they are kept instead, and the result is False: the next step reads more
+        of it.
         """
         if rows[0][0] >> SUB_BITS == following:
             self._split_revision = following
@@ -145,7 +150,7 @@ class HistoryScan:
             cursor.rows = max(SLICE_ROWS_MIN, taken) if enough else min(SLICE_ROWS, 2 * cursor.rows)
 
     def _is_enough(self, rows: int, size: int) -> bool:
-        """Whether one step has read enough, if its `rows` rows produce `size` bytes of events."""
+        """Whether a step that has read `rows` rows and produced `size` event bytes should stop."""
         return size >= (self._bytes if rows >= SLICE_ROWS_MIN else FEW_ROWS_BYTES)
 
     def deliver(self) -> tuple[list[tuple[WatchCursor, Watcher]], list[Sink], int]:

@@ -41,32 +41,37 @@ CURSOR_PAUSE_SECONDS: Final = 0.004
 
 
 class WatcherState(Enum):
-    """The state of a watcher, which follows from the container that holds it."""
+    """Whether a watcher is up to date, catching up, blocked or waiting for a future revision.
+
+    The state is not stored. `WatchHub.state_of` derives it from which of the hub's collections
+    holds the watcher.
+    """
 
     SYNCED = auto()
     """Has received every event up to the hub's revision, and gets new ones as they are applied."""
     CATCHING_UP = auto()
-    """Belongs to a cursor that reads older history in slices."""
+    """The watcher is behind, and is being sent older events from the history in short steps."""
     BLOCKED = auto()
     """Its client is not reading (backpressure). Only its position is kept, and no events."""
     WAITING = auto()
-    """Starts at a revision that the synced watchers have not reached yet."""
+    """The watcher starts at a future revision, which the hub has not read yet."""
 
 
 class WatchHub:
     """Reads events from the database and delivers them to the watchers of one gateway.
 
-    The hub uses no clock and no socket. `call_later(seconds, callback)` returns a cancellable
-    timer, with which the hub makes two kinds of pause. While new writes match no watcher, it reads
-    them less often and in larger batches. While lagging watchers catch up faster than new revisions
-    are written, it pauses between their reads to leave time for writes.
+    The hub uses no clock and no socket. It pauses with `call_later(seconds, callback)`, which
+    returns a cancellable timer, in two situations. When new writes match no watcher, the hub pauses
+    so that it reads them in larger batches. When lagging watchers catch up faster than new
+    revisions are written, the hub pauses between their reads to leave time for writes.
 
-    Callbacks:
-    - `after_read()` runs after each event-loop iteration in which the hub has read.
+    The hub calls three callbacks:
+
+    - `after_read()` runs after each event-loop iteration in which the hub has read events.
     - `users_changed(reader)` runs when users or roles have changed, before any later event is
       delivered.
-    - `hold_pruning(revision)` reports the next revision that synced watchers need, which must not
-      be pruned. It is 0 if there is none.
+    - `hold_pruning(revision)` reports the next revision that up-to-date watchers need, so that a
+      compaction does not delete it from disk. The revision is 0 if no such watcher exists.
     """
 
     def __init__(
@@ -146,10 +151,11 @@ class WatchHub:
     # --- watchers -----------------------------------------------------------------------------
 
     def add(self, watcher: Watcher) -> int:
-        """Add a watcher and return the store's revision. By default it starts after that revision.
+        """Add a watcher, and return the store's current revision.
 
-        A watcher that is added before its start revision is written is never cancelled by a
-        compaction.
+        A watcher without a start revision starts just after the current one. A compaction never
+        cancels a watcher whose start revision had not been written when it was added, as long as
+        the watcher keeps up.
         """
         revision = self._newest = self._reader.revision()
         if not self._all:
@@ -226,7 +232,11 @@ class WatchHub:
         self._schedule()
 
     def _sync_or_wait(self, watcher: Watcher) -> None:
-        """Put a watcher that has missed nothing into state SYNCED, or else into WAITING."""
+        """Register a watcher that has missed no event as SYNCED, or as WAITING if it must wait.
+
+        It must wait if it starts at a later revision than the synced watchers need next, or if a
+        scan for the synced watchers is in progress.
+        """
         if watcher.next == self._synced.next and self._live_scan is None:
             self._synced.index.add(watcher)
         else:
@@ -363,10 +373,11 @@ class WatchHub:
         return first <= self._newest
 
     def _settle(self, cursors: list[WatchCursor]) -> None:
-        """Move watchers to SYNCED after the synced position has advanced.
+        """Merge watchers into the up-to-date (SYNCED) group, after that group has advanced.
 
-        This covers the watchers of `cursors`, which shared a scan with the synced watchers, and the
-        WAITING watchers whose revision is next. A watcher that starts later goes back to WAITING.
+        The candidates are the watchers of `cursors`, which were served by the same history scan as
+        the group, and the WAITING watchers whose start revision is next. A candidate that starts at
+        a later revision is put back into WAITING.
         """
         synced = self._synced
         for cursor in (*cursors, *self._waiting.pop_through(synced.next)):
@@ -389,9 +400,9 @@ class WatchHub:
         return None
 
     def _join(self, end: int) -> list[WatchCursor]:
-        """Dequeue and return the cursors that can share the running catch-up scan.
+        """Dequeue and return the groups of lagging watchers that the running scan can also serve.
 
-        Those are the cursors whose next revision lies between the scan's start and `end`.
+        A group (a cursor) qualifies if its next revision lies between the scan's start and `end`.
         """
         assert self._catch_up_scan is not None
         start = self._catch_up_scan.cursors[0].next
