@@ -19,7 +19,11 @@ from trouped.base.redaction import redact_bytes
 from trouped.kv.errors import Code, EtcdError, Status
 
 INTERNAL_ERROR: Final = Status(0, Code.INTERNAL, "trouped: internal error, see the server's log")
-"""This status is never the result of a replicated request, so it needs no error number."""
+"""The status that a client gets when its request has raised an unexpected exception.
+
+Error numbers identify the results of requests that go through Raft. This status is never such a
+result, so its error number is 0.
+"""
 LOG_MESSAGE: Final = "contained an unexpected exception while serving a client"
 LOG_INTERVAL_SECONDS: Final = 10.0
 ERROR_CHARACTERS_MAX: Final = 200
@@ -86,7 +90,8 @@ def contain(error: Exception) -> None:
 def report(error: Exception) -> None:
     """Count and log an exception without checking whether it is fatal. Any thread may call this.
 
-    This is for code that only observes the process, and so cannot leave its state inconsistent.
+    This function is meant for callers that only observe the process. They change no shared state,
+    so their exceptions never need to crash the process.
     """
     if _installed is None:
         raise error

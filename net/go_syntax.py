@@ -47,7 +47,7 @@ _DIGITS: Final = re.compile(
 
 
 def parse_bool(text: str) -> bool:
-    """Read 1, t, T, true, TRUE, True or their opposites (strconv.ParseBool)."""
+    """Parse 1, t, T, true, TRUE or True, or 0, f, F, false, FALSE or False (strconv.ParseBool)."""
     if text in TRUE:
         return True
     if text in FALSE:

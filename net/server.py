@@ -1,22 +1,23 @@
 """The client-facing socket server: connects asyncio to the sans-I/O gRPC and HTTP connections.
 
-The server owns the listening sockets, every client connection, and one timer for all of them. It
-works with any asyncio loop.
+The server owns the listening sockets, every client connection, and one timer that all connections
+share. It works with any asyncio loop.
 
 Rules:
 
-1. Only a flush writes to sockets. A connection with pending output is listed once in `_dirty`, and
-   a flush writes the output of each listed connection. A flush runs at most once per event-loop
-   iteration, unless the owner calls `flush` directly.
-2. Backpressure: while a transport's write buffer is full, no output is taken from its connection
-   and no input is read. Unsent output waits in the connection, within that connection's limits.
+1. Output is written to sockets only in a *flush*. A connection with pending output is listed once
+   in `_dirty`, and a flush writes the output of each listed connection. A flush runs at most once
+   per event-loop iteration, unless the server's owner calls `flush` directly.
+2. While a transport's write buffer is full, no output is taken from its connection and no input is
+   read (backpressure). Unsent output waits in the connection, within that connection's limits.
 3. All connections share one receive buffer, so input must be consumed before the read callback
    returns.
-4. Timers are one heap of (time, connection). An entry may be early, but never late.
+4. All timeouts are kept in one heap of (time, connection) entries. An entry may wake its connection
+   earlier than necessary, but never later.
 5. An unexpected exception in one connection closes only that connection (containment.py).
 6. Closing a socket while the client is still sending causes a TCP reset, and the client loses
-   unread data. Where that is likely, the socket *lingers*: it is half-closed, and input is
-   discarded until the client closes too or CLOSE_TIMEOUT passes.
+   unread data. If the client is likely to be still sending, the socket therefore *lingers*: it is
+   half-closed, and input is discarded until the client closes too or CLOSE_TIMEOUT passes.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ TIMER_HORIZON: Final = 30.0  # bounds how long a timer entry keeps a closed conn
 
 
 class Connection(Protocol):
-    """What GrpcConnection and Http1Connection have in common."""
+    """The interface through which the server drives a GrpcConnection or an Http1Connection."""
 
     dirty: bool
 
@@ -220,7 +221,8 @@ class ClientProtocol(asyncio.BufferedProtocol):
     def _has_sent_plain_http(self, first: bytes, newest: bytes) -> bool:
         """Whether an HTTP/2 client has sent a request that is not gRPC.
 
-        Such a client is served at once, even while gRPC clients must wait (`ClientServer.holds`).
+        Such a client is served at once. Only gRPC clients have to wait until the server is ready
+        (`ClientServer.holds`).
         """
         now = self._server.clock()
         if self._preview is None:
@@ -234,9 +236,10 @@ class ClientProtocol(asyncio.BufferedProtocol):
         )
 
     def _hold(self, first: bytes) -> None:
-        """Buffer a gRPC client's input until `ClientServer.release` lets gRPC be served.
+        """Buffer a gRPC client's input until the server is ready for gRPC (`ClientServer.release`).
 
-        The client may wait without a timeout, but is disconnected if it exceeds HELD_BYTES_MAX.
+        No timeout applies while the client waits, but the client is disconnected if its buffered
+        input exceeds HELD_BYTES_MAX.
         """
         self._first = first
         self.wake_at = NEVER
@@ -504,7 +507,7 @@ class ClientServer:
             self._loop.add_reader(sock.fileno(), self._accept, sock)
 
     def release(self) -> None:
-        """Start serving gRPC, including the clients that have waited while `holds` was True."""
+        """Start serving gRPC, including the clients that connected before the server was ready."""
         self.holds = False
         for protocol in list(self._protocols):
             protocol.serve_held()

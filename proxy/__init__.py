@@ -1,1 +1,1 @@
-"""`trouped gateway`, the TCP proxy, and what it shares with the gRPC proxy."""
+"""The TCP proxy (`trouped gateway`), the gRPC proxy (`trouped grpc-proxy`) and shared code."""

@@ -1,8 +1,9 @@
 """The subcommands `trouped gateway` and `trouped grpc-proxy`, with etcd's usage and exit codes.
 
-Each proxy runs as a single process, without actors or a supervisor. A proxy has no state other than
-its connections, so restarting it is left to the service manager. A member does not import the proxy
-modules when it starts.
+Unlike a cluster member, each proxy runs as a single process, without actors or a supervisor. A
+proxy has no state other than its connections, so a service manager such as systemd can simply
+restart it. A proxy's module is imported only when its subcommand runs, so starting a member does
+not load it.
 """
 
 from __future__ import annotations

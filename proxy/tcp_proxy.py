@@ -1,9 +1,12 @@
 """A TCP proxy: connects each client to one member, and relays bytes in both directions.
 
-1. Members are chosen round-robin. With SRV records, they are chosen by priority, then by weight.
+1. Members are chosen round-robin. If they were discovered through DNS SRV records, they are chosen
+   by priority, then by weight.
 2. An unreachable member is skipped until a probe, sent every `retry` seconds, succeeds.
-3. Backpressure: while one side does not read, the proxy stops reading from the other side.
-4. When one side closes, the other is closed too.
+3. While the client or the member does not read its data, the proxy stops reading from the opposite
+   connection (backpressure).
+4. When the client or the member closes its connection, the proxy closes the opposite connection
+   too.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ Invariants of a call:
 2. If anything other than the handler ends the call, the handler is notified once, through
    `on_close()` or the stream handler's `on_cancel()`.
 3. A unary handler is called with one complete message, after the client has half-closed.
-4. To keep calls cheap, no future, timer or log line is created per call. A call allocates only what
-   a call with an empty handler would need.
+4. To keep calls cheap, no future, timer or log line is created per call. The server allocates only
+   the objects that every call needs, whatever its handler does.
 """
 
 from __future__ import annotations
@@ -319,10 +319,10 @@ class Call:
         return self._connection.is_writable(self)
 
     def reserve_capacity(self, size: int) -> bool:
-        """Return whether a unary response of `size` bytes may be queued now.
+        """Return whether a unary response of `size` bytes may be queued for the client now.
 
-        If not, `on_drain` is called later. This backpressure bounds the memory held for a client
-        that does not read its responses.
+        If the result is False, `on_drain` is called once there is room. This backpressure bounds
+        the memory held for a client that does not read its responses.
         """
         return not self.closed and self._connection.reserve_capacity(self, size)
 
@@ -402,7 +402,10 @@ class Call:
             contain(error)
 
     def forget(self) -> None:
-        """Drop the callbacks to break reference cycles; the garbage collector may be disabled."""
+        """Drop the call's callbacks, to break reference cycles.
+
+        The cyclic garbage collector may be disabled, and would then never free the call.
+        """
         self.handler = None
         self.on_close = None
         self.on_drain = None

@@ -55,9 +55,13 @@ _GRPC: Final = b"application/grpc"
 _ENCODING_BYTES_MAX: Final = 64
 _TOKEN_BYTES_MAX: Final = 1024
 DEADLINE_SLACK: Final = 0.05
-"""A call that is cancelled this many seconds before its deadline, or later, counts as expired."""
+"""How many seconds before its deadline a cancelled call already counts as expired."""
 PACED_QUEUES_MAX: Final = 4
-"""Streams that check `writable` may together queue this multiple of `connection_queue_bytes`."""
+"""Limits the output queued on all of a connection's streams whose handlers obey backpressure.
+
+These are the streams that check `Call.writable`. Together they may queue this many times
+`connection_queue_bytes`.
+"""
 Intercept = Callable[[bytes, Mapping[bytes, bytes]], Status | None]
 """Given a new call's path and headers, returns the error that rejects it, or None to accept it."""
 Identify = Callable[[Mapping[bytes, bytes]], object]
@@ -477,7 +481,8 @@ class GrpcConnection:
     def _stream_bound(self) -> int:
         """Return how many bytes one stream may queue for sending.
 
-        The streams that check `writable` divide half of the connection's limit among them.
+        Half of the connection's queue limit is divided equally among the streams whose handlers
+        obey backpressure by checking `Call.writable`. No share exceeds `stream_queue_bytes`.
         """
         limits = self.limits
         if not limits.connection_queue_bytes:
@@ -505,19 +510,21 @@ class GrpcConnection:
         return bool(bound) and self._unread() > bound
 
     def _unread(self) -> int:
-        """Return the bytes queued for the client, except on open streams that check `writable`.
+        """Return the number of queued response bytes that count against the connection's limit.
 
-        A client may stop reading such a stream indefinitely, and that must not block the client's
+        Open streams whose handlers obey backpressure (by checking `Call.writable`) are excluded. A
+        client may stop reading such a stream indefinitely, and that must not block the client's
         other calls.
         """
         return self.http2.queued_body_size() - self._paced_bytes
 
     def _count_paced(self) -> int:
-        """Return the bytes queued by open paced streams, which are those that check `writable`.
+        """Return the bytes queued on open streams whose handlers check `Call.writable`.
 
-        The result is exempt from the connection's queue limit. Each stream contributes at most 1.5
-        times the per-stream limit, because its last message may overshoot that limit. Anything
-        beyond that was sent without checking `writable`.
+        These bytes are exempt from the connection's queue limit, because such handlers slow down by
+        themselves. A stream's last message may overshoot the per-stream limit, so up to 1.5 times
+        that limit is exempt for each stream. Bytes beyond that amount must have been sent without
+        checking `writable`, and are not exempt.
         """
         bound = self.limits.connection_queue_bytes
         queued_body_size = self.http2.queued_body_size
@@ -568,7 +575,8 @@ class GrpcConnection:
     def _retry_rejected_streams(self, data: bytes) -> bytes:
         """Make the client retry, on a new connection, the requests that libnghttp2 has rejected.
 
-        The header sanitizer will inspect them there. Returns the output to send instead of `data`.
+        On the new connection, the header sanitizer (net/http/header_sanitizer.py) corrects their
+        headers before libnghttp2 sees them. Returns the output to send instead of `data`.
         """
         self._sanitizer_state.refused(self._clock())
         rejected, self._rejected_streams = self._rejected_streams, []
@@ -583,7 +591,10 @@ class GrpcConnection:
                 self._on_stream_closed(event)
 
     def _reset_answered(self) -> bool:
-        """Reset with NO_ERROR the streams answered before their request ended (RFC 9113)."""
+        """Reset the streams whose response was sent before the client finished its request.
+
+        The reset has the code NO_ERROR, which asks the client to stop sending (RFC 9113).
+        """
         waiting = []
         reset = False
         for stream_id in self.answered_early:

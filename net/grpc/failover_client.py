@@ -6,8 +6,9 @@ accepts the TCP connection and then stays silent would block every caller.
 
 While the connection is in use, its member is probed once a second with a linearizable MemberList
 call. If the member hangs or has lost its quorum, and another member passes the probe, new calls go
-to that other member. The old connection is closed when it fails one more probe. Its calls then end,
-so that their callers can reopen watches on the new connection.
+to that other member. The old member is then probed again, and its connection is closed if that
+probe fails too. Closing ends the calls on the old connection, so that their callers can reopen
+watches on the new connection.
 """
 
 from __future__ import annotations
@@ -32,10 +33,16 @@ HEAD_START_SECONDS: Final = 0.5
 PROBE_SECONDS: Final = 1.0
 """The pause between probes, and the time that a member has to answer one."""
 LAST_PROBE_SECONDS: Final = 2.0
-"""The timeout for probing a member after failover from it. On a timeout, its open calls fail."""
+"""The probe timeout for the previous member, once new calls have failed over to another member.
+
+If the probe times out, the old connection is closed and the calls still open on it fail.
+"""
 SYNC_SECONDS: Final = 5.0
 PING_PAUSE_MIN: Final = 10.0
-"""grpc-go's minimum ping interval. Members disconnect clients that ping too often."""
+"""The shortest pause between keepalive pings, in seconds, as in grpc-go.
+
+A minimum is needed because members disconnect clients that ping too often.
+"""
 Ready = Callable[[GrpcClientConnection | None], None]
 
 

@@ -24,7 +24,10 @@ MALFORMED_REQUEST: Final = f"grpc: error unmarshalling request: {_CAUSE}"
 MALFORMED_MESSAGE: Final = f"grpc: failed to unmarshal the received message: {_CAUSE}"
 """grpc-go's text for an unparsable message in a stream; MALFORMED_REQUEST is for unary calls."""
 _PIECE_BYTES_MIN: Final = 1024
-"""Smaller fragments are copied into one buffer, because each memoryview costs about 300 bytes."""
+"""Message fragments below this size are copied into one buffer instead of being kept separately.
+
+Keeping a fragment separately takes a memoryview, which costs about 300 bytes.
+"""
 _PRINTABLE: Final = frozenset(range(0x20, 0x7F)) - {ord("%")}
 
 

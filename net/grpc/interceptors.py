@@ -1,11 +1,11 @@
 """Checks that reject a gRPC call before its handler runs, as etcd's server interceptors do.
 
-1. A learner serves only Status, serializable Range and Snapshot.
-2. The client API version must be valid UTF-8.
-3. With the header `hasleader: true`, a call is rejected immediately if there is no leader, instead
-   of timing out. A stream ends when there has been no leader for three election timeouts.
-
-Whether a learner's Range is serializable is checked where the request is parsed (api/v3/kv.py).
+1. A learner serves only Status, serializable Range and Snapshot. This module lets every Range
+   through to api/v3/kv.py, which parses the request and checks that it is serializable.
+2. The `client-api-version` header must be valid UTF-8.
+3. A call with the header `hasleader: true` is rejected immediately if there is no leader, instead
+   of timing out. An open stream with that header ends when there has been no leader for three
+   election timeouts.
 """
 
 from __future__ import annotations
@@ -58,7 +58,10 @@ class Interceptor:
         self._status = status
 
     def is_plain(self, fields: Mapping[bytes, bytes]) -> bool:
-        """Whether the decision on this call depends only on its path and client API version."""
+        """Whether a call can be accepted or rejected from its path and client API version alone.
+
+        That is true if the call has no `hasleader` header and this member is not a learner.
+        """
         return HAS_LEADER not in fields and not self._status.is_learner
 
     def __call__(self, path: bytes, fields: Mapping[bytes, bytes]) -> Status | None:

@@ -25,7 +25,10 @@ class Listing(NamedTuple):
 
     @property
     def is_serving(self) -> bool:
-        """Whether the member is serving requests. An authentication error shows that it is."""
+        """Whether the member's reply to MemberList shows that it is serving requests.
+
+        An authentication error also counts as serving, because the member did answer.
+        """
         return self.code not in _NOT_SERVING
 
 

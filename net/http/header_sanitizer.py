@@ -9,14 +9,14 @@ token. The sanitizer is a filter in front of libnghttp2 that corrects these head
 A client uses one authority per connection, and mostly the same metadata for all calls, so the first
 request decides how its connection is treated:
 
-1. The first request needs no change, which is nearly always the case. The sanitizer is then removed
+1. If the first request needs no change, which is nearly always the case, the sanitizer is removed
    from the connection.
-2. The first request needs a change. Every header block of the connection is then decoded, corrected
+2. If the first request needs a change, every header block of the connection is decoded, corrected
    and encoded again, which costs about 100 us per request.
-3. libnghttp2 rejects a later request after the sanitizer was removed. The client is then made to
-   retry that call on a new connection (Http2Connection.retry_on_new_connection). The client's other
-   calls may arrive there before the retried one. For CAUTION_SECONDS, the first CAUTION_REQUESTS
-   requests of each new connection are therefore inspected.
+3. If libnghttp2 rejects a later request after the sanitizer was removed, the client is made to
+   retry that call on a new connection (Http2Connection.retry_on_new_connection). The retried call
+   may not be the first request on the new connection. So for the next 10 s (CAUTION_SECONDS), the
+   sanitizer inspects the first 50 requests (CAUTION_REQUESTS) of each new connection.
 
 Any other defect in a frame is left for libnghttp2 to handle.
 """

@@ -96,7 +96,8 @@ def _lines(headers: Headers) -> bytes:
 def form_of(content_type: str) -> bytes:
     """Return a preformatted HTTP/1.1 response with `%` placeholders, for `answer_as` to fill in.
 
-    The response has status 200 and CORS headers that allow any origin.
+    Reusing this template saves formatting the same headers for every response. The response has
+    status 200 and CORS headers that allow any origin.
     """
     first = _first_lines("1.1", 200, content_type, CORS_ANY_ORIGIN)
     return first + b"%bDate: %b\r\nContent-Length: %d\r\n\r\n%b"
@@ -202,7 +203,8 @@ class Http1Connection:
     def has_responses_in_flight(self) -> bool:
         """Whether a request is unanswered, so that a graceful shutdown must wait.
 
-        Streaming responses count too, because their handlers end them when `on_drain` is called.
+        Streaming responses are waited for too. They do not block the shutdown indefinitely, because
+        their handlers end them when notified of the shutdown through `on_drain`.
         """
         return bool(self.busy)
 
@@ -419,9 +421,9 @@ class Http1Connection:
     def _next(self) -> None:
         """Dispatch the next pipelined request, if the previous one has been answered.
 
-        At most one request is dispatched per call. Methods that send a response never call this
-        one. The handler that sends the response may still have a read transaction open, and the
-        next handler must not run inside that transaction.
+        At most one request is dispatched per call. The methods that send a response never call
+        `_next` themselves. The handler that is sending the response may still have a read
+        transaction open, and the next request's handler must not run inside that transaction.
         """
         if self._current is None and self._pending and not self.closed:
             request = self._current = self._pending.popleft()
@@ -613,7 +615,10 @@ class Http1Connection:
     # Optimisation: the quick route (`HttpRoutes.quick`) saves parsing, routing and formatting.
 
     def take(self, request: Request) -> None:
-        """Register a request from the fast path (`HttpRoutes.quick`) as the current request."""
+        """Make a request the connection's current request, although it has bypassed the parser.
+
+        Such requests come from the fast path for simple v2 API PUTs (`HttpRoutes.quick`).
+        """
         self._current = request
         self.wake_at = NEVER
         request.cors = CORS_ANY_ORIGIN

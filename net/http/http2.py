@@ -1,24 +1,25 @@
 """The server side of an HTTP/2 connection, without I/O, as a wrapper around libnghttp2.
 
-libnghttp2, called "the engine" here, is used through the `ngh2` package. The gRPC client
-(net/grpc/client.py) drives its own engine. The engine handles framing, HPACK, flow control, stream
-states, and the floods that it can detect itself: CONTINUATION frames, unsent acknowledgements and
-oversized header lists.
+libnghttp2, called "the engine" here, is used through the `ngh2` package. The engine handles
+framing, HPACK, flow control, stream states, and the floods that it can detect itself: CONTINUATION
+frames, unsent acknowledgements and oversized header lists. The gRPC client (net/grpc/client.py)
+uses libnghttp2 directly instead of this wrapper.
 
-This module adds window sizes and limits, grpc-go's keepalive rules for both sides, and rate limits
-on frames that the server must respond to. It also implements the two ways in which the server ends
-a connection:
+This module adds window sizes and limits, grpc-go's rules for sending and receiving keepalive pings,
+and rate limits on frames that the server must respond to. It also implements the two ways in which
+the server ends a connection:
 
 1. A client that violates the protocol or a limit gets one GOAWAY with the reason, and the
    connection closes. The GOAWAY names the last stream that was dispatched to a handler, even if
-   that stream arrived after the violation. Clients retry all later streams, so a lower id would
-   make a request run twice.
+   that stream arrived after the violation. Clients retry all streams after the named one, so naming
+   a lower id would make a request run twice.
 2. `drain` announces a graceful shutdown with a PING and a GOAWAY that names the highest possible
    stream id. A second GOAWAY names the real last stream, once the client has answered the PING or
    DRAIN_NOTICE_TIMEOUT has passed (RFC 9113, section 6.8).
 
-The flow-control window for received data is returned only when the data's consumer asks for that,
-which provides backpressure. The module reads no clock: callers pass in the current time.
+The flow-control window for received data is returned to the client only when the code that consumes
+the data acknowledges it, which provides backpressure. The module reads no clock: callers pass in
+the current time.
 """
 
 from __future__ import annotations
@@ -216,7 +217,11 @@ class Http2Connection:
     )
 
     def __init__(self, limits: Limits, now: float, *, screened: int = 1) -> None:
-        """`screened` is the number of initial requests that the header sanitizer inspects."""
+        """Set up the connection.
+
+        The header sanitizer, which corrects headers that libnghttp2 would reject, inspects the
+        first `screened` requests.
+        """
         configuration = Configuration(
             auto_window_update=False,
             stream_reset_rate_limit=_RESETS_UNLIMITED,
@@ -319,7 +324,11 @@ class Http2Connection:
             self._expel("too_many_empty_frames")
 
     def _police_ping(self, now: float, calls: int) -> None:
-        """Disconnect a client on its third too-frequent ping (grpc-go's EnforcementPolicy)."""
+        """Disconnect a client that keeps pinging too often, as grpc-go's EnforcementPolicy does.
+
+        A ping that follows the previous ping too soon is a violation, and the third violation ends
+        the connection. The count is reset if the server has sent data since the previous ping.
+        """
         last, self._last_ping = self._last_ping, now
         if self.sent:
             self.sent = False
@@ -406,7 +415,10 @@ class Http2Connection:
 
     @property
     def drained(self) -> bool:
-        """Whether a graceful shutdown has named its last stream, so it is safe to close if idle."""
+        """Whether a graceful shutdown has sent its final GOAWAY, which names the last stream.
+
+        From then on, the connection can safely be closed as soon as it is idle.
+        """
         return self.draining and self._drain_at is None
 
     def finish(self) -> None:

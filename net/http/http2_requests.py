@@ -1,8 +1,9 @@
-"""Plain HTTP requests on an HTTP/2 connection: health, metrics, JSON, v2 and debug routes.
+"""Serves the non-gRPC requests of an HTTP/2 connection: health, metrics, JSON, v2 and debug.
 
-Reverse proxies, browsers and curl negotiate HTTP/2 and use it for everything. Each stream that is
-not a gRPC call becomes a Request for the same routes that serve HTTP/1.1, so handlers see no
-difference. WebSocket is not offered here; clients open an HTTP/1.1 connection for it.
+Once reverse proxies, browsers and curl have negotiated HTTP/2, they send all of their requests over
+it, so HTTP/2 must serve more than gRPC. Each stream that is not a gRPC call becomes a Request for
+the same routes that serve HTTP/1.1, so handlers see no difference. WebSocket is not offered over
+HTTP/2; clients open an HTTP/1.1 connection for it.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ Header = tuple[bytes, bytes]
 _HOP_BY_HOP: Final = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
-"""Forbidden in HTTP/2 (RFC 9113, section 8.2.2)."""
+"""The connection-specific header names that HTTP/2 forbids (RFC 9113, section 8.2.2)."""
 _LENGTH_DIGITS_MAX: Final = 19
 
 
@@ -191,7 +192,10 @@ class HttpStream:
             self._send(response.body, end=True)
 
     def answer_as(self, request: Request, form: bytes, lines: bytes, body: bytes) -> bool:
-        """Return False, so that the caller uses `answer`: `form` is preformatted for HTTP/1.1."""
+        """Decline to send a preformatted response, because such templates are only for HTTP/1.1.
+
+        Always returns False, which tells the caller to use `answer` instead.
+        """
         return False
 
     def begin(self, request: Request, response: Response) -> None:

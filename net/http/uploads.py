@@ -1,10 +1,11 @@
-"""Flow control for large requests on one HTTP/2 connection.
+"""Flow control that limits how many large requests one HTTP/2 connection receives at a time.
 
-Clients interleave the frames of concurrent requests, so no request is complete until almost all of
-them are. Receiving all of them at once would take unbounded memory.
+A client interleaves the frames of its concurrent requests, so the requests all complete at about
+the same time. Without a limit, the server would have to buffer all of them at once, which would
+take unbounded memory.
 
-A request is *large* if it is longer than a stream's initial flow-control window. It is *admitted*,
-which means that its window is opened, only if the admitted requests together fit in
+A request is *large* if it is longer than a stream's initial flow-control window. A large request is
+*admitted*, which means that its window is opened, only if all admitted requests fit in
 `upload_bytes_max` and the server is not congested. Other large requests wait with a closed window,
 first come, first served. Small requests and open streaming calls are never delayed.
 """

@@ -27,7 +27,11 @@ from trouped.net.tls.tls_socket import TlsSocket
 from trouped.net.tls.verification import DER, disable_session_cache, verify_like_go
 
 PROTOCOLS: Final = ("h2", "http/1.1")
-"""The ALPN protocols, by preference. Reverse proxies offer both and send gRPC, which needs `h2`."""
+"""The protocols that a TLS listener offers by ALPN, in order of preference.
+
+`h2` comes first because some reverse proxies offer both protocols and then send gRPC, which works
+only over HTTP/2.
+"""
 VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 NO_CERTIFICATE: Final = "tls: failed to find any PEM data in certificate input"
 WRONG_NAME: Final = "client certificate authentication failed"  # etcd's text
@@ -292,7 +296,11 @@ class Certificates:
         report: Callable[[str, str], None],
         make: Callable[[TlsSettings], ssl.SSLContext] = make_context,
     ) -> None:
-        """`report(msg, error)` is called when the files change; `error` is "" if they loaded."""
+        """Keep the TLS settings, whose files are reloaded when they change.
+
+        `report(msg, error)` is called after each change. `error` is "" if the new files have
+        loaded.
+        """
         self._make = make
         self._settings = settings
         self._report = report

@@ -17,7 +17,10 @@ from typing import Final
 from trouped.net.tls import libssl
 
 NAMES_BYTES_MAX: Final = 30_000
-"""Java rejects handshake messages over 32 KiB, and TLS limits this list to 64 KiB."""
+"""The largest list of CA names, in bytes, that a server sends when it requests a certificate.
+
+TLS allows 64 KiB for this list, but Java clients reject handshake messages over 32 KiB.
+"""
 _SIGNATURES: Final = (
     ("d2i_X509", c_void_p, (c_void_p, c_void_p, c_long)),
     ("X509_free", None, (c_void_p,)),

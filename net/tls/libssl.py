@@ -1,7 +1,8 @@
-"""Calls into the OpenSSL that Python's `ssl` module uses, for what that module does not expose.
+"""Calls OpenSSL directly through ctypes, for features that Python's `ssl` module does not expose.
 
-This needs a known version of CPython and a shared OpenSSL. Every caller has a safe fallback for
-other interpreters.
+The calls go to the same OpenSSL library that `ssl` uses. They work only if OpenSSL is a shared
+library, and on a CPython version whose private SSLContext layout is known (up to PYTHON_MAX). Every
+caller has a safe fallback for other interpreters.
 """
 
 from __future__ import annotations

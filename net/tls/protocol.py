@@ -42,7 +42,8 @@ HANDSHAKE_BYTES_MAX: Final = 128 * 1024
 PIECE_BYTES: Final = 64 * 1024
 """The most bytes to encrypt at a time.
 
-A MemoryBIO never shrinks, so large writes would pin memory.
+Encrypted output passes through an `ssl.MemoryBIO` buffer, which never shrinks. One large write
+would therefore keep that much memory allocated for the life of the connection.
 """
 _RECORD_BYTES: Final = 16 * 1024
 

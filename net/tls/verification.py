@@ -53,9 +53,12 @@ _MBSTRING_ASC: Final = 0x1001
 _CTRL_SET_SESS_CACHE_MODE: Final = 44
 _SESS_CACHE_OFF: Final = 0
 _ISSUERS: Final = (1, 3)
-"""What X509_check_ca returns for CA:TRUE and for a version 1 root."""
+"""The results of OpenSSL's X509_check_ca that allow a certificate to issue other certificates.
+
+They stand for a certificate with CA:TRUE, and for an X.509 version 1 root.
+"""
 _BASIC_CONSTRAINTS: Final = bytes.fromhex("0603551d13")
-"""The DER encoding of that extension's object identifier."""
+"""The DER-encoded object identifier of the X.509 basicConstraints extension."""
 
 _VERIFY: Final = CFUNCTYPE(c_int, c_void_p, c_void_p)
 _CHECK_ISSUED: Final = CFUNCTYPE(c_int, c_void_p, c_void_p, c_void_p)
@@ -271,7 +274,8 @@ class _VerifiedSocket(TlsSocket):
 def _check_chain(tls: Any) -> None:
     """After a handshake, reject a resumed session or a chain whose trusted issuer is not a CA.
 
-    These two rules must hold even where the OpenSSL callbacks cannot be installed.
+    These two checks are made in Python, so that they also apply on interpreters where this module's
+    OpenSSL verification callbacks cannot be installed.
     """
     if tls.context.verify_mode != ssl.CERT_REQUIRED:
         return

@@ -1,7 +1,10 @@
-"""Backpressure in the gRPC proxy: delays the reads of a client that does not consume its responses.
+"""Backpressure in the gRPC proxy: delays the requests of a client that does not read responses.
 
-The proxy cannot apply backpressure by leaving responses unread at the member. All clients share one
-connection to the member, so the member would then throttle all of them.
+Range and Txn requests, whose responses may be large, are queued at the proxy while their client has
+too many unread responses or has 32 such requests in flight (OPEN_MAX).
+
+The proxy holds back requests because it cannot leave responses unread at the member. All clients
+share one connection to the member, so the member would then throttle all of them.
 """
 
 from __future__ import annotations
@@ -49,7 +52,11 @@ class Readers:
         self._readers: dict[CallConnection, Reader] = {}
 
     def begin(self, call: Call, forwarded: PendingRead) -> None:
-        """Queue a read, and forward it as soon as its client is within the limits."""
+        """Queue a client's Range or Txn request, and forward it to a member as soon as allowed.
+
+        The request waits while its client has OPEN_MAX reads in flight, or too many unread
+        responses.
+        """
         reader = self._readers.setdefault(call.connection, Reader())
         reader.waiting.append((call, forwarded))
         call.on_close = lambda: self._forward_waiting(call.connection)

@@ -1,7 +1,7 @@
-"""Forwards gRPC calls to a member as opaque bytes.
+"""Forwards the gRPC proxy's client calls to a member, as opaque bytes.
 
-The client's deadline, credentials and cancellation are propagated. Messages are parsed only if the
-proxy has a namespace.
+The client's deadline, credentials and cancellation are propagated. Messages are parsed only with
+--namespace, which requires the proxy to add a prefix to the keys in them.
 """
 
 from __future__ import annotations

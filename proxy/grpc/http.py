@@ -1,7 +1,7 @@
-"""The gRPC proxy's HTTP endpoints.
+"""The gRPC proxy's HTTP endpoints for metrics and health.
 
-/metrics and /health report on a member. /proxy/metrics and /proxy/health report on the proxy, which
-is healthy if a member is.
+/metrics returns the metrics of a cluster member, and /proxy/metrics returns the proxy's own.
+/health and /proxy/health are identical: both report healthy if a member serves a linearizable read.
 """
 
 from __future__ import annotations
@@ -70,7 +70,9 @@ class HttpEndpoints:
         task.add_done_callback(self._tasks.discard)
 
     async def _fetch(self, request: Request) -> None:
-        """Answer with the metrics of the member that was connected last."""
+        """Answer /metrics with the metrics of the member to which the proxy connected most
+        recently.
+        """
         url = f"{self._upstream.endpoints[-1].url}/metrics"
         try:
             body = await asyncio.to_thread(self._read, url, self._tls())

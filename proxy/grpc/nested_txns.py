@@ -1,9 +1,9 @@
-"""Rewrites TxnResponses that are nested too deeply for protobuf to parse, for --namespace.
+"""Rewrites the keys in TxnResponses that are nested too deeply for protobuf to parse.
 
-The protobuf parser stops at 100 levels of nested messages. A response can have up to three levels
-more than its request, so a valid request can get a response that cannot be parsed. This module
-splits the outermost txns of that response into raw wire-format fields, and parses the parts
-separately.
+With --namespace, the gRPC proxy must parse each response to strip a prefix from its keys. The
+protobuf parser stops at 100 levels of nested messages. A response can have up to three levels more
+than its request, so a valid request can get a response that cannot be parsed. This module splits
+the outermost txns of such a response into raw wire-format fields, and parses the parts separately.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ from trouped.etcdpb.rpc_pb2 import ResponseOp, TxnResponse
 from trouped.raft.varint import varint
 
 OUTER_TXNS_MAX: Final = 3
-"""The most nested txns to split up as raw fields.
+"""The most outer txns that are split into raw fields when a response is too deep to parse.
 
-Each txn is two levels of messages, so this is enough for the response to any parsable request.
+Splitting one txn removes two levels of message nesting. A response is at most three levels deeper
+than its request, so this limit is enough for the response to any parsable request.
 """
 _VARINT: Final = 0
 _LENGTH_DELIMITED: Final = 2

@@ -189,7 +189,10 @@ class GrpcProxy:
         return lambda: certificates.context
 
     def _list_itself(self, call: Call, message: bytes) -> None:
-        """List the proxy as the only member, so that clients that sync endpoints keep using it."""
+        """Answer MemberList with the proxy as the only member.
+
+        Clients that refresh their endpoints from the member list then keep using the proxy.
+        """
         del message
         url = self._values["advertise-client-url"]
         member = Member(name=socket.gethostname(), clientURLs=[url])

@@ -7,11 +7,12 @@ its `next` revision.
 1. Every new watcher starts with its own feed, so that its `created` response and first revision
    come from the member. Once that feed is *synced* (has caught up), it is merged with the existing
    feed for the same range, and one of the two feeds is cancelled.
-2. A merge keeps the feed that is further behind. Each watcher skips the events that it has already
-   received.
-3. A watcher whose client does not read leaves its feed. When the client reads again, the watcher
-   resumes at the revision where it stopped.
-4. If the member is lost, all feeds resume at another member, transparently to the clients.
+2. A merge keeps the feed that is further behind, so that no watcher misses an event. Each watcher
+   skips the events that it has already received.
+3. A watcher is detached from its feed while its client does not read responses. When the client
+   reads again, the watcher resumes at the revision where it stopped.
+4. If the connection to the member is lost, all feeds resume at another member, transparently to the
+   clients.
 
 Only clients with the same credentials share feeds, so the member still enforces permissions.
 """
@@ -49,7 +50,10 @@ Range = tuple[bytes, bytes, bool]
 
 
 class WatchSink(Protocol):
-    """A client's watch stream, to which a Source delivers responses (watches.ClientStream)."""
+    """The interface through which a member's watch responses reach one client's Watch stream.
+
+    `Source` calls these methods, and `watches.ClientStream` implements them.
+    """
 
     call: Call
     watchers: dict[int, Watcher]
@@ -68,7 +72,11 @@ class WatchSink(Protocol):
 
 
 class Watcher:
-    """One client's watcher. It needs the events from revision `next` on; 0 means from now on."""
+    """A watch that one client has created at the proxy.
+
+    The client still needs the events from revision `next` on. If `next` is 0, the client needs only
+    future events.
+    """
 
     __slots__ = ("created", "feed", "filters", "id", "next", "range", "stream", "wants_progress")
 

@@ -36,7 +36,10 @@ class Watches:
 
     @property
     def events_coalesced(self) -> int:
-        """The number of watch responses that members were spared because clients share watches."""
+        """The number of watch responses that members did not have to send, thanks to coalescing.
+
+        A response that the proxy relays to n client watchers counts as n - 1.
+        """
         return self._coalesced + sum(source.coalesced for source in self.sources.values())
 
     def _open(self, call: Call) -> ClientStream:

@@ -1,8 +1,10 @@
-"""The ZeroMQ address of an actor's mailbox.
+"""Builds the ZeroMQ address of an actor's mailbox, a Unix socket in the run directory.
 
-The address includes the receiver's incarnation, so a message sent to a dead process can never reach
-its successor. The kernel limits a Unix socket path to 107 bytes, which is why the run directory
-must be short.
+The address includes the receiver's incarnation, a number that changes each time the actor's process
+restarts. A message sent to a dead process can therefore never reach the process that replaces it.
+
+The run directory holds a running member's sockets and shared memory. Its path must be short,
+because the kernel limits a Unix socket path to 107 bytes.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ PATH_BYTES_MAX: Final = 100
 
 
 def mailbox_address(run_dir: Path, name: str, incarnation: int) -> str:
-    """Return the ZeroMQ address of one incarnation of an actor."""
+    """Return the ZeroMQ address of an actor's mailbox, which differs after each actor restart."""
     path = f"{run_dir}/{name}.{incarnation}"
     assert len(os.fsencode(path)) < PATH_BYTES_MAX, f"run directory too long: {run_dir}"
     return f"ipc://{path}"

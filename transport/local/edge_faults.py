@@ -1,9 +1,12 @@
-"""Fault injection between actors: drops, duplicates, delays or reorders frames on an edge.
+"""Fault injection that drops, duplicates, delays or reorders the messages between two actors.
 
-An edge is the one-way path from one actor to another. Faults apply after a frame has its sequence
-number and before it reaches the socket. The receiver therefore sees a gap, a duplicate or a late
-message, and the stream protocol (streams.py) must recover. `Links` bypasses this module unless a
-rule is set, and every rule expires.
+Faults are set on an *edge*, the one-way path from one actor to another. A fault applies after a
+frame (a serialised message) has its sequence number and before the frame reaches the socket. The
+receiver therefore sees a gap, a duplicate or a late message, from which the stream protocol
+(streams.py) must recover.
+
+The code that sends an actor's messages (`streams.Links`) bypasses this module unless a fault rule
+is set. Every rule has an expiry time.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ class _Held:
 
 
 class EdgeFaults:
-    """The faults injected on one actor's outgoing edges.
+    """The faults injected into the messages that one actor sends to other actors.
 
     Only the actor's thread may send; any thread may set `rules`.
     """

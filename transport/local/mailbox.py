@@ -109,7 +109,11 @@ class Mailbox:
         self._flushed = True
         self._ticked = False
         self.lingers = False
-        """Whether to busy-wait if the last message arrived quickly; see `_busy_wait`."""
+        """Whether to spin briefly before blocking, provided that the last wait for a message was
+        short.
+
+        Spinning saves the time that it takes to wake a sleeping CPU; see `_busy_wait`.
+        """
         self._came_soon = False
 
     def put(self, envelope: Envelope[Any], /) -> None:
@@ -161,7 +165,10 @@ class Mailbox:
         callback: Callable[[], None],
         events: int = zmq.POLLIN,
     ) -> None:
-        """Call `callback` on the actor's thread whenever `source` is ready; a Flush follows."""
+        """Call `callback` on the actor's thread whenever the socket or descriptor is ready.
+
+        The actor then gets a Flush message, so that it can commit and send the callback's work.
+        """
         if isinstance(source, int):
             descriptor, wanted = source, _INTERESTS[int(events)]
         else:
@@ -181,7 +188,7 @@ class Mailbox:
                 return
 
     def wake_at(self, when: float) -> None:
-        """Schedule the next Tick for time `when` (CLOCK_MONOTONIC) at the latest."""
+        """Deliver the actor's next Tick (timer message) no later than `when` (CLOCK_MONOTONIC)."""
         if when < self._next_tick:
             self._next_tick = when
 
@@ -231,7 +238,11 @@ class Mailbox:
             self._drain()
 
     def _drain(self) -> None:
-        """Queue one frame from the socket, and more while the senders' counters show more."""
+        """Move frames from the ZeroMQ socket into the mailbox's queue.
+
+        After the first frame, reading continues only while the senders' message counters in shared
+        memory show that another frame is waiting, and while the queue has room.
+        """
         links = self.links
         receive, queue = links.socket.recv, self._queue
         self._socket_empty = False
@@ -282,8 +293,9 @@ class Mailbox:
         """Spin until an event arrives or the time is `soon`; return how long to block afterwards.
 
         The result is the seconds left before `until`, or 0.0 if an event has arrived. Spinning
-        avoids the 25 us that it takes to wake a sleeping CPU, a cost that a single client's request
-        pays about a dozen times. The loop yields to every other runnable process on this CPU.
+        avoids the 25 us that it takes to wake a sleeping CPU. With only one client, each request
+        would pay that cost about a dozen times as it passes between processes. While it spins, the
+        loop yields to every other runnable process on this CPU.
         """
         poll, end = self._epoll.poll, min(soon, until)
         while not poll(0.0):

@@ -1,12 +1,13 @@
 """Locates and checks run directories, which hold a running member's sockets and shared memory.
 
-Each running member has one private run directory inside a *base* directory. The base is
-`--run-dir`, or else the first usable candidate from `bases`. The file `<data-dir>/member/run`
-contains the run directory's path.
+Each running member has one private run directory inside a *base* directory. The base is the value
+of `--run-dir`, or else the first usable default that the function `bases` lists. The file
+`<data-dir>/member/run` contains the run directory's path.
 
-Each run directory contains a `ROOT_FILE`, which identifies the member. The supervisor holds an
-exclusive flock on that file for its whole life. So a liveness check needs no process id and cannot
-be fooled by a reused one.
+Each run directory contains the file `root.json` (ROOT_FILE), which identifies the member. The
+member's supervisor process holds an exclusive flock on that file until it exits. To check whether a
+member is running, a tool tests that lock. The check needs no process id, and so cannot be fooled by
+a reused process id.
 """
 
 from __future__ import annotations
@@ -23,7 +24,10 @@ from trouped.base.redaction import printable, printable_lines
 
 ROOT_FILE: Final = "root.json"
 INFO_FILE: Final = "info.json"
-"""Written by the supervisor for troupectl: names, URLs and the layout of shared memory."""
+"""The file in which the supervisor describes a running member to the troupectl tool.
+
+The file holds names, URLs and the layout of the member's shared memory.
+"""
 SHM_FILE: Final = "board"
 KEY_FILE: Final = "faults.key"
 """With --enable-faults, holds the secret that authorises fault injection over HTTP."""
@@ -31,9 +35,10 @@ POINTER: Final = Path("member", "run")
 SYSTEM_BASE: Final = Path("/run/trouped")
 ROOT_FILE_BYTES_MAX: Final = 64 << 10
 _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
-"""Flags for opening a ROOT_FILE safely, without following a symlink or blocking on a FIFO.
+"""Flags for opening a member's `root.json` without following a symlink or blocking on a FIFO.
 
-The superuser opens the files of other users, who could have put either in the file's place.
+The superuser also opens this file in the run directories of other users, who could have replaced
+the file with a symlink or a FIFO.
 """
 
 
@@ -73,9 +78,9 @@ def _temporary(environ: Mapping[str, str]) -> str:
 def check_private(directory: Path, *, any_owner: bool = False) -> None:
     """Raise RunDirectoryError if another user could create or replace files in a directory.
 
-    The directory must belong to the current user and deny access to group and others. Or it may
-    belong to the superuser, if others cannot write to it or it is sticky (like /tmp or a
-    container's tmpfs). With `any_owner`, it may belong to any user.
+    A directory of the current user passes if it denies access to group and others. A directory of
+    the superuser passes if others cannot write to it, or if it is sticky (like /tmp or a
+    container's tmpfs). With `any_owner`, the directory may belong to any user.
     """
     found = directory.stat(follow_symlinks=False)
     mode = stat.S_IMODE(found.st_mode)

@@ -2,18 +2,20 @@
 
 ZeroMQ is fast but not reliable: when a receiver dies, its queued messages vanish without an error.
 So the messages from one actor to another travel in a numbered sequence, called a *stream*. The
-actors with which an actor exchanges messages are its *neighbours*. An *incarnation* is one run of
-an actor's process. The protocol is:
+actors with which an actor exchanges messages are its *neighbours*. An *incarnation* is one lifetime
+of an actor's process, and is numbered. The protocol is:
 
-1. The receiver chooses a stream id and sends a Hello, which it repeats until it is answered. The
-   Hello is outside any stream. It holds the receiver's incarnation, the stream id, and a number
-   that tells the sender where to resume.
-2. The sender closes its old socket, connects to the incarnation named in the Hello, and sends
-   Welcome as message 0 of the new stream. It sends nothing before it has received a Hello.
-3. The receiver drops messages of any other stream. On a gap in the sequence, it opens a new stream
-   that resumes from what it has received, so it never skips a message. Messages that an ended
-   stream did not deliver are counted as lost (`SharedTable.lost`).
-4. An actor that receives a Hello from a new incarnation replies with its own Hello.
+1. The receiver chooses a stream id and sends a Hello message, which it repeats until it is
+   answered. The Hello is outside any stream. It holds the receiver's incarnation, the stream id,
+   and a number that tells the sender where to resume.
+2. The sender closes its old socket, connects to the incarnation named in the Hello, and sends a
+   Welcome message as message 0 of the new stream. The sender sends nothing before it has received a
+   Hello.
+3. The receiver drops messages that do not carry the current stream id. On a gap in the sequence,
+   the receiver opens a new stream that resumes from what it has received, so it never skips a
+   message. Messages that an ended stream did not deliver are counted as lost (`SharedTable.lost`).
+4. An actor that receives a Hello from a new incarnation of a neighbour replies with its own Hello,
+   so that the stream in the opposite direction is reopened too.
 5. Sends never block. A message that does not fit into the socket's queue is dropped and counted,
    and the receiver detects the gap.
 
@@ -64,8 +66,9 @@ SEND_HWM: Final = 10_000
 class Hello:
     """An actor's request that another actor start a new message stream to it.
 
-    `sender` is the requesting actor. `have` tells the other actor where to resume; its meaning
-    depends on the two actors.
+    `sender` is the requesting actor. `have` tells the other actor where to resume, and its meaning
+    depends on the pair of actors. For example, the applier sends its applied index, so that the
+    raft node sends the entries after that index.
     """
 
     sender: str
@@ -76,9 +79,11 @@ class Hello:
 
 @message
 class Welcome:
-    """The reply to a Hello, and the first message of every stream between two actors.
+    """The first message of every stream between two actors, sent in reply to a Hello request.
 
-    It names the sending actor and its incarnation. The meaning of `info` depends on that actor.
+    It names the sending actor and its incarnation, a number that changes when that actor's process
+    restarts. The meaning of `info` depends on the sending actor: the applier, for example, sends
+    its applied index.
     """
 
     sender: str
@@ -141,17 +146,22 @@ class Links:
         clock: Callable[[], float],
         correlations: Correlations | None = None,
     ) -> None:
-        """Bind the actor's mailbox socket.
+        """Bind the actor's mailbox socket, and set the hooks for opening message streams.
 
-        `have(sender)` supplies the `have` field of a Hello. `welcome(receiver, have)` is called
-        when an outgoing stream opens, and returns the Welcome's `info`. `correlations` maps a
-        message class to a function that returns its correlation id for the flight recorder.
+        This actor requests a stream with a Hello message, and `have(sender)` tells that sender
+        where to resume. `welcome(receiver, have)` is called when another actor has requested a
+        stream, and returns the `info` field of the Welcome reply. `correlations` maps a message
+        class to a function that returns a message's correlation id. That id links related messages
+        in the flight recorder, the actor's ring buffer of recent messages.
         """
         self.recorder = Recorder(shm, name, incarnation)
         self.taken: Received | None = None
         """The stream message last taken from the mailbox, until the actor starts handling it."""
         self.on_sent: Callable[[str, Any, int, int, int, int], None] | None = None
-        """A tap's hook, called for each send: (receiver, message, items, time, sequence, size)."""
+        """An optional tracing hook that is called for each message that this actor sends.
+
+        The hook receives (receiver, message, item count, send time, sequence number, size).
+        """
         self.correlations: Correlations = correlations or {}
         self.faults: EdgeFaults | None = None
         self._shm = shm
@@ -188,8 +198,8 @@ class Links:
     def next_hello(self) -> float | None:
         """Return the time at which `tick` must next run, or None if nothing is pending.
 
-        `tick` is needed to repeat an unanswered Hello, or to send a frame that an injected fault
-        has delayed.
+        `tick` is needed to repeat an unanswered Hello (a request to open a message stream), or to
+        send a frame that an injected fault has delayed.
         """
         if self.faults is not None and (due := self.faults.next_due) is not None:
             return due
@@ -200,7 +210,7 @@ class Links:
         return min(times, default=None)
 
     def tick(self, now: float) -> None:
-        """Repeat the unanswered Hellos that are due, and release frames delayed by a fault."""
+        """Repeat unanswered stream requests (Hello), and send fault-delayed frames, if due."""
         if self.faults is not None:
             self.faults.release(now, {peer: out.stream for peer, out in self._outgoing.items()})
             if self.faults.idle:
@@ -263,9 +273,11 @@ class Links:
         )
 
     def note_sent(self, receiver: str, body: Any, items: int) -> None:
-        """Add a message to the flight recorder as if it had been sent to actor `receiver`.
+        """Record a message as sent to actor `receiver`, without sending it.
 
-        This is for messages that bypassed that actor on a direct connection to a peer.
+        The record goes into the flight recorder, this actor's ring buffer of recent messages. This
+        is for messages that went straight to another member over a direct TCP connection, instead
+        of through `receiver`.
         """
         if self.recorder.enabled:
             size = sum(map(len, body.payloads))
@@ -297,8 +309,9 @@ class Links:
     def accept(self, frame: bytes) -> Received | None:
         """Check a received frame's stream id and sequence number, and return its message.
 
-        Returns None for a Hello, which is handled here, and for a frame of another stream. A frame
-        that is out of sequence also yields None, and makes this actor request a new stream.
+        Returns None for a Hello (a request to open a stream), which is handled here, and for a
+        frame that does not belong to the sender's current stream. A frame that is out of sequence
+        also yields None, and makes this actor request a new stream.
         """
         position, incarnation, stream, sequence, items, sent_ns = _HEADER.unpack_from(frame)
         sender = self._shm.names[position]
@@ -341,7 +354,7 @@ class Links:
         return has_pending
 
     def reopen(self, sender: str) -> None:
-        """Ask a neighbour for a new stream that resumes from what this actor has received."""
+        """Ask another actor to restart its message stream from what this actor has received."""
         self._open_incoming(sender)
 
     def close(self) -> None:

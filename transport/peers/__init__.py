@@ -8,15 +8,17 @@ Peer traffic takes one of three routes. All of them carry the same frames (frame
 | ZeroMQ        | zeromq/connection.py | all other traffic  | the peer URL is http:// or unix:// |
 | ZeroMQ in TLS | zeromq/tls_tunnel.py | all other traffic  | the peer URL is https://           |
 
-A direct connection joins two raft nodes, which saves the hop through each transport actor. The
-transport actor owns both ZeroMQ routes (manager.py). They carry snapshots, lease and hash messages,
-pings and member lists, and also Raft messages whenever there is no direct connection. That is the
-case:
+A direct connection joins the raft nodes of two members, which saves the hop through each member's
+transport actor. The transport actor owns both ZeroMQ routes (manager.py). They carry snapshots,
+lease and hash messages, pings and member lists. They also carry Raft messages whenever there is no
+direct connection, which happens in these cases:
 
-- with --experimental-direct-peer-links=false, with CURVE keys, or at a unix:// URL;
-- until the peer's pings have advertised direct connections (an older release may never do so);
-- while an https:// peer is reached through the plaintext fallback;
-- while network faults are injected.
+- The member runs with --experimental-direct-peer-links=false or with CURVE keys (ZeroMQ's own
+  encryption), or the peer has a unix:// URL.
+- The peer's pings have not yet advertised direct connections. A peer that runs an older trouped
+  release may never advertise them.
+- An https:// peer is being reached in plaintext, as a fallback from TLS.
+- Network faults are being injected.
 
 A *link* is all that a member keeps for one peer: three ZeroMQ connections and their state
 (peer.py). A *lane* is a class of traffic, such as Raft appends or snapshot chunks (lanes.py).

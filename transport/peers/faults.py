@@ -1,13 +1,13 @@
 """Network faults injected between members: cuts, delays, losses, duplicates and pauses.
 
 A cut drops traffic silently, like a firewall. `cut_out` drops outgoing frames and `cut_in` drops
-incoming ones, so a cut can be one-way. A pause holds payloads in the send queue, for at most one
-election timeout.
+incoming ones, so a cut can be one-way. A pause holds outgoing messages in the send queue, for at
+most one election timeout.
 
-The faults are kept in a table by peer. The thread that serves control requests writes the table,
-and the transport actor's thread reads it. Each change replaces the whole table in one assignment,
-so the reader never sees a partial update. Without faults the table is empty and costs a single
-check.
+The faults are kept in a table, keyed by the peer's member id. The table is written by the thread
+that serves control requests, such as those of troupectl, and is read by the transport actor's
+thread. Each change replaces the whole table in one assignment, so the reader never sees a partial
+update. Without faults, the only overhead is a check that the table is empty.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ FIELDS = ("cut_in", "cut_out", "paused", "delay_seconds", "drop_ratio", "duplica
 
 @frozen
 class Fault:
-    """The faults injected on the link to one peer. They expire at `until` (monotonic seconds)."""
+    """The faults injected into the traffic with one peer, until `until` (monotonic seconds)."""
 
     cut_in: bool = False
     cut_out: bool = False
@@ -39,7 +39,7 @@ class Fault:
 
 
 class Faults:
-    """The injected faults of all peer links, by member id."""
+    """The network faults injected into this member's traffic with its peers, by member id."""
 
     def __init__(self) -> None:
         self.table: Mapping[int, Fault] = {}

@@ -3,13 +3,16 @@
     magic(2) version(1) lane(1) count(4) cluster(8) from(8) to(8) session(8) counter(8)
     `count` lengths of 4 bytes each, then the concatenated payloads
 
-All numbers are little-endian. A process picks a random `session` for each link, and `counter`
-increases by one with every frame on a connection. With these, the receiver can distinguish new
-frames from those of a dead process or an abandoned connection, and can count lost frames. A frame
-is a single-part ZeroMQ message, because MAXMSGSIZE limits the size of a part but nothing limits the
-number of parts.
+All numbers are little-endian. A sending process picks a random `session` id for each peer, and
+`counter` increases by one with every frame on a connection. From these two fields, the receiver can
+distinguish new frames from those of a dead process or an abandoned connection, and can count lost
+frames.
 
-The lanes in lanes.py carry the actors' payloads. Four more belong to the transport itself:
+A frame is a single-part ZeroMQ message, so that its size can be limited: ZeroMQ's MAXMSGSIZE option
+limits the size of a part, but nothing limits the number of parts.
+
+`lane` is the frame's traffic class. The lanes in lanes.py carry the actors' payloads. Four more
+lanes carry the transport's own messages:
 
 - PING and PONG carry a `Probe` on the control connection.
 - ASK requests the member list (membership/query.py).

@@ -23,24 +23,29 @@ class Lane(IntEnum):
     APPEND = 1
     """For the raft node: MsgApp and forwarded proposals."""
     SNAPSHOT = 2
-    """For the snapshotter: snapshot chunks and their acknowledgements."""
+    """Carries snapshot chunks and their acknowledgements to a member's snapshotter actor."""
     LEASE = 3
-    """For the lessor: keep-alives and queries to the primary lessor. Uses CONTROL's connection."""
-    HASH = 4
-    """For the compactor: hashes for the corruption check. Uses CONTROL's connection.
+    """Carries lease keep-alives and lease queries between the members' lessor actors.
 
-    Release 0.1 does not know this lane.
+    This traffic shares the connection that carries Raft heartbeats (that of the CONTROL lane).
+    """
+    HASH = 4
+    """Carries the hashes for the corruption check between the members' compactor actors.
+
+    This traffic shares the connection that carries Raft heartbeats (that of the CONTROL lane).
+    Members that run trouped 0.1 do not know this traffic class.
     """
 
 
 @frozen
 class Channel:
-    """The size limits and timeouts of one of the three connections to a peer.
+    """The size limits and timeouts of one connection to a peer: control, append or snapshot.
 
     `timeout_factor` multiplies the connection's liveness timeouts. A liveness check queues behind
-    the data on its connection, so a connection for bulk data needs longer timeouts. Those do not
-    delay recovery: when the control connection, which carries heartbeats, closes, the other two are
-    redialled anyway.
+    the data on its connection, so the append and snapshot connections, which carry bulk data, need
+    longer timeouts. The longer timeouts do not delay recovery from a failure. When the control
+    connection, which carries heartbeats, closes, the append and snapshot connections are redialled
+    too.
     """
 
     name: str

@@ -1,24 +1,32 @@
-"""Manages the ZeroMQ links from one member to all of its peers.
+"""Manages the ZeroMQ connections from one member to all of its peers.
 
-Each member listens on one PULL socket and dials each peer with three PUSH sockets (lanes.py), so
-heartbeats and votes never queue behind appends, nor appends behind a snapshot. PULL reads from its
-connections round-robin, so the same holds at the receiver. Each frame names its protocol version,
-cluster, sender, receiver and sequence number (frame.py). A frame that fails these checks is
-dropped, counted by reason, and logged at most once a second.
+Each member listens on one PULL socket, and dials each peer with three PUSH sockets: control
+(heartbeats and votes), append and snapshot. These three connections and their state form the *link*
+to that peer. Heartbeats and votes thus never queue behind appends at the sender, nor appends behind
+a snapshot. They do not queue behind each other at the receiver either, because PULL reads from its
+connections round-robin.
+
+Each frame names its protocol version, cluster, sender, receiver and sequence number (frame.py). A
+frame in which one of these fields is wrong is dropped, counted by reason, and logged at most once a
+second.
 
 Rules:
-1. No call blocks. A payload that cannot be sent waits in a bounded outbox for at most one election
-   timeout. Otherwise it is dropped and the peer is reported as unreachable.
-2. Payloads stay in order within a lane for as long as the sender's link exists. A frame older than
-   one already accepted from that link is rejected, so nothing is delivered twice.
-3. libzmq's liveness timeouts are derived from the heartbeat interval. With the defaults, a link
-   would stay down for seconds after a partition has healed.
+
+1. No call blocks. A payload that cannot be sent at once waits in a bounded send queue. If the queue
+   overflows, or the payload has waited for an election timeout, the payload is dropped and the peer
+   is reported as unreachable.
+2. The payloads of one traffic class (a *lane*, see lanes.py) stay in order for as long as the
+   sender's link exists. A frame older than one already accepted from that link is rejected, so
+   nothing is delivered twice.
+3. libzmq's liveness timeouts are derived from the heartbeat interval. With libzmq's default
+   timeouts, a link would stay down for seconds after a partition has healed.
 4. A peer is *lost* when it closes a live control connection and then refuses a new one, which means
-   that its process is gone. A member that restarts only its transport keeps its port open.
+   that its process is gone. A member that restarts only its transport actor keeps its port open,
+   and so is not reported as lost.
 5. A removed member that still sends frames is notified of its removal over a short-lived connection
    (membership/one_shot.py).
-6. The member list is sent to any process that asks for it, and to any peer that does not answer
-   pings, because that peer may not know this member yet.
+6. The member list is sent to any process that asks for it. The list is also sent to any peer that
+   does not answer pings, because that peer may not know this member yet.
 """
 
 from __future__ import annotations
@@ -113,9 +121,9 @@ class Peers:
         self.applied_index = 0
         """This member's applied index, which pings report to its peers."""
         self.membership_status = MembershipStatus.UNKNOWN
-        """This member's status as its peers report it.
+        """Whether this member is NEW or has run before (BOOTSTRAPPED), according to its peers.
 
-        It is NEW only if no peer reports otherwise.
+        The status is NEW only if no peer reports that this member has run before.
         """
         self.heard_directly: Callable[[int], float] = lambda _: 0.0
         """Returns when the raft node last heard from a peer on a direct connection."""
@@ -165,11 +173,12 @@ class Peers:
         index: int = 0,
         unknown_peers: Iterable[PeerMember] = (),
     ) -> None:
-        """Keep a link to each of `members` except the local one, and close all other links.
+        """Keep connections to each of `members` except the local one, and close all others.
 
         A member whose URLs have changed is redialled. `removed` maps the ids of former members to
         their URLs. `index` is the Raft log index at which this membership was read. `unknown_peers`
-        get links too: they have announced themselves, but the database does not list them yet.
+        are dialled too: they are members that have announced themselves, but that the local
+        database does not list yet.
         """
         now = time.monotonic()
         wanted = {member.id: member for member in members}
@@ -198,9 +207,10 @@ class Peers:
         self._dial(now)
 
     def expect(self, members: Iterable[PeerMember]) -> None:
-        """Record the peers of a joining member as if they had announced themselves.
+        """Record the other members of the cluster that this member is joining.
 
-        The peers can then get links before the joining member's own database lists them.
+        They are treated like members that have announced themselves, so this member can connect to
+        them before its own database lists them.
         """
         now = time.monotonic()
         for member in members:
@@ -268,7 +278,11 @@ class Peers:
         )
 
     def end_fallback(self) -> None:
-        """Stop falling back to plaintext: no member runs release 0.1."""
+        """Stop falling back from TLS to plaintext.
+
+        The fallback exists for peers that run trouped 0.1, which has no TLS. Call this method once
+        no member runs trouped 0.1.
+        """
         if self._tunnel is not None:
             self._tunnel.fallback.is_enabled = False
 
@@ -363,8 +377,9 @@ class Peers:
     def connection_up(self, member_id: int, connection: Connection) -> None:
         """Send the queued payloads of a connection that has become writable.
 
-        If it is the control connection, the peer is also pinged, and its earlier disconnect no
-        longer suggests that its process is gone.
+        If it is the control connection, which carries heartbeats, the peer is also pinged. The
+        record of the peer's last disconnect is cleared as well, so that a later failure to connect
+        is not taken to mean that the peer's process has exited.
         """
         link = self.links[member_id]
         now = time.monotonic()
@@ -378,9 +393,10 @@ class Peers:
     def connection_down(self, member_id: int, connection: Connection) -> None:
         """Handle a closed connection: mark the peer as unreachable, as buffered frames are lost.
 
-        If the control connection has closed, the peer's other two connections are redialled as
-        well. The exception is a connection that is still in its TLS handshake, which is recent and
-        would be costly to repeat.
+        If the control connection, which carries heartbeats, has closed, the peer's append and
+        snapshot connections are redialled as well. A connection that is still in its TLS handshake
+        is not redialled, because it was started recently and the handshake would be costly to
+        repeat.
         """
         link = self.links[member_id]
         link.failures += 1
@@ -565,9 +581,10 @@ class Peers:
     def _derive_membership_status(self, now: float) -> None:
         """Decide from the peers' reports whether this member is NEW or has run before.
 
-        One report of BOOTSTRAPPED is enough. But some peers may not know yet that this member has
-        run. So NEW requires a report from every peer, or an election timeout in which no peer has
-        reported BOOTSTRAPPED.
+        This member has run before (BOOTSTRAPPED) as soon as one peer says so. One report of NEW is
+        not conclusive, because that peer may not know yet that this member has run. This member
+        therefore counts as NEW only when every peer says so, or when an election timeout has passed
+        since the first report and no peer has reported BOOTSTRAPPED.
         """
         reports = [link.membership_status for link in self.links.values() if link.membership_status]
         if not reports:
@@ -652,7 +669,10 @@ class Peers:
         return lost
 
     def direct_addresses(self) -> list[PeerAddress]:
-        """Return the addresses of the active peers that accept direct connections."""
+        """Return the addresses of the peers whose raft nodes can be dialled directly over TCP.
+
+        These are the peers that answer pings and report that they accept direct connections.
+        """
         if self.settings.run_dir is None:
             return []
         return [link.peer_address for link in self.active() if link.peer_address is not None]
@@ -679,13 +699,18 @@ class Peers:
         return self._sent_before + sum(link.sent_bytes for link in self.links.values())
 
     def lowest_version(self) -> int:
-        """Return the lowest server version of all members, packed; 0 while one is unknown."""
+        """Return the lowest etcd server version that any member reports.
+
+        The version is packed into one integer (`pack_version`). The result is 0 while the version
+        of any member is unknown.
+        """
         return min([self._version, *(link.version for link in self.links.values())])
 
     def lowest_release(self) -> int:
-        """Return 1 + the lowest trouped release number among all members.
+        """Return 1 + the lowest feature level among all members, or 0 while any level is unknown.
 
-        Returns 0 while the release of any member is unknown.
+        The feature level (kv.version.RELEASE) numbers trouped's own releases, independently of the
+        etcd version. Adding 1 distinguishes level 0 from an unknown level.
         """
         links = self.links.values()
         if not all(link.version for link in links):

@@ -1,8 +1,8 @@
-"""The send queue of one peer connection, bounded in bytes and in time.
+"""The send queue (outbox) of one peer connection, bounded in bytes and in time.
 
-When the queue is full, its oldest messages are dropped. No message waits longer than an election
-timeout, whether for a connection or for buffer space. An older message is useless to Raft and may
-do harm, because the request in it has been repeated since.
+When the queue is full, its oldest messages are dropped. A message is also dropped once it has
+waited an election timeout for a connection or for buffer space. By then the sender has repeated the
+request in that message, so the late copy would be useless to Raft and might do harm.
 
 Invariants: entries leave in arrival order. `waiting_bytes` is the total size of the entries, and
 exceeds `bytes_max` only when a single oversized entry is queued.
@@ -33,9 +33,9 @@ class Outbox:
     def put(self, at: float, lane: int, payload: bytes) -> list[int]:
         """Queue a payload that may be sent from time `at` (monotonic seconds).
 
-        Returns the lanes of the entries that were dropped to make space. A payload larger than the
-        whole outbox is kept on its own; otherwise a leader with such an entry in its Raft log could
-        never replicate past it.
+        Returns the lanes (traffic classes) of the entries that were dropped to make space. A
+        payload larger than the queue's byte limit is still accepted, as the queue's only entry.
+        Otherwise a leader with such an entry in its Raft log could never replicate past it.
         """
         size = len(payload) + ENTRY_BYTES
         self._entries.append((at, lane, payload))
@@ -46,7 +46,7 @@ class Outbox:
         return dropped
 
     def expire(self, now: float) -> list[int]:
-        """Drop the entries that have waited too long, and return their lanes."""
+        """Drop the entries that have waited too long, and return their lanes (traffic classes)."""
         dropped: list[int] = []
         entries = self._entries
         while entries and entries[0][0] + self._seconds_max < now:
@@ -54,7 +54,7 @@ class Outbox:
         return dropped
 
     def clear(self) -> list[int]:
-        """Drop all entries, and return their lanes."""
+        """Drop all queued entries, and return their lanes (traffic classes)."""
         dropped = [lane for _, lane, _ in self._entries]
         self._entries.clear()
         self.waiting_bytes = 0
@@ -63,8 +63,9 @@ class Outbox:
     def head(self, now: float, bytes_max: int) -> tuple[int, list[bytes]]:
         """Return (lane, payloads) for the next frame, without removing them from the queue.
 
-        The payloads are all due, belong to one lane, and total at most `bytes_max` unless the first
-        alone is larger. The list is empty if nothing is due.
+        All of the payloads have reached their send time and belong to one lane (traffic class).
+        They total at most `bytes_max`, unless the first payload alone is larger. The list is empty
+        if no payload may be sent yet.
         """
         payloads: list[bytes] = []
         first_lane, size = 0, 0

@@ -18,9 +18,10 @@ from trouped.transport.peers.zeromq.curve import Keys
 SESSIONS_MAX: Final = 64
 FALLING_WEIGHT: Final = 0.2
 RISING_WEIGHT: Final = 0.5
-"""Smoothing weights for the round-trip time, which rises faster than it falls.
+"""The weight of a new round-trip time sample that is above the current moving average.
 
-An estimate that is too low would make a candidate give up on its votes too early.
+A lower sample gets the smaller FALLING_WEIGHT, so the estimate rises faster than it falls. An
+estimate that is too low would make a Raft candidate stop waiting for votes too early.
 """
 ROUND_TRIPS_KEPT: Final = 64
 GAP_MAX: Final = 1 << 20
@@ -46,12 +47,13 @@ class PeerMember:
 class Incoming:
     """Rejects duplicate and stale frames on one inbound connection from a peer.
 
-    Each frame carries a *session*, a random id that the sending process chose for its link, and a
-    counter that rises with every frame. This class remembers the highest counter of each session.
+    Each frame carries a *session*, a random id that the sending process chose for its connections
+    to this member, and a counter that rises with every frame. This class remembers the highest
+    counter of each session.
 
-    A new session never invalidates another. On an unauthenticated link, an attacker could replay a
-    frame of an old session that this member has never seen. That frame must not block the peer's
-    current session.
+    Seeing a new session never invalidates an earlier session. The reason is that, without peer
+    authentication, an attacker could replay a frame of an old session that this member has never
+    seen. That frame must not block the peer's current session.
     """
 
     __slots__ = ("_counters", "lost")
@@ -106,9 +108,12 @@ class Link:
         self.tls_only = False
         """Whether the peer reports that it listens only with TLS."""
         self.membership_status: int = MembershipStatus.UNKNOWN
-        """This member's status, as the peer reports it."""
+        """Whether the local member is NEW, BOOTSTRAPPED or REMOVED, according to this peer."""
         self.presented_key = b""
-        """The CURVE key that a still unnamed peer presented when it requested the member list."""
+        """The CURVE public key that this peer presented when it requested the member list.
+
+        The key is needed while the peer has not published its name, by which keys are looked up.
+        """
         self.applied_index = 0
         self.received_bytes = 0
         self.dropped = 0

@@ -19,7 +19,7 @@ class Timing:
 
     @property
     def silence_seconds(self) -> float:
-        """How long the control connection, which carries heartbeats, may be silent."""
+        """How long the connection that carries heartbeats may be silent before it counts as dead."""
         return 3 * self.unit_ms / 1000
 
     @property
@@ -33,8 +33,9 @@ class Timing:
 
     @property
     def dial_seconds(self) -> float:
-        """How long to wait for a dialled peer to answer over TLS.
+        """How long to wait for a dialled peer to answer over TLS; 30 s by default.
 
-        The peer may need DNS lookups to check this member's certificate.
+        This is three times the handshake timeout, because the peer may need DNS lookups to check
+        this member's certificate.
         """
         return 3 * self.handshake_seconds

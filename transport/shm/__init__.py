@@ -1,1 +1,1 @@
-"""A member's shared-memory file: its slots, latency histograms and message recorders."""
+"""A member's shared-memory file: each actor's counters, latency histograms and recent messages."""

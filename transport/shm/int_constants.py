@@ -1,7 +1,7 @@
-"""A lightweight substitute for IntEnum, for large tables of named integers.
+"""A substitute for IntEnum that is faster to create, for large tables of named integers.
 
-Creating an IntEnum takes 20 us per member, and the shared-memory layout has about 200 named slots.
-Type checkers see these classes as IntEnums.
+Creating an IntEnum takes 20 us per constant, which adds up at import time: the shared-memory layout
+names about 200 offsets. Type checkers see the classes built with this module as IntEnums.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from enum import IntEnum
 
     class IntConstants(IntEnum):
-        """The type checkers' view of the class defined below."""
+        """A stand-in that makes type checkers treat subclasses of IntConstants as IntEnums."""
 
 else:
 

@@ -1,9 +1,11 @@
-"""Per-actor histograms of queueing and handling time, in shared memory.
+"""Per-actor histograms of how long messages wait and are handled, in shared memory.
 
-Buckets are powers of two: a duration of n nanoseconds is counted in slot `n.bit_length()`. That
-takes one addition and no search, and no value is out of range. Only the actor writes its slots; any
-process may read them, even after the actor has died. An interpolated quantile is accurate to a few
-per cent in the middle of a bucket, and is never off by more than a factor of two.
+Bucket boundaries are powers of two: a duration of n nanoseconds is counted in bucket
+`n.bit_length()`. Recording a duration thus takes one addition and no search, and no value is out of
+range. An interpolated quantile is accurate to a few per cent in the middle of a bucket, and is
+never off by more than a factor of two.
+
+Only the actor writes its histograms. Any process may read them, even after the actor has died.
 """
 
 from __future__ import annotations
@@ -19,14 +21,17 @@ BUCKETS: Final = 64
 
 
 class Latency(IntConstants):
-    """Slot offsets in an actor's latency area: three histograms, then totals in nanoseconds."""
+    """The offsets of an actor's latency data in shared memory, counted in 64-bit values.
+
+    Three histograms (WAIT, WORK and FLUSH) come first, followed by total times in nanoseconds.
+    """
 
     WAIT = 0
     """The time from sending a message to the start of its handler."""
     WORK = BUCKETS
     """The time spent in message handlers."""
     FLUSH = 2 * BUCKETS
-    """The time spent in Flush at the end of a batch, where commits and fsyncs happen."""
+    """The time that an actor spends after each batch of messages, on commits and fsyncs."""
     WAIT_NS = 3 * BUCKETS
     WORK_NS = 3 * BUCKETS + 1
     FLUSH_NS = 3 * BUCKETS + 2
@@ -72,7 +77,7 @@ def read(shm: SharedTable, name: str, which: Latency) -> Durations:
 
 
 def busy_ns(shm: SharedTable, name: str) -> int:
-    """Return the nanoseconds that an actor has spent handling messages, Flushes and Ticks."""
+    """Return the nanoseconds that an actor has spent on messages, end-of-batch work and timers."""
     first = shm.latency(name)
     return sum(shm.slots[first + Latency.WORK_NS : first + Latency.TICK_NS + 1])
 

@@ -1,14 +1,15 @@
-"""The flight recorder: a ring buffer in shared memory of each actor's last RECORDS messages.
+"""The flight recorder: a ring buffer in shared memory of each actor's last 256 messages.
 
 Records are binary, have a fixed size and contain no payload. Only the actor's own thread writes
 them. Any process may read them while the actor is busy, stuck or dead, even after SIGKILL.
 
 A received message is recorded when its handler starts, with `work_ns` 0, and `work_ns` is filled in
-when the handler returns. An unfinished record therefore shows what a dead actor was handling. Flush
-and Tick are recorded afterwards, and only if they were slow or ended a batch that had messages.
+when the handler returns. An unfinished record therefore shows what a dead actor was handling. The
+actor's own Flush (end of batch) and Tick (timer) messages are recorded only after they have been
+handled, and only if they were slow or ended a batch that had messages.
 
-A reader may see a record while it is being written. Records whose `number` is not among the last
-RECORDS are skipped. A torn record is still possible, but harmless.
+A reader may see a record while it is being written. The reader skips any record whose `number` is
+not among the latest 256 (RECORDS). A torn record is still possible, but harmless.
 """
 
 from __future__ import annotations
@@ -33,19 +34,21 @@ class Kind(IntEnum):
     IN = 1
     OUT = 2
     LOCAL = 3
-    """Flush and Tick."""
+    """A message that the actor's own mailbox generated: Flush (end of batch) or Tick (timer)."""
     DROPPED = 4
-    """Not sent, because the queue to the receiver was full."""
+    """A message that was not sent, because the queue to the receiver was full."""
 
 
 @frozen
 class Record:
-    """One entry of an actor's flight recorder. Times are CLOCK_MONOTONIC in nanoseconds.
+    """One entry of an actor's ring buffer of recent messages (its flight recorder).
 
-    `peer` is the other actor's position in shared memory, and `size` is the payload size in bytes.
-    `correlation` links related messages (see actors.runtime.instrumentation). `wait_ns` is 0 except
-    for received messages. `operations` is a bit mask of the operations (kv.operations) in a sent
-    message or a Flush, or is 0 if unknown. `incarnation` holds only the lowest 16 bits.
+    Times are CLOCK_MONOTONIC in nanoseconds. `peer` identifies the actor at the other end by its
+    position in shared memory, and `size` is the payload size in bytes. `correlation` links related
+    messages (see actors.runtime.instrumentation). `wait_ns` is 0 except for received messages.
+    `operations` is a bit mask of the operations (kv.operations) in a sent message or a finished
+    batch (Flush), or is 0 if unknown. `incarnation` holds the lowest 16 bits of the number that
+    distinguishes the actor's restarts.
     """
 
     number: int
@@ -91,7 +94,10 @@ class Recorder:
         work_ns: int = 0,
         operations: int = 0,
     ) -> int:
-        """Write one record; return the index of its `work_ns` slot, to be filled in later."""
+        """Write one record, and return the shared-memory index of its `work_ns` field.
+
+        The caller stores the handling time at that index once the message has been handled.
+        """
         count = self._count
         self._count = count + 1
         offset = self._base + (count & (RECORDS - 1)) * RECORD_BYTES

@@ -1,14 +1,14 @@
-"""A member's shared memory: one mmapped file of 64-bit slots, readable even after a crash.
+"""A member's shared memory: one mmapped file of 64-bit values, readable even after a crash.
 
-Every slot has exactly one writer (an actor's own thread, or the supervisor), so no lock is needed
-and no update is lost. Each actor has a *block* of slots that holds its identity and current
-activity.
+Each value is called a *slot*. Every slot has exactly one writer (an actor's own thread, or the
+supervisor), so no lock is needed and no update is lost. Each actor has a *block* of slots that
+holds its identity and current activity.
 
 An *edge* is the one-way path from one actor to another. Its messages travel in a numbered stream,
 which is replaced after a restart or a gap (transport/local/streams.py). For each edge, the sender
-counts the messages sent and the receiver counts those handled. The mailbox depth of an edge is sent
-minus handled on its current stream. The number of *lost* messages is sent minus received on its
-ended streams.
+counts the messages sent and the receiver counts the messages received and handled. The mailbox
+depth of an edge is the number of messages sent but not yet handled on its current stream. The
+*lost* messages of an edge are those that were sent but never received on its ended streams.
 
 Layout, in 8-byte slots: HEADER_SLOTS with the actor names as JSON, then BLOCK_SLOTS for each actor,
 then EDGE_SLOTS for each ordered pair of actors, then LATENCY_SLOTS for each actor (latency.py),
@@ -52,7 +52,10 @@ class State(IntEnum):
 
 
 class Cell(IntConstants):
-    """Slot offsets in an actor's block. Each comment starts with the slot's writer."""
+    """The offsets of the 64-bit values in one actor's block of shared memory.
+
+    The comment on each offset starts by naming the process that writes the value.
+    """
 
     INCARNATION = 0  # supervisor
     PID = 1  # supervisor
@@ -74,9 +77,9 @@ class Cell(IntConstants):
 
 
 class Edge(IntConstants):
-    """Slot offsets of the counters for an edge, the one-way path from one actor to another.
+    """The offsets of the shared-memory counters for the messages from one actor to another.
 
-    The sender writes the first eight slots, and the receiver the rest.
+    The sending actor writes the first eight counters, and the receiving actor writes the rest.
     """
 
     SENT_STREAM = 0
@@ -128,11 +131,11 @@ class SharedTable:
         self._recorders = self._latencies + len(self.names) * LATENCY_SLOTS
 
     def position(self, name: str) -> int:
-        """Return the number of an actor, as used in stream headers."""
+        """Return an actor's position in the table, which also identifies it in message headers."""
         return self._positions[name]
 
     def block(self, name: str) -> int:
-        """Return the index in `slots` at which an actor's block starts."""
+        """Return the index in `slots` at which an actor's identity and activity values start."""
         return HEADER_SLOTS + self._positions[name] * BLOCK_SLOTS
 
     def edge(self, sender: str, receiver: str) -> int:
@@ -162,22 +165,26 @@ class SharedTable:
         return self._recorders + self._positions[name] * RECORDER_SLOTS
 
     def get(self, name: str, cell: int) -> int:
-        """Read one slot of an actor's block."""
+        """Read one 64-bit value from an actor's block of shared memory."""
         return self.slots[self.block(name) + cell]
 
     def set(self, name: str, cell: int, value: int) -> None:
-        """Write one slot of an actor's block."""
+        """Write one 64-bit value to an actor's block of shared memory."""
         self.slots[self.block(name) + cell] = value
 
     def depth(self, receiver: str) -> int:
-        """Return the number of messages sent to an actor on current streams and not yet handled."""
+        """Return an actor's mailbox depth: the messages sent to it that it has not handled yet.
+
+        Only each sender's current message stream counts, not one that a restart or a gap has ended.
+        """
         return sum(self.edge_depth(sender, receiver) for sender in self.names)
 
     def edge_depth(self, sender: str, receiver: str) -> int:
         """Return how many messages from `sender` are waiting for `receiver` to handle them.
 
-        Only the current stream counts. The result is 0 while the two actors disagree on which
-        stream that is.
+        Messages travel in a numbered stream, which is replaced after a restart or a gap, and only
+        the current stream counts. The result is 0 while the stream is being replaced, when the two
+        actors have different stream ids.
         """
         slots, edge = self.slots, self.edge(sender, receiver)
         if slots[edge + Edge.SENT_STREAM] != slots[edge + Edge.HANDLED_STREAM]:
@@ -185,7 +192,11 @@ class SharedTable:
         return max(0, slots[edge + Edge.SENT] - slots[edge + Edge.HANDLED])
 
     def lost(self, sender: str, receiver: str) -> int:
-        """Return how many messages from `sender` never reached `receiver` on streams now ended."""
+        """Return how many messages from `sender` never reached `receiver`.
+
+        A message counts as lost once the stream that carried it has ended, after a restart or a
+        gap.
+        """
         slots, edge = self.slots, self.edge(sender, receiver)
         sent = slots[edge + Edge.SENT_ENDED]
         if slots[edge + Edge.SENT_STREAM] != slots[edge + Edge.HANDLED_STREAM]:
@@ -194,12 +205,12 @@ class SharedTable:
 
 
 def slots_of(text: str, count: int) -> list[int]:
-    """Encode text as `count` slots, padding or truncating it."""
+    """Encode text as `count` 64-bit values for shared memory, padding or truncating it."""
     data = text.encode().ljust(count * 8, b"\0")
     return [int.from_bytes(data[index * 8 : index * 8 + 8], "little") for index in range(count)]
 
 
 def text_of(slots: Iterable[int]) -> str:
-    """Decode text from slots, dropping a last character that truncation has split."""
+    """Decode text from 64-bit shared-memory values, dropping a truncated last character."""
     data = b"".join(slot.to_bytes(8, "little") for slot in slots)
     return data.rstrip(b"\0").decode(errors="ignore")

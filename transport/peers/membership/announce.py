@@ -4,12 +4,14 @@ An announcement is a member's copy of the member list, as of some Raft log index
 to every peer that does not answer its pings.
 
 Announcements are needed by a member that was down while others were added. One of the new members
-may now be the leader. The returning member would reject that unknown leader, although only the
-leader can send the entries that add the new members. So it tracks the senders of announcements in
-`UnknownPeers`; etcd calls such members remotes.
+may now be the leader. The returning member would reject messages from that unknown leader, and so
+would never receive the Raft entries that add the new members. To avoid this deadlock, a member
+records the senders of announcements in `UnknownPeers`, and accepts them as peers. etcd calls such
+members remotes.
 
-A process that is about to join requests the same list (query.py). Members of older releases ignore
-that request, but they dial every added member and send it an announcement.
+A process that is about to join a cluster requests the member list explicitly (query.py). Members
+that run an older trouped release ignore that request. The joining process still gets their list,
+because they dial every added member and send it an announcement.
 """
 
 from __future__ import annotations
@@ -30,14 +32,17 @@ REPLY_URLS_MAX: Final = 8
 
 @frozen
 class MemberAnnouncement:
-    """The member list as of a Raft log index. `cluster_version` is packed, or 0 if unknown."""
+    """A member's copy of the member list as of a Raft log index, for sending to another process.
+
+    `cluster_version` is packed into one integer (`frame.pack_version`), or is 0 if unknown.
+    """
 
     index: int
     members: tuple[PeerMember, ...]
     cluster_version: int = 0
 
     def encode(self) -> bytes:
-        """Return the payload of an INTRODUCE frame."""
+        """Serialise this member list as the payload of a peer frame of type INTRODUCE."""
         rows = [
             (one.id, one.name, one.urls, one.bootstrapped, one.client_urls, one.is_learner)
             for one in self.members
@@ -47,7 +52,10 @@ class MemberAnnouncement:
 
     @classmethod
     def decode(cls, data: bytes) -> MemberAnnouncement:
-        """Decode an announcement from this or an older release. Raises ValueError."""
+        """Decode a member list from a peer on this or an older trouped release.
+
+        Raises ValueError if the payload is malformed.
+        """
         try:
             index, rows, *more = msgpack.unpackb(data)
             members = tuple(_member(*row) for row in rows)
@@ -87,13 +95,13 @@ class MemberListRequest:
     urls: tuple[str, ...]
 
     def encode(self) -> bytes:
-        """Return the payload of an ASK frame."""
+        """Serialise this request for the member list as the payload of a peer frame of type ASK."""
         data: bytes = msgpack.packb((self.urls[:REPLY_URLS_MAX],))
         return data
 
     @classmethod
     def decode(cls, data: bytes) -> MemberListRequest:
-        """Decode the payload of an ASK frame. Raises ValueError."""
+        """Decode a request for the member list (an ASK frame's payload). Raises ValueError."""
         try:
             urls, *_ = msgpack.unpackb(data)
             if not isinstance(urls, list):
@@ -103,7 +111,11 @@ class MemberListRequest:
             raise ValueError("malformed member list request") from error
 
     def reply_urls(self, listen_urls: Iterable[str]) -> list[str]:
-        """Return the URLs to reply to; unix:// URLs count only if `listen_urls` has one too."""
+        """Return the requester's URLs to which the member list may be sent.
+
+        The requester's unix:// URLs are included only if the replying member also has a unix:// URL
+        among its `listen_urls`.
+        """
         is_local = any(url.startswith("unix") for url in listen_urls)
         return [url for url in self.urls if is_local or not url.startswith("unix")]
 
@@ -171,8 +183,8 @@ class UnknownPeers:
     ) -> list[UnknownPeer]:
         """Forget the members that are now in `listed` or have gone silent; return the rest.
 
-        `heard(id)` returns the time of the last frame on a member's link, or 0.0 if the member has
-        no link.
+        A member has gone silent if nothing has arrived from it for SILENT_SECONDS. `heard(id)`
+        returns the time of the last frame from a member, or 0.0 if no connection to it is kept.
         """
         for member_id, one in list(self._by_id.items()):
             if member_id in listed or now >= max(one.heard, heard(member_id)) + SILENT_SECONDS:

@@ -1,18 +1,19 @@
 """Queries a cluster for its member list, from a process that is not a member yet.
 
-etcd fetches the list over HTTP from a peer URL. trouped's peer connections are one-way, so the
-requester listens on its own peer URLs and names them in the request. Each member then dials the
-requester to reply (one_shot.py).
+etcd fetches the list over HTTP from a peer URL. trouped's peer connections are one-way, so a reply
+cannot come back on the request's connection. Instead, the requester listens on its own peer URLs
+and names them in the request. Each member then dials the requester to reply (one_shot.py).
 
 The reply with the highest applied index wins, because a lagging member may not know yet which
 members were added, removed or started.
 
-Members of older releases do not reply. But once a member has been added at the requester's address,
-they send their member list there unasked (announce.py). If no reply arrives, the requester uses
-that list after a delay.
+Members that run an older trouped release do not reply. But once the requester's address has been
+added to the cluster, they send their member list to that address unasked (announce.py). If no reply
+arrives within two election timeouts of the first such list, the requester uses the unsolicited
+list.
 
-Other processes may be querying at the same time, as all members of a new cluster do. They reply to
-each other with an empty list.
+A queried process may itself be querying, as all members of a new cluster do at startup. Such a
+process replies with an empty list.
 """
 
 from __future__ import annotations
@@ -171,8 +172,9 @@ class MemberQuery:
     def close(self) -> None:
         """Stop querying and listening. Members that are connected will reconnect.
 
-        The supervisor forks afterwards, so all threads are joined, except any stuck in a DNS
-        lookup.
+        The query runs in the supervisor process, which later forks, and forking is unsafe while
+        other threads run. This method therefore joins all threads of the query, except any that are
+        stuck in a DNS lookup.
         """
         for request in self._requests.values():
             request.connection.close()
@@ -235,7 +237,10 @@ class MemberQuery:
         return bool(self._wanted)
 
     def _keys_of(self, name: str) -> list[bytes]:
-        """Return the CURVE keys to try for a member: its own, or all keys if its name has none."""
+        """Return the CURVE public keys with which to try connecting to a member.
+
+        That is the key stored under the member's name, or all allowed keys if there is no such key.
+        """
         keys = self._settings.keys
         return [b""] if keys is None else keys.of(name, ()) or list(keys.members.values())
 
@@ -328,7 +333,11 @@ class _Request:
     connection: Connection
 
     def __init__(self, url: str, body: bytes, now: float, timeout: float) -> None:
-        """A connection attempt that fails after `timeout` seconds or more counts as timed out."""
+        """Set up the request.
+
+        A connection attempt that fails after `timeout` seconds or more counts as timed out, rather
+        than as refused.
+        """
         self.url = url
         self.is_open = True
         self.error = ""

@@ -1,20 +1,22 @@
 """Direct TCP connections between raft nodes, which let Raft messages bypass the transport actor.
 
-Each side dials the other once per lane, and only the dialling side sends, so a partition can be
-one-way. A connection is set up in these steps:
+A raft node dials each peer once per traffic class (a *lane*: control or append). Only the dialling
+side sends Raft messages on a connection, so a partition can affect just one direction. A connection
+is set up in these steps:
 
-1. The dialling side sends GREETING, by which the peer port recognises a raft node.
+1. The dialling side sends the bytes GREETING, by which the peer port recognises a raft node.
 2. Both sides perform a TLS handshake, if the port uses TLS.
-3. The dialling side sends an empty frame that identifies it. Every frame (frame.py) is prefixed
-   with its length in 4 bytes.
-4. The receiving raft node replies with TAKEN. Nothing more is sent until then, because the port
-   also accepts connections while no raft node is running.
+3. The dialling side sends an empty frame whose header identifies the sender. Every frame (frame.py)
+   is prefixed with its length in 4 bytes.
+4. The receiving raft node replies with the acknowledgement TAKEN. The dialling side sends nothing
+   more until then, because the port also accepts connections while no raft node is running.
 
 Rules:
-1. No call blocks once the connection is set up. Data that the socket does not accept waits in an
-   outbox (outbox.py).
-2. All frames on a connection have the same route, and their counters run from 1. Any other frame
-   closes the connection.
+
+1. No call blocks once the connection is set up. Data that the socket does not accept waits in a
+   bounded send queue (outbox.py).
+2. All frames on a connection have the same cluster id, sender, receiver and session id, and their
+   counters run from 1. A frame that breaks this rule closes the connection.
 3. A direct connection may be missing at any time. Messages then go through the transport actor.
 """
 
@@ -42,9 +44,10 @@ TAKEN: Final = b"\x01"
 SOCKET_NAME: Final = "raft-node.in"
 """The Unix socket in the run directory on which the raft node receives inbound connections."""
 READ_BYTES: Final = 64 << 10
-"""The read size. It exceeds the largest TLS record, so each read consumes a whole record.
+"""The number of bytes to request in each socket read.
 
-A remainder would stay in OpenSSL's buffer, where epoll cannot see it.
+The size exceeds the largest TLS record, so each read consumes a whole record. With a smaller size,
+the rest of a record would stay in OpenSSL's buffer, where epoll cannot see it.
 """
 RECORD_BYTES: Final = 16 << 10
 """The largest TLS record. OpenSSL returns one record per read and does not read ahead."""
@@ -101,7 +104,7 @@ def hand_over(connection: socket.socket, run_dir: Path, *, is_secure: bool) -> b
 
 
 class Outbound:
-    """The sending end of a direct connection for one peer and lane.
+    """The sending end of a direct TCP connection to a peer's raft node, for one traffic class.
 
     Times are CLOCK_MONOTONIC in seconds.
     """
@@ -213,7 +216,7 @@ class Outbound:
 
 
 class Inbound:
-    """The receiving end of a direct connection for one peer and lane."""
+    """The receiving end of a direct TCP connection from a peer's raft node, for one traffic class."""
 
     __slots__ = (
         *(
@@ -245,7 +248,10 @@ class Inbound:
 
     @property
     def is_malformed(self) -> bool:
-        """Whether the sender has violated the protocol. An unknown sender does not count."""
+        """Whether the sender has violated the wire protocol.
+
+        A connection that was rejected only because its sender is unknown is not malformed.
+        """
         return self._is_rejected and not self._is_unknown_sender
 
     def read(self, admits: Callable[[int, int, int], bool]) -> tuple[list[bytes], int, bool]:

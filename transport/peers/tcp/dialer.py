@@ -57,9 +57,10 @@ class Handshakes:
         timing: Timing,
         security: Callable[[], Security],
     ) -> None:
-        """`identity` is (cluster id, member id).
+        """Prepare to dial and accept direct connections between raft nodes.
 
-        `security()` is called only for TLS connections.
+        `identity` is this member's (cluster id, member id). `security()` returns its peer
+        certificates and trust rules, and is called only for TLS connections.
         """
         self._inbox = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._inbox.setblocking(False)
@@ -105,10 +106,11 @@ class Handshakes:
         )
 
     def take_inbound(self, *, takes: bool) -> list[Inbound]:
-        """Receive the connections passed on by the transport, and return the plaintext ones.
+        """Receive the peer connections that the transport actor has passed to this raft node.
 
-        TLS connections are returned by `completed` after their handshake. If `takes` is false, all
-        connections are closed instead.
+        Plaintext connections are returned at once. TLS connections are returned later by
+        `completed`, after their handshake. If `takes` is false, all received connections are closed
+        instead.
         """
         found: list[Inbound] = []
         for _ in range(INBOUND_HANDSHAKES_MAX):  # bounded, so that a flood cannot starve the actor
@@ -216,7 +218,10 @@ class Handshakes:
 
 
 def _read_greeting(accepted: socket.socket) -> bool:
-    """Consume the GREETING, which the transport has only peeked at; return whether it is valid."""
+    """Read the bytes that open a direct connection; return whether they equal GREETING.
+
+    The bytes are still in the socket, because the transport actor has only peeked at them.
+    """
     accepted.setblocking(False)
     try:
         return accepted.recv(len(GREETING)) == GREETING

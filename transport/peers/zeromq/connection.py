@@ -44,7 +44,11 @@ Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 TRIES_PER_TARGET: Final = 2
 LASTING_SECONDS: Final = 10.0
 SLACK_MAX: Final = 16
-"""The largest multiplier for the liveness timeout: 4.8 s by default, close to etcd's 5 s."""
+"""The largest factor by which a TLS connection's liveness timeout grows after repeated drops.
+
+With the default heartbeat interval, the control connection's timeout then reaches 4.8 s, which is
+close to etcd's 5 s.
+"""
 _NO_TLS: Final = "the peer requires TLS, but this member has no certificate (set --peer-cert-file)"
 _MONITORED: Final = struct.Struct("=Hi")  # event and value; the endpoint is a separate part
 _HANDSHAKE_FAILED: Final = (
@@ -75,7 +79,8 @@ class Target:
 class Poll(Protocol):
     """The event loop that waits on peer sockets, usually the actor's mailbox.
 
-    A mailbox delivers a Flush after it has run callbacks.
+    After a mailbox has run callbacks, it gives the actor a Flush message, which tells the actor to
+    send the output that has accumulated.
     """
 
     def watch(
@@ -121,7 +126,10 @@ class Connection:
         tunnel: TlsTunnel | None,
         route: tuple[int, int, int, int],
     ) -> None:
-        """`route` is the frames' (cluster id, sender, receiver, session); see frame.py."""
+        """Create a connection that has not been dialled yet.
+
+        `route` goes into every frame header: (cluster id, sender, receiver, session id).
+        """
         self.channel = channel
         self.outbox = Outbox(channel.outbox_bytes, timing.election_seconds)
         self.up = False
@@ -205,7 +213,7 @@ class Connection:
             self._keys.secure_dialler(socket, target.server_key)
 
     def put(self, at: float, lane: int, payload: bytes) -> list[int]:
-        """Queue a payload; return the lanes of the payloads dropped to make space for it."""
+        """Queue a payload; return the traffic classes of the payloads dropped to make space."""
         return self.outbox.put(at, lane, payload)
 
     def flush(self, now: float) -> None:
@@ -237,7 +245,7 @@ class Connection:
             self._owner.connection_down(self)
 
     def close(self) -> None:
-        """Close the socket without waiting. Queued payloads stay in the outbox."""
+        """Close the socket without waiting. Unsent payloads stay in the send queue."""
         self.up = False
         if self._socket is None:
             return
@@ -267,7 +275,11 @@ class Connection:
         return "curve" if self._keys is not None else ""
 
     def _adapt_slack(self) -> None:
-        """Double the liveness timeout after a short-lived TLS connection; otherwise reset it."""
+        """Adjust the liveness timeout after a TLS connection has closed.
+
+        The timeout is doubled, up to a factor of SLACK_MAX, if the connection lasted less than
+        LASTING_SECONDS. Otherwise the timeout returns to its initial value.
+        """
         if self._tunnel_route is None or self.target is None:
             return
         has_lasted = time.monotonic() - self._up_since >= LASTING_SECONDS
@@ -314,7 +326,7 @@ class Connection:
 def targets_of(
     urls: Iterable[str], server_keys: Sequence[bytes], resolver: Resolver, now: float
 ) -> list[Target]:
-    """Return a target for each resolved address of each URL, and each candidate key."""
+    """Return the targets to try for a peer: each resolved address with each possible CURVE key."""
     return [
         Target(host, port, endpoint(address, port), key, is_secure(url))
         for url in urls

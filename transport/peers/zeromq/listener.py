@@ -3,8 +3,9 @@
 PULL reads from its connections round-robin. Rejected frames and connections are counted by reason
 and logged at most once a second. A disconnect during the handshake is counted but not logged.
 
-The supervisor may hold the underlying listening socket. The port then stays open while this process
-restarts, and peers that dial meanwhile wait in the listen backlog.
+The member's supervisor process may keep its own descriptor of the listening socket. The port then
+stays open while the transport actor restarts, and peers that dial meanwhile wait in the listen
+backlog.
 """
 
 from __future__ import annotations
@@ -69,7 +70,10 @@ class PeerSettings:
     keys: Keys | None = None
     tls: TunnelSettings | None = None
     run_dir: Path | None = None
-    """The run directory, where the raft node receives direct connections; None if they are off."""
+    """The directory with the Unix socket through which the raft node gets direct connections.
+
+    This is the member's run directory, or None if direct peer connections are disabled.
+    """
     http_handler: Callable[[bytes], bytes] | None = None
     """Returns the response to a plaintext HTTP request. Used only if `run_dir` is set."""
 
@@ -100,7 +104,11 @@ class Listener:
         on_frame: Callable[[bytes, str], None],
         tunnel: TlsTunnel | None,
     ) -> None:
-        """`on_frame` is called with each frame and its sender's verified CURVE key, or ""."""
+        """Set up the listener, which `open` then starts.
+
+        `on_frame` is called with each received frame and its sender's verified CURVE public key.
+        The key is "" if CURVE is not in use.
+        """
         self.rejected = [0] * len(Reason)
         self.closed = 0
         self._settings = settings
@@ -232,6 +240,9 @@ class Listener:
 
 
 def _key_of(frame: zmq.Frame) -> str:
-    """Return the sender's CURVE key, which the ZAP handler has recorded as the User-Id."""
+    """Return the CURVE public key of a frame's sender.
+
+    ZeroMQ's authentication (ZAP) handler has stored the key in the User-Id property.
+    """
     key = frame.get("User-Id")
     return key if isinstance(key, str) else ""

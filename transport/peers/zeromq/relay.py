@@ -18,9 +18,10 @@ from functools import partial
 from typing import Final
 
 READ_BYTES: Final = 64 * 1024
-"""The read size. It exceeds the largest TLS record, so each read consumes a whole record.
+"""The number of bytes to request in each socket read.
 
-A remainder would stay in OpenSSL's buffer, where epoll cannot see it.
+The size exceeds the largest TLS record, so each read consumes a whole record. With a smaller size,
+the rest of a record would stay in OpenSSL's buffer, where epoll cannot see it.
 """
 READS_PER_POLL: Final = 4
 RESOURCE_ERRNOS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
@@ -131,9 +132,10 @@ class SocketRelay:
     """
 
     def __init__(self, would_block: tuple[type[OSError], ...] = ()) -> None:
-        """`would_block` lists further exceptions to treat like BlockingIOError.
+        """Set up the relay.
 
-        A TLS socket, for example, raises SSLWantReadError instead.
+        `would_block` lists the exceptions, besides BlockingIOError, that mean that a socket
+        operation would block. A TLS socket, for example, raises SSLWantReadError.
         """
         self.would_block: tuple[type[OSError], ...] = (BlockingIOError, *would_block)
         self._selector = selectors.DefaultSelector()

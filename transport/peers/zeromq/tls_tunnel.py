@@ -38,13 +38,16 @@ class TunnelSettings:
     descriptors: tuple[int, ...] = ()
     """The listening sockets of the member's https:// peer URLs."""
     plaintext: bool = False
-    """Whether to fall back to plaintext, until no member can be running release 0.1."""
+    """Whether to fall back to plaintext while a peer may run trouped 0.1, which has no TLS."""
     keeps_plaintext: bool = False
     """Whether the plaintext fallback stays enabled permanently (--unsafe-peer-plaintext)."""
     accepts_http_peers: bool = False
     """Whether members that are still at http:// URLs may connect in plaintext."""
     run_dir: Path | None = None
-    """The run directory, where the raft node receives direct connections; None if they are off."""
+    """The directory with the Unix socket through which the raft node gets direct connections.
+
+    This is the member's run directory, or None if direct peer connections are disabled.
+    """
 
 
 class TlsTunnel:

@@ -1,4 +1,7 @@
-"""The TLS tunnel's plaintext fallback, needed for upgrades from 0.1 and for a move to https://.
+"""Controls when the TLS tunnel between members may fall back to plaintext.
+
+Plaintext is needed during an upgrade from trouped 0.1, which has no TLS (the flag `is_enabled`),
+and while a cluster moves its peer URLs from http:// to https:// (the flag `has_http_peer`).
 
 | state           | outbound plaintext | inbound plaintext |
 |-----------------|--------------------|-------------------|
@@ -22,7 +25,10 @@ from trouped.transport.peers.frame import ZMTP_FIRST_BYTE
 from trouped.transport.peers.zeromq.relay import Pair, SocketRelay
 
 GREETING_SECONDS: Final = 0.1
-"""How long to wait for a plaintext peer's greeting. A TLS server never sends first."""
+"""How long to wait for a dialled peer to send ZeroMQ's greeting, which shows that it has no TLS.
+
+A TLS server never sends first, so only a plaintext peer sends anything during this wait.
+"""
 RETRY_TLS_SECONDS: Final = 10.0
 """How often TLS is tried again for an outbound connection that has fallen back to plaintext."""
 

@@ -6,10 +6,11 @@ certificate and relays between the two connections.
 
 Rules:
 
-1. One handshake runs at a time for each peer address, and the connection for snapshots starts late,
-   so that the connection for heartbeats comes up first.
+1. One handshake runs at a time for each peer address. The connection for snapshots is dialled 0.3 s
+   late (BULK_DELAY_SECONDS), so that the connection for heartbeats comes up first.
 2. `TunnelRoute.connect_failures` counts only failed TCP connection attempts, because they show that
-   the peer is down. A rejected certificate is not counted, and is retried slowly.
+   the peer is down. An attempt that fails on a rejected certificate is not counted, and is retried
+   after 0.5 s (REFUSED_RETRY_SECONDS).
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ from trouped.transport.peers.zeromq.tunnel_fallback import PlaintextFallback, gr
 from trouped.transport.peers.zeromq.tunnel_workers import TunnelWorkers
 
 BULK_TIMEOUT_FACTOR: Final = 10
-"""A channel with at least this timeout factor counts as bulk; only the snapshot channel does."""
+"""The `Channel.timeout_factor` from which a peer connection counts as carrying bulk data.
+
+Bulk connections are dialled after a delay. Only the connection for snapshots has such a factor.
+"""
 BULK_DELAY_SECONDS: Final = 0.3
 """The delay before a bulk connection is dialled, so that Raft's connections get the CPU first."""
 REFUSED_RETRY_SECONDS: Final = 0.5
@@ -126,7 +130,7 @@ class OutboundTunnel:
         return route
 
     def remove_route(self, route: TunnelRoute) -> None:
-        """Close a route that ZeroMQ no longer uses."""
+        """Close a Unix socket that led ZeroMQ to a peer over TLS, once ZeroMQ no longer uses it."""
         listener = self._listeners.pop(route)
         route.is_open = False
         route.path.unlink(missing_ok=True)
@@ -151,7 +155,7 @@ class OutboundTunnel:
     # ---- on handshake threads ----
 
     def _serve(self, route: TunnelRoute, local: socket.socket) -> None:
-        """Dial the route's peer for ZeroMQ's connection `local`, and relay between the two."""
+        """Dial a peer for ZeroMQ, and relay bytes between the peer and ZeroMQ's socket `local`."""
         local.settimeout(self._timing.handshake_seconds)
         if route.is_bulk:
             self._workers.sleep(BULK_DELAY_SECONDS)
