@@ -88,7 +88,7 @@ def test_syncs_are_named_by_process_and_missing_ones_not_available() -> None:
 
     assert "| put 100, /metrics | 25.0 | n/a |" in text
     assert "| put 100, strace | 25.0 (5000 puts; raft-node 190, snapshotter 10) | n/a |" in text
-    assert "Noise" not in text  # one run has none
+    assert "noisy" not in text  # one run has none
     assert "`make bench` on A Processor (2 cores, 8 GiB) under Linux" in text
     assert "using Python 3.11.9 and etcd 3.5.1." in text
 
@@ -96,7 +96,7 @@ def test_syncs_are_named_by_process_and_missing_ones_not_available() -> None:
 def test_noise_is_how_much_runs_of_the_same_server_differ() -> None:
     text = report.bench_section(bench_result(subject=[10, 20], reference=[10, 8], floor=1.0))
 
-    assert "a run had 0.80 to 2.00 times the throughput of the previous run" in text
+    assert "between 0.80 and 2.00 times that of the run before" in text
 
 
 def test_a_section_takes_the_place_of_the_one_before_it() -> None:
