@@ -70,9 +70,7 @@ class HttpEndpoints:
         task.add_done_callback(self._tasks.discard)
 
     async def _fetch(self, request: Request) -> None:
-        """Answer /metrics with the metrics of the member to which the proxy connected most
-        recently.
-        """
+        """Answer /metrics with the metrics of the most recently connected member."""
         url = f"{self._upstream.endpoints[-1].url}/metrics"
         try:
             body = await asyncio.to_thread(self._read, url, self._tls())

@@ -109,8 +109,7 @@ class Mailbox:
         self._flushed = True
         self._ticked = False
         self.lingers = False
-        """Whether to spin briefly before blocking, provided that the last wait for a message was
-        short.
+        """Whether to spin briefly before blocking, if the last message arrived quickly.
 
         Spinning saves the time that it takes to wake a sleeping CPU; see `_busy_wait`.
         """

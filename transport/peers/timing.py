@@ -19,7 +19,7 @@ class Timing:
 
     @property
     def silence_seconds(self) -> float:
-        """How long the connection that carries heartbeats may be silent before it counts as dead."""
+        """How long the connection for heartbeats may be silent before it counts as dead."""
         return 3 * self.unit_ms / 1000
 
     @property

@@ -216,7 +216,7 @@ class Outbound:
 
 
 class Inbound:
-    """The receiving end of a direct TCP connection from a peer's raft node, for one traffic class."""
+    """The receiving end of a direct connection from a peer's raft node, for one traffic class."""
 
     __slots__ = (
         *(
