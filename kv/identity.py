@@ -1,7 +1,8 @@
 """Member and cluster IDs, computed as etcd computes them.
 
-The IDs are derived from the flags alone. The initial members therefore agree on them before the
-first election, without communicating.
+The IDs of a new cluster are hashes of command-line settings that all its members share: the initial
+peer URLs and the cluster token. The initial members therefore agree on the IDs before the first
+election, without communicating.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The store of the v2 API: a tree of directories and files, replicated in the same Raft log."""
+"""The store of etcd's v2 API: a tree of directories and files that shares v3's Raft log."""

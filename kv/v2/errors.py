@@ -1,4 +1,4 @@
-"""Errors of the v2 API. Each has a code, which clients match on, and a cause."""
+"""Errors of etcd's v2 API. Each has a numeric code and a cause, such as the missing path."""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
-"""The bbolt page format, shared by the reader and the writer. Integers are little-endian.
+"""The page format of bbolt, the B+tree file format of etcd's backups.
 
-A page header holds the page number, the kind, the number of elements and the number of overflow
-pages. Each element holds the offset of its key, relative to the element. The data follows the
-elements without gaps.
+Each page starts with a header: the page number, the page kind, the number of elements and the
+number of overflow pages. In a branch or leaf page, an array of fixed-size elements follows, one per
+key, and then the keys and values themselves, without gaps. Each element locates its key by an
+offset from the element's own position. Integers are little-endian.
 
-Pages 0 and 1 are meta pages; the newer valid one is used. A bucket is a tree of pages, and the root
-bucket lists all other buckets.
+Pages 0 and 1 are meta pages, which point to the root bucket; a reader uses the newer valid one. A
+bucket is a named set of keys, stored as a tree of pages. The root bucket lists all other buckets.
 """
 
 from __future__ import annotations

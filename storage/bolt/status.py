@@ -14,10 +14,10 @@ from trouped.storage.bolt.records import KEY, META, STORAGE_VERSION, decode_chan
 
 @frozen
 class Status:
-    """The summary of a backup file.
+    """The summary of a backup file, as `etcdutl snapshot status` reports it.
 
-    `keys` counts the keys that are not deleted, `size` is in bytes, and `version` is "" if the file
-    has none.
+    `keys` counts the keys that are not deleted, and `size` is in bytes. `version` is the etcd
+    storage version recorded in the file, or "" if the file records none.
     """
 
     hash: int

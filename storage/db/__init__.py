@@ -1,1 +1,1 @@
-"""The SQLite database and its single writer."""
+"""The SQLite database that holds a member's keys and metadata: schema, queries and writer."""

@@ -1,7 +1,8 @@
 """Inserts many rows with a few multi-row INSERT statements, instead of `executemany`.
 
-`executemany` runs its statement once per row. Each run reopens the statement's cursors and takes
-another slot in apsw's statement cache, so inserting many rows evicts all other prepared statements.
+`executemany` executes its statement once per row. Each execution reopens the statement's cursors
+and takes another entry in the prepared-statement cache of apsw, the SQLite binding. Inserting many
+rows that way would evict all other prepared statements from the cache.
 """
 
 from __future__ import annotations
@@ -23,7 +24,11 @@ class BulkInsert:
     __slots__ = ("_single", "_statements")
 
     def __init__(self, statement: str, columns: int) -> None:
-        """`statement` is an INSERT with `{}` in place of the rows after VALUES."""
+        """Prepare the SQL for inserting rows of `columns` values each.
+
+        `statement` is a template such as "INSERT INTO history VALUES {}", in which `{}` is replaced
+        by the placeholders for one or more rows.
+        """
         row = f"({','.join('?' * columns)})"
         self._single = statement.format(row)
         self._statements = [

@@ -2,17 +2,18 @@
 
 Rules:
 
-1. The file `CURRENT` in the database directory holds the name of the database file in use. A
-   database file is never renamed. Neither the database file nor its -wal file is unlinked while a
-   process may have it open. Installing a snapshot creates a new file, `db.<term>-<index>`, and then
-   a new CURRENT.
+1. The file `CURRENT` in the database directory holds the name of the database file in use.
+   Installing a Raft snapshot creates a new database file, `db.<term>-<index>`, and then points
+   CURRENT at it. A database file is never renamed. Neither the database file nor its -wal file is
+   unlinked while a process may have it open.
 2. One connection writes and one checkpoints; all others are read-only. This module sets the
    standard pragmas for each kind of connection. read/events.py, maintenance/snapshot.py,
    bolt/dump.py and bolt/restore.py override the cache size or journaling on connections of their
    own.
 3. The database is opened only by the SQLite bundled with apsw, which must be 3.51.3 or later.
    Earlier versions have the WAL-reset bug, which can corrupt the database when one process
-   checkpoints while another resets the SQLite WAL. trouped does exactly that.
+   checkpoints while another resets the SQLite WAL. trouped is exposed to this bug, because it
+   checkpoints and writes in different processes.
 """
 
 from __future__ import annotations
@@ -43,10 +44,11 @@ CACHE_KIB: Final = 32 * 1024
 BUSY_MILLISECONDS: Final = 5000
 STATEMENTS_KEPT: Final = 100
 STATEMENTS_KEPT_WRITING: Final = 200
-"""The size of the prepared-statement cache, for read-only and for writable connections.
+"""The number of prepared statements that a read-only or a writable connection caches.
 
-apsw uses a new cache slot after each row of `executemany`. If the writer's cache were smaller, the
-statements for a batch of about 90 v2 puts would evict each other. A larger cache is slow to search.
+The writer needs the larger cache because apsw takes a new cache entry for each row of
+`executemany`. With a smaller cache, the statements for a batch of about 90 v2 puts would evict each
+other. The cache is no larger than this because a large cache is slow to search.
 """
 
 _NAME: Final = re.compile(r"db\.(\d+)-(\d+)")

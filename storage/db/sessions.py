@@ -1,10 +1,13 @@
-"""Stores gateway sessions, and the results that answer retried requests (see kv/session.py).
+"""Stores the deduplication sessions, and the results with which retried requests are answered.
 
-For each session with new results, a transaction writes one row to the table `session_results`. The
-row holds the results and the session's low-water mark, the id below which all requests have been
-answered. Once all requests in a row have been answered, the session's next results overwrite that
-row. The table therefore stays at a few rows on one page under any load. Answered rows are deleted
-only if they are large or a session has many of them.
+A session is one gateway actor's series of numbered requests (see kv/session.py). For each session
+with new results, a transaction writes one row to the table `session_results`. The row holds the
+results and the session's low-water mark, the request id below which the gateway has answered all
+requests.
+
+Once all requests in a row are below the low-water mark, the row is obsolete, and the session's next
+results overwrite it. The table therefore stays at a few rows on one page under any load. An
+obsolete row is deleted instead only if it exceeds 4 KiB or its session has more than 8 rows.
 """
 
 from __future__ import annotations

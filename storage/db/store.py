@@ -1,7 +1,8 @@
 """The state machine's SQLite store, which is the only writer of the database.
 
-Each batch of entries is one transaction: BEGIN IMMEDIATE ... COMMIT. Memory use does not grow with
-the number of keys, and opening reads only a few rows.
+The applier actor applies each batch of Raft entries in one transaction (BEGIN IMMEDIATE ...
+COMMIT). The store keeps no keys in memory, so its memory use does not grow with their number, and
+opening it reads only a few rows of metadata.
 """
 
 from __future__ import annotations
@@ -204,10 +205,10 @@ class SqliteStore(SessionTable):
         )
 
     def write(self, history: list[HistoryRow], latest: dict[bytes, Latest]) -> None:
-        """Append history rows and update the key table.
+        """Append rows to the history table, and point the key table at each key's newest row.
 
-        The key table is updated first and in key order, because the preceding call of
-        `Store.latest` has just read the same pages.
+        The key table is updated first, and in key order, for cache locality: the caller has just
+        looked up these keys with `Store.latest`, so their B-tree pages are still cached.
         """
         _UPSERT_KEY.run(self.execute, [(key, *latest[key]) for key in sorted(latest)])
         _INSERT_HISTORY.run(self.execute, history)

@@ -1,9 +1,12 @@
-"""Stores the v2 API's tree in SQLite. The tables are created when the API is first used.
+"""Stores the v2 API's directories, files and events in SQLite tables, created on first use.
 
 Rules:
-1. A node is keyed by its parent's path and its name. A directory's children are thus one range of
-   an index, and so are its deeper descendants.
-2. Values are the last column of their rows, so searches of nodes and events do not read them.
+
+1. A node (a file or directory) is indexed by (parent directory's path, name). A directory's
+   children therefore form one contiguous range of the index, and all its deeper descendants form a
+   second contiguous range.
+2. A node's value and an event's data are in the last column of their rows, so that SQLite can
+   search the other columns without reading this potentially large data.
 """
 
 from __future__ import annotations
@@ -79,10 +82,10 @@ _CHANGE: Final = (
 EVENTS_ROW_BYTES: Final = 1 << 20
 """The size at which a row of `v2_events` is full. Reading one event loads its whole row."""
 BUFFER_BYTES_MAX: Final = 16 << 20
-"""The limit on the paths, values and events that the writer buffers in memory.
+"""The most bytes of v2 paths, values and events that the writer buffers in memory.
 
-A request of a few bytes can produce megabytes of this data. Every member applies the same request,
-so running out of memory would stop them all.
+A limit is needed because a request of a few bytes can produce megabytes of this data. Every member
+applies the same request, so without the limit all members could run out of memory at once.
 """
 _DUE: Final = (
     "SELECT expires, parent, name FROM v2_node WHERE expires != 0 "

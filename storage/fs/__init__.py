@@ -1,1 +1,1 @@
-"""File operations, and the variants of them that record or inject faults."""
+"""File I/O for storage, including test variants that record operations or inject disk faults."""

@@ -93,7 +93,7 @@ class FaultyDisk:
 
 @cache
 def disk(control: Path, actor: str) -> FaultyDisk:
-    """Return this process's FaultyDisk, which its Raft log and its database share."""
+    """Return this process's simulated faulty disk, which all its file and SQLite writes share."""
     return FaultyDisk(control, actor)
 
 

@@ -1,7 +1,8 @@
-"""Frees the space of large files in small steps.
+"""Deletes large files in small steps, so that the deletion does not stall other disk I/O.
 
-On a file system mounted with `discard`, freeing 100 MB blocks the disk for 40 ms. Syncs of the Raft
-log, and therefore puts, would wait that long.
+On a file system mounted with `discard`, freeing 100 MB at once blocks the disk for 40 ms. Syncs of
+the Raft log, and therefore puts, would wait that long. This module instead truncates a file by 4
+MiB at a time, and pauses between the steps.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Prefetches the pages that the Raft log or the SQLite WAL is about to overwrite.
+"""Prefetches the file pages that the Raft log or the SQLite WAL is about to overwrite.
 
 The Raft log and the SQLite WAL both overwrite existing files, and a write can end in the middle of
-a page. To change part of a page that is not in the page cache, the kernel first reads it from disk,
-4 KiB at a time, while the writer waits. The pages about to be overwritten have been unused for the
-longest, so under memory pressure they are the first to be evicted.
+a page. To change part of a page that is not in the page cache, the kernel first reads the page from
+disk, 4 KiB at a time, while the writer waits. Such misses are likely under memory pressure, because
+the pages about to be overwritten are the least recently used, and so are evicted first. Prefetching
+loads them in the background, before the write needs them.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ class ReadAhead:
         self._offset = self._asked = 0
 
     def follow(self, offset: int) -> None:
-        """Prefetch ahead of `offset`, the position of the next write.
+        """Prefetch the part of the file that follows `offset`, the position of the next write.
 
-        The prefetched range grows with the size of the previous write, to cover two more like it.
+        The prefetched range is 1 MiB plus twice the size of the previous write, up to 16 MiB.
         """
         written, self._offset = offset - self._offset, offset
         if written < 0 or not self._asked:

@@ -1,7 +1,8 @@
 """Starts writeback early, so that bulk writes do not delay syncs of other files.
 
 Unsynced data waits in the page cache, and a sync sends all of it to the disk at once. A concurrent
-sync of another file, even of a few bytes, then queues behind it.
+sync of another file, such as the Raft log, then queues behind that burst. Asking the kernel to
+write the data out as it is produced (with sync_file_range) avoids the burst.
 """
 
 from __future__ import annotations

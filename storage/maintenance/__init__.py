@@ -1,1 +1,1 @@
-"""Checkpoints, pruning, vacuum and snapshot files."""
+"""Database upkeep: WAL checkpoints, deleting compacted history, vacuum and snapshot files."""

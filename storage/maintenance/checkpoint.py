@@ -73,11 +73,12 @@ class Checkpointer:
         """Run a passive checkpoint: copy the WAL pages that no reader blocks to the database file.
 
         The checkpoint waits for no other connection, and a busy database is a normal outcome.
-        Raises DiskFullError, also for an exceeded quota.
+        Raises DiskFullError if the disk is full or its quota is exceeded.
 
-        SQLite syncs the database file only if nothing was committed during the checkpoint. Under
-        load, the sync is therefore left until the applier resets the SQLite WAL, and puts must wait
-        for it. To keep that sync short, this method writes the copied pages back to disk itself.
+        This method also starts writing the copied pages to disk. SQLite itself syncs the database
+        file only if nothing was committed during the checkpoint. Under load, the sync is therefore
+        postponed until the applier actor resets the SQLite WAL, and puts must wait for that sync.
+        Writing the pages out now keeps that wait short.
         """
         ((index, term),) = self._execute(
             "SELECT applied_index, applied_term FROM progress"
@@ -109,10 +110,11 @@ class Checkpointer:
         return True
 
     def write_out(self, size: int) -> None:
-        """Start writeback of the new part of the SQLite WAL, whose length is now `size`.
+        """Ask the kernel to start writing the SQLite WAL's new data to disk, without waiting.
 
-        Does not wait, and ignores small growth. If the data were left to the checkpoint's sync, all
-        of it would reach the disk at once and delay the Raft log.
+        `size` is the WAL's current length. Nothing happens until the WAL has grown by
+        WRITE_OUT_BYTES. Without this early writeback, the next checkpoint's sync would send all the
+        data to the disk at once, and delay syncs of the Raft log.
         """
         if size < self._written_out:  # the SQLite WAL has been reset
             self._written_out = 0

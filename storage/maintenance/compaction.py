@@ -1,15 +1,19 @@
 """Deletes compacted history from the database (*pruning*), a few rows per transaction.
 
-A compaction only advances the compact revision, called C here. Pruning then makes one ascending
-pass over the history rows up to C, in short transactions called *slices*:
+A Compact request deletes nothing; it only advances the compact revision, called C here. Pruning
+then makes one pass over the history rows up to C, oldest first, in short transactions called
+*slices*:
 
-1. Each row makes the previous row of the same key obsolete, so that previous row is deleted.
-2. A tombstone below C is deleted, along with its key if the key has no later row. A tombstone *at*
-   C stays until the next compaction, because a watch that starts at C must see the delete.
-3. The pass saves its position in the same transaction as the deletions. A pass for a later C starts
-   at the earlier C, to delete the tombstones kept there.
+1. Each row supersedes the previous row of the same key, so that previous row is deleted.
+2. A tombstone below C is deleted, along with its key if the key has no later row. A tombstone
+   exactly at C stays until the next compaction, because a watch that starts at C must see the
+   delete.
+3. The pass saves its position in the same transaction as the deletions, so it can resume after a
+   crash. After the next compaction, the new pass starts at the previous compact revision, so that
+   it deletes the tombstones that rule 2 kept there.
 
-Nothing readable at C or later changes, so a pass can pause anywhere for any length of time.
+Pruning changes nothing that is readable at C or later, so a pass can pause anywhere for any length
+of time.
 """
 
 from __future__ import annotations

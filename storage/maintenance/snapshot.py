@@ -1,13 +1,16 @@
 """Creates Raft snapshot files from the live database, and verifies those received from peers.
 
 Rules:
-1. A snapshot is copied in one read transaction, so it holds the state after one entry. That entry's
-   index is read from the copy. Copying and the database's writer never wait for each other.
+
+1. A snapshot is a copy of the database made in one read transaction, so it holds the state after
+   exactly one Raft entry. That entry's index is read from the copy. The copy does not block the
+   database's writer, and the writer does not block the copy.
 2. A received file gets its final name, `db.<term>-<index>`, only when it is complete, verified and
    synced. A file with such a name is never overwritten or replaced.
-3. Unfinished files have names that start with `snapshot.`, which no database has.
-4. A file is never read directly while this process has it open through SQLite, because closing the
-   descriptor would drop SQLite's locks.
+3. Unfinished files have names that start with `snapshot.`, so they cannot be mistaken for a
+   database.
+4. While this process has a file open through SQLite, it never opens the file directly as well.
+   Closing the second descriptor would drop SQLite's POSIX locks on the file.
 
 Long operations are generators that yield after about a millisecond of work and return their result.
 The caller interleaves them with other work and sets the pace.

@@ -37,7 +37,12 @@ def waiting(directory: Path, applied_index: int, files: Files) -> list[str]:
 
 
 def replaced(directory: Path, applied_index: int, files: Files) -> list[str]:
-    """Return the obsolete database files. `applied_index` must have been read before the call."""
+    """Return the names of the database files that are not in use and will never be installed.
+
+    These are the files, other than the current one, whose index is at or below `applied_index`. The
+    caller must read `applied_index` before this function reads the file CURRENT. Otherwise a
+    snapshot installed in between could be mistaken for an obsolete file.
+    """
     current = generation(directory)
     return [
         name

@@ -1,9 +1,12 @@
 """Defragments the database with SQLite's incremental vacuum.
 
-A running member does the work in short transactions, called *slices*; for a stopped member it is
-done all at once. Each slice moves pages from the end of the file into free pages. The file itself
-shrinks only when a checkpoint copies the whole SQLite WAL with no commit in between. Only the
-process that writes the database can ensure that.
+The work is done in short transactions, called *slices*, each of which moves pages from the end of
+the file into free pages. A running member applies writes between the slices; offline
+defragmentation runs them back to back.
+
+The file itself shrinks only when a checkpoint copies the whole SQLite WAL and no transaction
+commits meanwhile. That final checkpoint must therefore be run by the process that writes the
+database, because only that process can hold back commits.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Read views of the database, and scans that run in slices."""
+"""Read-only database access: short read transactions, and long scans that run in small steps."""

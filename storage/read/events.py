@@ -2,10 +2,12 @@
 
 Rules:
 
-1. Each slice reports the store's revision, the compact revision, and `intact_from`, the history row
-   id from which nothing has been pruned. History that is below both the compact revision and
-   `intact_from` may have gaps, and must not be used.
-2. No transaction stays open between slices, so watches do not keep the SQLite WAL from being reset.
+1. Compacted history is deleted in the background, oldest first, so some of it may still be
+   readable. Each slice reports the store's revision, the compact revision, and `intact_from`, the
+   history row id from which nothing has been deleted yet. History that is older than both the
+   compact revision and `intact_from` may have gaps, and must not be sent to a watcher.
+2. No transaction stays open between slices, because an open read transaction would keep the SQLite
+   WAL from being reset.
 """
 
 from __future__ import annotations

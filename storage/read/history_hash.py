@@ -1,9 +1,10 @@
 """Computes HashKV, the hash of the key history, with the same result as etcd.
 
-The hash covers the history rows that would remain if the last compaction had been fully pruned,
-encoded as etcd encodes them. The result thus depends neither on how far pruning has got nor on
-whether etcd or trouped stores the data. If a compaction happens meanwhile, the computation
-restarts.
+Compacted history rows are deleted in the background, so members may differ in which of them they
+still hold. The hash therefore skips every row that the last compaction has made obsolete, whether
+or not it has been deleted yet. The other rows are encoded as etcd encodes them, so an etcd member
+with the same data computes the same hash. If another compaction happens during the computation, the
+computation restarts.
 """
 
 from __future__ import annotations

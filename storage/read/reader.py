@@ -1,12 +1,13 @@
-"""A gateway actor's read-only access to the database.
+"""Read-only access to the database for a gateway, the actor that serves clients.
 
 Short reads use a `View`, which is one read transaction. Rules:
 
-1. A view reads the applied index in the same transaction as the data. Code that waits for an index
-   to be applied must check the view's index, and not rely on messages from other actors.
+1. A view reads the applied Raft index in the same transaction as the data, so the index says
+   exactly which writes the view contains. Code that waits for an index to be applied must check the
+   view's index, rather than trust a message from another actor.
 2. All views share one connection. Each method fetches all rows of the statements that it runs, and
    no transaction stays open between views.
-3. Long reads get a connection of their own (scan.py).
+3. A long read, such as a large range, gets a connection of its own (scan.py).
 """
 
 from __future__ import annotations
@@ -256,7 +257,11 @@ class Reader:
     """One process's read-only connections to the current database. Not thread-safe."""
 
     def __init__(self, directory: Path, rests: Callable[[], bool] = never) -> None:
-        """`rests()` returns whether scans must pause so that the SQLite WAL can be reset."""
+        """Open the current database in `directory` for reading.
+
+        The callback `rests()` returns whether long reads must pause, so that the writer can reset
+        the SQLite WAL.
+        """
         self._directory = directory
         self._open()
         self.rests = rests
@@ -321,7 +326,10 @@ class Reader:
         return scan
 
     def scan_txn(self, request: TxnRequest, floor: int = 0, auth: int | None = None) -> TxnScan:
-        """Start a large read-only txn; `floor` and `auth` are as for `scan`."""
+        """Start a large read-only txn, which waits until Raft index `floor` has been applied.
+
+        `auth` is the auth state (View.auth) under which the txn was authorized.
+        """
         scan = TxnScan(self._pool, request, floor)
         scan.auth = auth
         return scan
@@ -337,8 +345,9 @@ class Reader:
     ) -> HashScan | HistoryHash:
         """Start computing HashKV up to a revision (0 for the newest).
 
-        `release` is the feature level that all members support. From level 1 on this uses etcd's
-        algorithm, and at level 0 that of trouped 0.1, so that all members' hashes can be compared.
+        All members must use the same algorithm for their hashes to be comparable. `release`, the
+        highest trouped feature level that every member supports, selects the algorithm: level 1 and
+        above use etcd's, and level 0 uses the older one of trouped 0.1.
         """
         if release:
             return self.hash_history(revision, floor)
@@ -359,8 +368,9 @@ class Reader:
     def sizes(self) -> tuple[int, int]:
         """Return the database's (total size, bytes in use).
 
-        As a side effect, this ends the read transactions that stalled scans have held for too long.
-        That is done here because this method is called periodically.
+        As an unrelated side effect, this ends any scan's read transaction that has been open for
+        two seconds or more. A stalled scan cannot do that itself, and this method is called
+        periodically.
         """
         self._pool.rest()
         ((pages, free),) = self._queries.execute(_SIZES).fetchall()

@@ -2,18 +2,17 @@
 
 Each step takes about a millisecond. Rules:
 
-1. Each scan takes its own connection from a small pool. If none is free, it takes over the
-   connection of the scan with the oldest transaction, so short reads do not wait for long ones. The
+1. Each scan takes its own connection from a pool of four. If none is free, it takes over the
+   connection of the scan with the oldest transaction, so short scans do not wait for long ones. The
    preempted scan resumes when it gets another connection. Scans that must run in a single
-   transaction may use at most half of the pool.
-2. A scan reads everything at the revision at which it started.
-3. A read transaction lasts at most SECONDS_MAX; otherwise the SQLite WAL could never be reset. The
-   scan then continues in a new transaction, and finds the keys of its original revision in the
-   history. That is impossible if the revision has been compacted meanwhile. In that case a scan
-   that asked for the newest revision starts over at the current one, unless part of its response
-   has been sent.
-4. When the SQLite WAL outgrows its limit, all scans pause together so that it can be reset
-   (actors/shared/sqlite_wal_reset.py).
+   transaction cannot be preempted, and so may use at most half of the pool.
+2. A scan reads all its keys at one revision, which is fixed when the scan starts.
+3. A read transaction lasts at most two seconds, because the SQLite WAL cannot be reset while one is
+   open. The scan then continues in a new transaction, and reads its original revision from the MVCC
+   history. If that revision has been compacted meanwhile, a scan that asked for the newest revision
+   starts over, unless it streams its response. Any other scan fails with "compacted".
+4. When the SQLite WAL outgrows its size limit, all scans end their transactions and pause, so that
+   the WAL can be reset (actors/shared/sqlite_wal_reset.py).
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ _PROGRESS: Final = (
 
 
 def never() -> bool:
-    """Return False. This is the default `rests` callback, with which scans never pause."""
+    """Return False. As the default for the "must scans pause?" callback, it never pauses them."""
     return False
 
 
@@ -485,10 +484,10 @@ class SlicedHash(SlicedRead):
 
 
 class HashScan(SlicedHash):
-    """A CRC-32 of the keys at a revision. This is the HashKV algorithm of release 0.1.
+    """Computes HashKV as trouped 0.1 did: a CRC-32 of the key-value pairs at one revision.
 
-    It covers only what is readable at that revision, so neither compaction up to that revision nor
-    pruning changes it.
+    Older versions of the keys are not hashed, so the hash is the same whether or not the history
+    before that revision has been compacted or deleted.
     """
 
     def work(self) -> Iterator[None]:

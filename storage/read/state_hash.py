@@ -30,10 +30,11 @@ _SMALL: Final = (
 
 
 class StateHash(HashScan):
-    """Hashes the whole replicated state in steps.
+    """Hashes the whole replicated state, in steps that may span several read transactions.
 
-    The small tables are hashed first, within the scan's first transaction, because they have no
-    history that a later transaction could read.
+    Members, alarms, users and other metadata are hashed first, in the first transaction. Unlike
+    keys, they have no MVCC history, so a later transaction could not read them as they were when
+    the hash began.
     """
 
     def work(self) -> Iterator[None]:

@@ -12,7 +12,10 @@ from trouped.storage.read.scan import RangePieces, ScanPool, SlicedRead
 
 
 class TxnScan(SlicedRead):
-    """The equivalent of kv.txn.read_txn in steps of a millisecond, all at one revision."""
+    """Evaluates a large read-only txn at one revision, in steps of about a millisecond.
+
+    The response is the same as that of kv.txn.read_txn, which would block until it is done.
+    """
 
     def __init__(self, pool: ScanPool, request: TxnRequest, floor: int) -> None:
         super().__init__(pool, floor)

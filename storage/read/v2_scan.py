@@ -1,8 +1,9 @@
-"""Lists a large v2 directory in steps of a millisecond, within one transaction.
+"""Lists a large directory of the v2 API in one read transaction, in steps of a millisecond.
 
-The v2 tree keeps no old versions, so a second transaction could not read the same state. The
-transaction therefore lasts until the listing is complete. If a snapshot is installed meanwhile, the
-listing restarts in the new database file.
+Long v3 reads can switch to a new transaction midway, because they can read their original revision
+from the MVCC history. The v2 store keeps no old versions, so a listing must hold one transaction
+until it is complete. If a Raft snapshot replaces the database meanwhile, the listing restarts in
+the new database file.
 """
 
 from __future__ import annotations
@@ -50,7 +51,11 @@ class TreeScan(SlicedRead):
             yield
 
     def rest(self, now: float) -> None:
-        """Do nothing: a listing must keep its transaction."""
+        """Keep the read transaction open, even when other scans must end theirs.
+
+        The v2 store keeps no old versions, so a new transaction could not continue the same
+        listing.
+        """
 
     def close(self) -> None:
         """Return the connection to the pool. An unfinished listing restarts at its next step."""

@@ -1,4 +1,7 @@
-"""Maps entry indexes to their records in the Raft log, using 16 bytes of memory per record."""
+"""An in-memory index from each Raft entry's index to the segment and offset of its record.
+
+One record of the on-disk Raft log holds a batch of entries. The index uses 16 bytes per record.
+"""
 
 from __future__ import annotations
 

@@ -107,10 +107,10 @@ class Wal:
         self._sync_lock = threading.Lock()  # the kernel reports an error to only one of two syncs
         self._error: WalDiskError | None = None
         self.resume_at = 0
-        """The position from which a later open() needs to read; 0 if no snapshot has been saved.
+        """The position (segment and offset) at which replay can start after a restart.
 
         This is the position of the newest snapshot record, or of the record that holds the first
-        entry after that snapshot, whichever comes earlier.
+        entry after that snapshot, whichever comes earlier. It is 0 if no snapshot has been saved.
         """
         self.bytes_written = 0
         self.write_ns = 0
@@ -179,10 +179,10 @@ class Wal:
         The Replay holds the entries above both the newest snapshot's index and `from_index`.
         Earlier entries, from `first_index` on, remain readable through entries().
 
-        `resume_at` is the last value of the attribute `resume_at` before the restart. It lets
-        replay skip the records before that position. It is only a hint, so any value is safe.
-
-        Raises WalMissingError, WalCorruptError, WalDiskError, WalSpaceError.
+        `resume_at` is a position in the Raft log before which replay may skip all records. Pass the
+        value that `Wal.resume_at` had before the restart. Replay verifies the position and ignores
+        it if it is wrong, so any value is safe. Raises WalMissingError, WalCorruptError,
+        WalDiskError, WalSpaceError.
         """
         opening = Opening(directory, files, segment_bytes)
         segments, state, tail, following, replay = opening.run(from_index, resume_at)
@@ -348,9 +348,10 @@ class Wal:
 
     @property
     def in_use(self) -> bool:
-        """Whether the last segment is receiving real traffic.
+        """Whether the last segment is more than 1/512 full (8 KiB at the default segment size).
 
-        It is if it holds more data than a few restarts of an idle member would write.
+        An idle member writes a few records at each restart, and stays below this threshold.
+        Exceeding it is taken as a sign that clients are writing.
         """
         return self._offset > self._segment_bytes // UNUSED_SHARE
 

@@ -4,22 +4,23 @@ Being able to read the last records does not prove that they are on disk. A kill
 records that were written but not synced, and after a failed sync the page cache may differ from the
 disk. Each record therefore states how many of its predecessors were still unsynced when it was
 written. A record is *doubted* if no later record proves that it was synced; usually only the last
-one is. Recovery rewrites the doubted records in place, which makes their pages dirty again. The
-same write zeroes any torn record, and one fdatasync follows.
+record is doubted. Recovery rewrites the doubted records in place, so that the kernel marks their
+pages dirty, overwrites any torn record with zeros, and then calls fdatasync once.
 
-The doubted records may start in the second-to-last segment, because a rollover does not wait for a
-sync. If that segment ends in a torn record, nothing in the last segment was ever acknowledged. The
-last segment is then durably removed before anything more is written.
+The doubted records may start in the second-to-last segment, because the writer starts a new segment
+without waiting for the old one to be synced. Segments are synced in order, so if the second-to-last
+segment ends in a torn record, nothing in the last segment was ever acknowledged. The last segment
+is then durably removed before anything more is written.
 
-The caller may give a *resume position*, so that replay can skip older records. The position is only
-a hint. It is accepted if an unbroken chain of valid records leads from there to the end of the Raft
-log. That chain must include a snapshot record that covers everything earlier, a hard state, and all
-doubted records. Otherwise the hint is ignored.
+The caller may give a *resume position*, so that replay can skip older records. The position is
+accepted only if an unbroken chain of valid records leads from there to the end of the Raft log.
+That chain must include a hard state, all doubted records, and a snapshot record that covers every
+skipped entry. Otherwise replay ignores the position.
 
-A process whose sync fails leaves a marker file. If the marker exists, recovery avoids the disk
-blocks that failed: it writes the doubted records to a new segment, which supersedes the old copies.
-The marker needs no sync. It warns that the page cache differs from the disk, and a power loss that
-loses the marker also clears the page cache.
+A process whose sync fails leaves a marker file. If the marker exists, recovery does not rewrite the
+doubted records in place, on disk blocks that may be bad, but copies them to a new segment. The
+marker itself needs no sync: it warns that the page cache differs from the disk, and a power loss
+that loses the marker also clears the page cache.
 """
 
 from __future__ import annotations
@@ -190,7 +191,11 @@ class Opening:
         return segments, state, tail, self._next(last.header.number + 1), replay
 
     def _find(self) -> None:
-        """Open the newest gapless run of segments, and classify the other files."""
+        """Open the newest consecutively numbered segments, and classify the other files.
+
+        The other files are obsolete segments, files preallocated or kept for reuse, and the marker
+        of a failed sync.
+        """
         files, directory = self._files, self._directory
         try:
             names = files.list(directory)
@@ -229,10 +234,11 @@ class Opening:
         self._found.append(_Found(path, descriptor, header))
 
     def _never_synced(self, number: int, descriptor: int, header: SegmentHeader | None) -> bool:
-        """Return whether a file that lacks its header never held durable records.
+        """Return whether a segment file without a valid header can safely be discarded.
 
-        A header is synced with the segment's first records, so it can be missing only if they were
-        never synced.
+        A header is synced at the same time as the segment's first records. A missing header is
+        therefore harmless if those records were never synced, but means corruption if a record in
+        the file proves that they were.
         """
         if not self._found or self._found[-1].header.number + 1 != number:
             return False

@@ -41,7 +41,10 @@ def segment_name(number: int, first_index: int) -> str:
 
 @slotted
 class Segment:
-    """An open segment. `next_index` is the last entry index before this segment, plus one."""
+    """An open segment file of the Raft log.
+
+    `next_index` is the index that the next Raft entry was due to get when the segment was started.
+    """
 
     number: int
     path: Path
@@ -57,10 +60,11 @@ def disk_error(error: OSError, doing: str) -> WalSpaceError | WalWriteError:
 
 
 class NextSegment:
-    """Preallocates the next segment's file in slices. Thread-safe.
+    """Preallocates the file for the Raft log's next segment, a piece at a time. Thread-safe.
 
-    Invariant: before take() returns a file, it is filled and synced and its .next name is durable.
-    A segment's first records therefore need no directory sync.
+    Invariant: before take() returns a file, the file has its full size and is synced, and its
+    temporary name, `<number>.next`, is durable. Recovery can find the file under that name, so the
+    segment's first records need no directory sync.
     """
 
     def __init__(self, directory: Path, files: Files, segment_bytes: int, number: int) -> None:

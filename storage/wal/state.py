@@ -1,4 +1,8 @@
-"""The in-memory state that results from the records of the Raft log."""
+"""The in-memory summary of the Raft log: hard state, latest snapshot and entry locations.
+
+The hard state is Raft's term, vote and commit index. The summary is rebuilt at startup by replaying
+the records on disk, and is then used to find entries and to write each new segment's header.
+"""
 
 from __future__ import annotations
 
@@ -57,15 +61,19 @@ class LogState:
                     self.entries.clear()
 
     def replaces(self, header: SegmentHeader) -> bool:
-        """Return whether the replayed records included both a hard state and a snapshot.
+        """Return whether replay has found both a hard state and a snapshot newer than `header`'s.
 
-        If they did, the older values from the segment header `header` are not needed. Call this
-        before settle().
+        A replay that skips the start of a segment is valid only if it has, because the values in
+        the segment's header may have been superseded by the skipped records. Call this before
+        settle().
         """
         return self._state is not None and self.snapshot is not header.snapshot
 
     def settle(self) -> None:
-        """Update `hard_state` from the last record passed to `feed`, which defers decoding it."""
+        """Decode the newest hard state among the replayed records, and store it in `hard_state`.
+
+        `feed` only remembers which record holds the newest hard state, to avoid decoding every one.
+        """
         if self._state is not None:
             self.hard_state = decode_hard_state(self._state.body)
             self._state = None
