@@ -1,8 +1,9 @@
-"""Applies write requests: Put, DeleteRange, Compact and Alarm.
+"""Applies Put, DeleteRange, Compact and Alarm requests to the state machine.
 
-Each `apply_` function returns the result that is stored and sent to the gateway. Its body is the
-serialized response without a header; the gateway adds one with its own member id and term. The
-semantics follow etcd 3.5's applierV3backend.
+Each `apply_` function returns the request's result. The result is stored in case the request is
+retried, and is sent to the gateway, the actor that serves the client. A result holds the store's
+revision and the serialized response without its header; the gateway adds a header with its own
+member id and Raft term. The semantics follow etcd 3.5's applierV3backend.
 """
 
 from __future__ import annotations

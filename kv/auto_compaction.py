@@ -1,13 +1,14 @@
-"""Decides when to compact history automatically, using etcd's two policies.
+"""Decides when to compact the MVCC history automatically, using etcd's two policies.
 
-- The periodic policy keeps the last `retention` seconds of history. Its *interval* is the
-  retention, but at most an hour. It samples the store's revision ten times per interval. Once the
-  samples span the whole retention, it compacts to the oldest sample.
+- The periodic policy keeps the last `retention` seconds of history. It compacts once per
+  *interval*, which is `retention` or one hour, whichever is shorter. It records the store's
+  revision ten times per interval. Once these samples span `retention` seconds, it compacts to the
+  revision of the oldest sample.
 - The revision policy keeps the last `retention` revisions, and compacts every five minutes.
 
-Every member polls its policy, whether it is the leader or not, so a new leader has the same samples
-as the old one. The policies read no clock: the caller passes the time and gets back a revision to
-compact to.
+Only the leader compacts, but followers poll their policy too, so that a newly elected leader
+already has the samples that it needs. The policies read no clock: the caller passes the time and
+gets back a revision to compact to.
 """
 
 from __future__ import annotations
@@ -25,9 +26,10 @@ _MILLISECONDS: Final = 1000
 
 
 class AutoCompaction(Protocol):
-    """The compactor's interface to a policy; `mode` is etcd's name for the policy.
+    """A policy that tells the compactor actor when to compact, and to which revision.
 
-    Times are non-negative seconds on one clock. `poll` does nothing before `next_poll`.
+    `mode` is etcd's name for the policy: "periodic" or "revision". `poll` does nothing if it is
+    called before the time `next_poll`. All times are non-negative seconds on one clock.
     """
 
     mode: str
@@ -59,7 +61,7 @@ class Periodic:
     mode = "periodic"
 
     def __init__(self, retention: float) -> None:
-        """`retention` in seconds, > 0."""
+        """Create a policy that keeps `retention` seconds of history; `retention` is positive."""
         assert retention > 0
         self._step = min(retention, HOUR_SECONDS) / SAMPLES_PER_INTERVAL
         self._window = min(max(1, int(retention / self._step)) + 1, WINDOW_MAX)
@@ -103,7 +105,10 @@ class Periodic:
         return self.next_poll + missing * self._step
 
     def notes(self) -> list[int]:
-        """Return the state for `resume`, with the revision samples last and newest first."""
+        """Return the policy's state as integers, from which `resume` can restore it.
+
+        The list starts with three scheduling values. The sampled revisions follow, newest first.
+        """
         due = int(self.next_poll * _MILLISECONDS)
         return [due, self._rest, self._asked, *reversed(self._samples)]
 
@@ -123,7 +128,7 @@ class Revision:
     mode = "revision"
 
     def __init__(self, retention: int) -> None:
-        """`retention` in revisions, > 0."""
+        """Create a policy that keeps the last `retention` revisions; `retention` is positive."""
         assert retention > 0
         self._retention = retention
         self.next_poll = 0.0
@@ -138,7 +143,7 @@ class Revision:
 
     @property
     def next_run(self) -> float | None:
-        """The end of the current interval; None before the first poll."""
+        """The time at which the next compaction is considered; None before the first poll."""
         return self.next_poll or None
 
     def notes(self) -> list[int]:

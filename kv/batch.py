@@ -18,7 +18,10 @@ from trouped.base.records import message
 FIXARRAY: Final = 0x90
 """The high bits of the byte that begins a msgpack array of up to 15 fields."""
 HEAD_BYTES: Final = 1 + 3 * 9
-"""The maximum length of a batch's prefix: the array byte, session, mark and first id."""
+"""The most bytes that an encoded batch needs for its array header and first three fields.
+
+These fields are the session id, the session's low-water mark and the first request id.
+"""
 
 
 Caller: TypeAlias = tuple[str, int]
@@ -118,13 +121,15 @@ def encode_batch(
 
 
 def batch_name(data: bytes) -> bytes | None:
-    """Return a key that is equal for an encoded batch and its retransmissions.
+    """Return a deduplication key: a value that an encoded batch shares with its retransmissions.
 
-    Returns None for a batch with session 0, which is not deduplicated. The key is the batch's first
-    bytes, so nothing is decoded. These bytes hold the session id, the low-water mark and the first
-    request id, and they are unique because a session never reuses a request id. Batches that only
-    open a session or advance the mark use no request ids; two of them count as duplicates if their
-    first bytes are equal.
+    The key is the first HEAD_BYTES bytes of the batch, so nothing has to be decoded. These bytes
+    hold the session id, the session's low-water mark and the id of the first request. A session
+    never reuses a request id, so batches with different requests have different keys. A batch that
+    only opens a session or advances the low-water mark uses no request id; two such batches count
+    as duplicates if their keys are equal.
+
+    Returns None for a batch with session id 0, because such a batch is not deduplicated.
     """
     if len(data) < 2 or data[0] & 0xF0 != FIXARRAY or not data[1]:
         return None

@@ -4,10 +4,13 @@ Raft serializes membership changes: a leader accepts one only after it has appli
 So if `check_member_change` has validated a change on the leader, the membership is still the same
 when the change is applied.
 
-A change requested by a client carries two request ids: its own, and that of the last change applied
-when it was validated. The change is valid only directly after that earlier change, so a retried
-request is not applied twice. The ids of the most recently applied changes are stored, so that a
-waiting gateway can see that its change was applied.
+Each change that a client requests has a request id. It also names its predecessor: the request id
+of the last change that had been applied when it was validated. A change is valid only while that
+predecessor is still the last applied change. Once the change has been applied, a retry of it fails
+this test, and so is not applied twice.
+
+The request ids of the last 64 applied changes are stored. The gateway, the actor that serves the
+client, looks for its request id there to learn that its change was applied.
 """
 
 from __future__ import annotations
@@ -62,10 +65,11 @@ class MemberChange:
 
 @frozen
 class Past:
-    """The history of membership changes.
+    """What is remembered of past membership changes: removed members and recent request ids.
 
-    `removed` maps the id of each removed member to its peer URLs; ids are never reused. `requests`
-    holds the ids of the latest applied requests, oldest first.
+    `removed` maps the id of each removed member to its peer URLs; member ids are never reused.
+    `requests` holds the request ids of the last REQUESTS_MAX changes that clients asked for, oldest
+    first.
     """
 
     removed: Mapping[int, tuple[str, ...]]
@@ -168,7 +172,11 @@ def change_members(members: dict[int, Member], change: MemberChange) -> Member |
 
 
 def remember(past: Past, members: Mapping[int, Member], change: MemberChange) -> Past:
-    """Return `past` updated for a change that is about to be applied to `members`."""
+    """Return a copy of the membership history `past` that also records `change`.
+
+    The copy gains the change's request id and, for a removal, the removed member's peer URLs.
+    `members` must be the membership before the change is applied.
+    """
     removed, requests = past.removed, past.requests
     gone = members.get(change.member.id) if change.kind == "remove" else None
     if gone is not None:

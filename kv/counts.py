@@ -1,4 +1,7 @@
-"""Counters for the MVCC metrics. As in etcd, they count operations and not requests."""
+"""Counters of the puts, deletes and txns that the state machine applies, for the metrics.
+
+As in etcd, they count operations rather than requests: a txn with three puts counts as three puts.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""etcd's errors, each with a number, a gRPC code and a text, as in rpctypes/error.go.
+"""The errors of etcd's v3 API, each with a number, a gRPC status code and a message text.
 
-Clients recognize an error by its text, so the texts are etcd's verbatim. The numbers are trouped's
-own. They appear, negated, as results in messages and in the database, so a number is never reused
-and new errors go at the end.
+Clients recognize an error by its text, so the texts are copied verbatim from etcd's
+rpctypes/error.go. The numbers are trouped's own: the result of a failed request is its error's
+number, negated. Results are sent between actors and stored in the database, so a number must never
+be reused, and a new error takes the next unused number.
 """
 
 from __future__ import annotations

@@ -7,20 +7,22 @@ TTL. The caller passes the current time in nanoseconds.
 
 Rules, following etcd's lessor:
 
-1. Only the leader's lessor, called the *primary*, runs timers. It is promoted once per term, and
-   then loads the leases from the database. Promotion gives each lease its full or checkpointed TTL
-   plus a grace period (`extend`), and spreads out leases that would expire together. Demotion
-   discards all timers.
-2. A lease never expires early. Its timer starts once its grant is known to be applied. Its expiry
-   only ever moves later, for example after a period in which no keep-alive could be received. An
-   expired lease continues to exist until the state machine applies its revocation.
-3. At most PENDING_MAX revocations are in flight, and at most REVOKE_RATE start per second. An
-   unanswered revocation is retried after RETRY_NS.
+1. Only the leader's lessor, called the *primary*, runs timers. A lessor is promoted to primary once
+   per term, and then loads the leases from the database. Promotion gives each lease its full or
+   checkpointed TTL plus a grace period (`extend`), and staggers leases that would expire at the
+   same moment. Demotion discards all timers.
+2. A lease never expires early. Its timer starts only once its grant is known to be applied. Its
+   expiry time can be postponed, for example after a period in which no keep-alive could be
+   received, but is never brought forward. An expired lease continues to exist until the state
+   machine applies its revocation.
+3. At most 16 revocations are in flight, and at most 1,000 start per second. An unanswered
+   revocation is retried after 3 seconds.
 4. If a lease has a stored checkpoint, a renewal first clears the checkpoint through the Raft log.
+   Otherwise a new leader would give the renewed lease only the checkpointed TTL.
 
-Expiries are ordered in a min-heap. A renewal, by far the most frequent operation, only updates the
-timer and leaves the heap alone. A heap item may therefore be earlier than its lease's real expiry;
-when it is popped, it is pushed again with the current expiry.
+Expiry times are ordered in a min-heap. A renewal, by far the most frequent operation, only updates
+the timer and leaves the heap alone. The time in the heap may therefore be earlier than the lease's
+real expiry; when such an item is popped, it is pushed again with the current expiry.
 """
 
 from __future__ import annotations
@@ -122,12 +124,15 @@ class Lessor:
         extend: int,
         kept: dict[tuple[int, int], int] | None = None,
     ) -> None:
-        """Become the primary (the leader's) lessor, and start a timer for each lease.
+        """Start running lease timers, because this member has become the Raft leader.
 
-        `extend` (in ns) is added to every TTL, to cover renewals that the previous leader's lessor
-        may have granted. `kept` holds the expiries that this lessor saved before a restart in the
-        same term, keyed by (lease id, index of the granting entry). Those expiries are used
-        unchanged.
+        Each lease gets its full or checkpointed TTL plus a grace period of `extend` nanoseconds,
+        which covers renewals that the previous leader may have granted.
+
+        If the lessor process has merely restarted within the same term, `kept` holds the expiry
+        times that it saved before the restart, keyed by (lease id, index of the Raft entry that
+        granted the lease). A lease found in `kept` keeps its saved expiry time and gets no grace
+        period.
         """
         self.demote()
         self.primary = True
@@ -151,7 +156,7 @@ class Lessor:
             self._schedule_checkpoint(clock, now)
 
     def demote(self) -> None:
-        """Stop being the primary lessor, and discard all timers."""
+        """Discard all lease timers, because only the Raft leader's lessor may expire leases."""
         self.primary = False
         self.clocks = {}
         self._heap = []
@@ -301,9 +306,10 @@ class Lessor:
         return sorted(found, key=lambda clock: clock.expiry)[:count]
 
     def due_checkpoints(self, now: int) -> list[tuple[int, int, int]]:
-        """Return the checkpoints to propose now, as (lease id, granted index, seconds left).
+        """Return the checkpoints (remaining TTLs) that should now be proposed to Raft.
 
-        Those that clear a stored checkpoint, with 0 seconds, come first.
+        Each is (lease id, index of the Raft entry that granted the lease, seconds left). A value of
+        0 seconds clears the lease's stored checkpoint; these items come first in the list.
         """
         found: list[tuple[int, int, int]] = []
         for lease_id, again in self._resets.items():
@@ -354,11 +360,11 @@ def _span(clock: Clock) -> int:
 
 
 def spread(clocks: list[Clock], now: int, extend: int) -> None:
-    """Delay some expiries after a promotion, so that they do not exceed the revocation rate.
+    """Stagger lease expiries after a leader change, so that revocations can keep up with them.
 
-    As in etcd's Promote, at most three quarters of REVOKE_RATE leases may expire in one second.
-    Each further lease is delayed only as much as needed, taking into account how late in that
-    second it was already due.
+    A new leader restarts all lease timers at once, so many leases can be due in the same second. As
+    in etcd's Promote, at most three quarters of REVOKE_RATE leases may expire in one second. The
+    excess leases are postponed, each by no more than is needed to keep to that rate.
     """
     if len(clocks) < REVOKE_RATE:
         return

@@ -1,17 +1,20 @@
 """Applies the Raft entries that grant, revoke and checkpoint leases.
 
+A checkpoint stores a lease's remaining TTL. Checkpoints and expiries are proposed by the lessor,
+the actor that runs the lease timers on the leader.
+
 Rules:
 
 1. A lease is stored as one database row: its id, its TTL, its remaining TTL at the last checkpoint,
    and its *granted index*, the index of the Raft entry that granted it. Each key records its own
    lease, so there is no list of a lease's keys to maintain.
-2. The lessor proposes expiries and checkpoints, and these requests are fenced. Each carries the
-   leader's term and the lease's granted index. It is ignored unless the term is that of its Raft
-   entry and the granted index is that of the stored lease. So neither a deposed leader nor a late
-   duplicate can affect a lease that was granted again with the same id.
+2. The lessor's requests are fenced. Each carries the proposing leader's term and the lease's
+   granted index. The request is ignored if that term differs from the term of its Raft entry, or if
+   that index differs from the stored lease's. So neither a deposed leader nor a late duplicate can
+   affect a lease that was granted again with the same id.
 3. A revocation deletes the lease's keys in one revision, in key order, as etcd's lessor does.
 
-Each change to a lease is also recorded as an event in `Leases.facts`. The applier sends these
+Each change to a lease is also recorded as an event in `Leases.facts`. The applier actor sends these
 events to the lessor after the database transaction has committed.
 """
 
@@ -31,7 +34,7 @@ from trouped.kv.store import Lease, Progress, Result, Store
 from trouped.kv.writer import HistoryWriter
 
 TTL_MAX: Final = 9_000_000_000
-"""Seconds; etcd's MaxLeaseTTL."""
+"""The longest TTL that a lease can be granted, in seconds (etcd's MaxLeaseTTL)."""
 
 LEASE_OPS: Final = frozenset(
     (Op.LEASE_GRANT, Op.LEASE_REVOKE, Op.LEASE_EXPIRE, Op.LEASE_CHECKPOINT)

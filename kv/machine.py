@@ -1,13 +1,15 @@
 """The replicated state machine: applies Raft entries to a store and returns their results.
 
-An entry's result depends only on the entry and the store, never on a clock, randomness or this
-member's limits. Deadlines, quota and overload are checked before an entry is proposed. Any
-unexpected error is raised and the transaction is rolled back; an entry is never skipped.
+All members must get the same result from an entry. The result therefore depends only on the entry
+and the store, never on a clock, randomness or this member's configured limits. Checks that differ
+between members (deadlines, quota and overload) are made before an entry is proposed. An unexpected
+error is raised to the caller, which rolls back the transaction; an entry is never skipped.
 
 Invariants:
-- Entries arrive in order, exactly once: `index` is the applied index plus one.
-- After `flush`, the store's transaction holds all changes. Before it, some exist only in memory,
-  and `reload` must discard them after a rollback.
+
+- Entries arrive in order and exactly once: each entry's index is the applied index plus one.
+- Some changes are buffered in memory until `flush` writes them into the store's transaction. After
+  a rollback, the caller must call `reload` to discard the buffered changes too.
 - The revision grows by one for each request that changes a key, and not otherwise.
 """
 
@@ -194,17 +196,26 @@ class Machine:
 
     @property
     def v2(self) -> tuple[int, int]:
-        """(index of the v2 store, time of its next expiry); each is 0 if there is none."""
+        """The v2 API's state as (index of the last change, time at which the next node expires).
+
+        Both values are 0 if the v2 API has never been used. The time is 0 if no node has a TTL.
+        """
         tree = self._v2
         return (tree.index, tree.next_expiry) if tree is not None else (0, 0)
 
     @property
     def v2_counts(self) -> list[int]:
-        """The v2 API's success, failure and expiry counts, ordered as kv.v2.tree.COUNTED says."""
+        """The v2 API's statistics: successes per action, failures per action, then expired nodes.
+
+        The actions are in the order of kv.v2.tree.COUNTED.
+        """
         return self._v2.counts if self._v2 is not None else []
 
     def take_lease_facts(self) -> list[LeaseFact]:
-        """Return and clear the lease events. Send them to the lessor only after the commit."""
+        """Return and clear the lease grants, revocations and checkpoints since the last call.
+
+        Send them to the lessor actor only after the database transaction has committed.
+        """
         return self._leases.take_facts()
 
     # --- entries ----------------------------------------------------------------------------------
@@ -430,15 +441,16 @@ class Machine:
     def _lease_key(self, caller: Caller, lease_id: int, key: bytes) -> bytes | None:
         """Return the lease's first key at or after `key`, for checking the caller's permissions.
 
-        The lookup reads the store, which lacks the changes still buffered in the writer. Flushing
-        that buffer for every lookup would defeat the batching of puts, so it is flushed only in the
-        two cases where it can affect the check:
+        A caller may use a lease only if it may write all of the lease's keys. This lookup reads the
+        store, which lacks the changes still buffered in the HistoryWriter. Flushing the buffer for
+        every lookup would defeat the batching of puts, so it is flushed only in the two cases where
+        a buffered change can alter the outcome of the permission check:
 
         - Another user has a buffered put that attaches a key to the lease. The caller's own
-          buffered puts do not matter: their keys were writable, and permissions change only when
-          the buffer is empty.
-        - The key found would cause a refusal, and a buffered change may have detached it from the
-          lease.
+          buffered puts need no flush: the caller was allowed to write those keys, and still is,
+          because the buffer is flushed before any change to permissions.
+        - The lookup finds a key that the caller may not write. A buffered change may already have
+          detached that key from the lease, so the lookup is repeated after a flush.
         """
         writer, store = self._writer, self._store
         if writer.attached.get(lease_id, set()) - {caller[0]}:

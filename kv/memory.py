@@ -1,6 +1,8 @@
-"""An in-memory implementation of `Store`, for golden scripts and tests.
+"""An in-memory implementation of the state machine's storage interface (`Store`), for tests.
 
-It is deliberately naive, because it is the reference that the SQLite store is compared with.
+Golden scripts run against it. Other tests apply the same requests to this store and to the SQLite
+store, and compare the results. This store is deliberately naive, so that it is easy to trust as the
+reference.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Summarizes which kinds of requests a batch contains, as a 16-bit mask.
+"""Summarizes which kinds of requests (Put, Txn and so on) a batch contains, as a 16-bit mask.
 
-The mask is stored in the flight recorder, an actor's ring buffer of recent messages. It is cheap to
-record and contains no keys or values. Each bit stands for an operation that an operator would
-recognize, so several opcodes (`Op`) may share one bit.
+Each actor has a flight recorder, a ring buffer that describes its recent messages for diagnosis.
+The recorder stores this mask rather than the requests, because the mask is cheap to record and
+reveals no keys or values. The bits are meant for operators and are coarser than the internal
+opcodes (`Op`): for example, three opcodes map to the MEMBERSHIP bit.
 """
 
 from __future__ import annotations
@@ -64,7 +65,10 @@ NAMES_MAX: Final = 3
 
 
 def operations_of(ops: bytes) -> int:
-    """Return the `Operation` bits of a batch, in one step per distinct opcode."""
+    """Return the mask of `Operation` flags for a batch's opcodes, given as one byte per request.
+
+    The loop runs once per distinct opcode, not once per request.
+    """
     found = 0
     while ops:
         found |= _BITS[ops[0]]

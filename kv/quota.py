@@ -25,9 +25,10 @@ def cost(op: int, request: bytes) -> int:
 def hides_puts(request: TxnRequest) -> bool:
     """Return whether a txn has puts, but only inside its nested txns.
 
-    The state machine applies this kind of txn even under the NOSPACE alarm. That cannot be changed,
-    because members of all releases must apply an entry in the same way. The gateway must therefore
-    refuse the txn before proposing it.
+    While the NOSPACE alarm is raised, the state machine refuses txns with top-level puts but
+    overlooks nested puts. The state machine cannot be corrected, because members that run different
+    trouped releases must apply a Raft entry in the same way. The gateway must therefore refuse such
+    a txn before proposing it.
     """
     return not takes_space(request) and _txn_cost(request) > 0
 
@@ -37,7 +38,7 @@ def _put_cost(request: PutRequest) -> int:
 
 
 def _txn_cost(request: TxnRequest) -> int:
-    """Return the cost of the more expensive branch."""
+    """Return a txn's quota cost in bytes: that of its costlier branch, success or failure."""
     return max(sum(map(_op_cost, request.success)), sum(map(_op_cost, request.failure)))
 
 

@@ -1,13 +1,15 @@
 """Range requests: selects, filters, sorts and limits keys, as etcd 3.5's applyV3 Range does.
 
 Rules:
-1. `count` is the number of keys in the range at the revision, regardless of filters and limit.
-2. With a filter, or any order other than key order, all keys are read first and the limit is
-   applied afterwards.
-3. A sort target without a sort order sorts ascending, but only the keys within the limit (as in
-   etcd).
-4. A revision of 0 or below means the newest. One above the current revision or below the compact
-   revision is an error.
+
+1. The response's `count` is the number of keys in the range at the requested revision, regardless
+   of filters and limit.
+2. If the request has a revision filter, or a sort order other than ascending by key, all keys are
+   read first and the limit is applied afterwards.
+3. If the request has a sort target but no sort order, the limit is applied while the keys are read
+   in key order, and only the keys that were read are sorted, ascending (as in etcd).
+4. A revision of 0 or below means the newest revision. A revision above the current revision or
+   below the compact revision is an error.
 """
 
 from __future__ import annotations
@@ -65,9 +67,11 @@ def has_filters(request: RangeRequest) -> bool:
 
 
 def is_in_key_order(request: RangeRequest) -> bool:
-    """Return whether the request's limit can be applied while reading keys in key order.
+    """Return whether a Range's sort options allow its scan, in key order, to stop at the limit.
 
-    That is also true for a request that has a sort target but no sort order.
+    They do if the request sorts ascending by key, or has no sort order. A request with a sort
+    target but no sort order qualifies too, because etcd then sorts only the keys that the limited
+    scan has read.
     """
     return request.sort_order == RangeRequest.NONE or (
         request.sort_order == RangeRequest.ASCEND and request.sort_target == RangeRequest.KEY
@@ -75,9 +79,11 @@ def is_in_key_order(request: RangeRequest) -> bool:
 
 
 def fetch_limit(request: RangeRequest) -> int:
-    """Return how many keys to read, or 0 for all.
+    """Return how many keys a Range must read, or 0 if it must read the whole range.
 
-    This is one more than the request's limit. The extra key shows whether to set `more`.
+    The whole range is needed if the request has no limit, or must filter or sort before applying
+    it. Otherwise the result is the limit plus one: the extra key shows whether to set the
+    response's `more` flag.
     """
     if request.limit <= 0 or has_filters(request):
         return 0

@@ -1,12 +1,13 @@
-"""Limits the size of responses, in the same way on every member.
+"""Limits a response to 512 MiB, in a way that gives the same outcome on every member.
 
-A protobuf message cannot exceed 2 GiB, and memory usually runs out before that. Every member
-applies each request, and the request must not fail on only some of them. The limit is therefore
-checked against the size of the key-value pairs read, which is the same on every member.
+A limit is needed because a protobuf message cannot exceed 2 GiB, and memory usually runs out before
+that. Every member applies each write request, and the request must not fail on only some members.
+The limit is therefore checked against the size of the key-value pairs that the request reads, which
+is the same on every member, and not against free memory.
 
 If a response exceeds the limit, the client gets an error but the request's writes still take
-effect. The same happens in etcd, where sending the response fails. machine.py also applies the
-limit to the total size of the large responses in one Raft entry.
+effect. etcd also keeps the writes when a response is too large to send. machine.py additionally
+applies the limit to the combined size of all responses over 64 KiB in one Raft entry.
 """
 
 from __future__ import annotations

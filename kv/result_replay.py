@@ -1,10 +1,10 @@
 """Recomputes results that were too large to store, when their request is retried.
 
 The state machine stores the result of each request, so that a retry gets the same answer
-(session.py). For a result larger than BODY_BYTES_MAX it stores only two numbers: the store's
-revision after the request, and its revision before the request. Executing the request again at the
-earlier revision, without writing its changes, gives the same response. This works until the earlier
-revision is compacted.
+(session.py). For a result larger than 64 KiB (BODY_BYTES_MAX), it stores only the store's revisions
+before and after the request. On a retry, this module executes the request again at the earlier
+revision, without writing its changes, which gives the original response. Once the earlier revision
+has been compacted, the result is the error "request already answered" instead.
 """
 
 from __future__ import annotations
@@ -115,4 +115,4 @@ class _ReplayWriter(HistoryWriter):
         return True
 
     def sync(self) -> None:
-        """Write nothing."""
+        """Do nothing: the changes of a re-executed request must never reach the store."""

@@ -66,9 +66,10 @@ def row_id(revision: int, sub: int = 0) -> int:
 
 @slotted
 class Progress:
-    """How far the state machine has got. Every transaction updates these values.
+    """The state machine's position: last applied Raft entry, revision and compact revision.
 
-    `hash` is a running CRC-32 of all rows ever written to the history.
+    Every transaction saves these values. `hash` is a running CRC-32 of all rows ever written to the
+    history table.
     """
 
     applied_index: int = 0
@@ -97,9 +98,11 @@ class Session:
 
 @frozen
 class Lease:
-    """A stored lease. TTLs are in seconds; `remaining_ttl` is the last checkpoint's, or 0.
+    """A lease as it is stored in the database. Both TTLs are in seconds.
 
-    `granted_index` is the index of the granting entry. It distinguishes leases that reuse an id.
+    `remaining_ttl` is the time that the lease had left when the leader last checkpointed it, or 0
+    if there is no checkpoint. `granted_index` is the index of the Raft entry that granted the
+    lease; it distinguishes leases that reuse an id.
     """
 
     id: int
@@ -110,7 +113,11 @@ class Lease:
 
 @slotted
 class State:
-    """The small part of the replicated state, which the state machine keeps in memory."""
+    """The replicated metadata that the state machine keeps in memory as well as in the store.
+
+    It includes the applied index and revision, the membership, the alarms and the deduplication
+    sessions. Keys and leases are not included; they are read from the store when needed.
+    """
 
     progress: Progress = field(default_factory=Progress)
     conf_state: ConfState = field(default_factory=ConfState)
@@ -196,7 +203,7 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def save_progress(self, progress: Progress) -> None:
-        """Save the applied index and term, the revisions and the hash."""
+        """Save the applied index and term, the current and compact revisions, and the CRC."""
         ...
 
     def save_conf_state(self, conf_state: ConfState) -> None:
@@ -212,7 +219,7 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def save_release(self, release: int) -> None:
-        """Save the feature level that all members support."""
+        """Save the highest trouped feature level (version.RELEASE) that all members support."""
         ...
 
     def save_member(self, member: Member) -> None:
@@ -267,10 +274,12 @@ class Store(Reads, AuthRows, Protocol):
         ...
 
     def keep_results(self, session: Session, results: KeptResults) -> None:
-        """Store results for an already saved session, and update its mark and highest id.
+        """Store the results of a session's requests, so that retries can be answered from them.
 
-        The results of an earlier call may be deleted once all of their request ids are below the
-        session's low-water mark.
+        The session must already have been saved. This call also updates its low-water mark (the id
+        below which all requests have been answered) and its highest applied request id. The store
+        may delete the results of an earlier call once all of their request ids are below the
+        low-water mark.
         """
         ...
 

@@ -2,16 +2,18 @@
 
 Rules, following Txn in etcd 3.5's applierV3backend:
 
-1. All compares, including nested ones, see the state before the txn. They determine every branch in
-   advance.
-2. The chosen operations are then checked: first all puts, then all ranges. One failure refuses the
-   txn, and nothing changes. All releases must check in this order. etcd 3.7 uses a different order,
-   so the error that the client sees is determined separately, by `check_in_order`.
+1. All compares, including nested ones, see the state before the txn. The branch of the txn and of
+   each nested txn is therefore chosen before any operation runs.
+2. The chosen operations are then validated: first all puts, then all ranges. One failure refuses
+   the txn, and nothing changes. This order decides which error is stored, so it must be the same in
+   all trouped releases. etcd 3.7 validates in request order instead, so the error shown to the
+   client is computed separately, by `check_in_order`.
 3. The operations are applied in order, and each sees the effects of the earlier ones.
 4. Each operation's response has a header with a revision. A put reports the txn's new revision; a
    range or a delete reports the revision that it saw. A nested txn has an empty header. The gateway
-   adds the outermost header.
-5. A response that is too large (response_size.py) becomes an error, after the txn has been applied.
+   actor adds the outermost header.
+5. If the response is too large (response_size.py), the txn still takes effect, but the client gets
+   an error.
 """
 
 from __future__ import annotations
@@ -48,7 +50,10 @@ CHECKS: Final = frozenset((KEY_NOT_FOUND, LEASE_NOT_FOUND, FUTURE_REV, COMPACTED
 
 
 def is_read_only(request: TxnRequest) -> bool:
-    """Return whether both branches are ranges only; a nested txn counts as a write, as in etcd."""
+    """Return whether both branches of a txn contain only Range operations.
+
+    As in etcd, a txn that contains a nested txn is never considered read-only.
+    """
     return all(op.HasField("request_range") for op in _both_branches(request))
 
 
@@ -144,10 +149,11 @@ def _chosen(request: TxnRequest, path: Iterator[bool]) -> Iterator[RequestOp]:
 
 
 def _check_writes(writer: HistoryWriter, request: TxnRequest, path: list[bool]) -> None:
-    """Validate the puts in the chosen branches, and check that all changes fit one revision.
+    """Validate the puts in a txn's chosen branches, and check that its changes fit one revision.
 
-    The operations' numbers of changes can simply be added, because api/v3/validate.py rejects a txn
-    in which one operation deletes a key that another puts.
+    The number of changes is the number of puts plus the number of existing keys in each deleted
+    range. Counting before the txn runs is safe: a delete cannot also remove a key that the txn
+    puts, because api/v3/validate.py rejects such a txn.
     """
     changes = 0
     for op in _chosen(request, iter(path)):
@@ -173,10 +179,10 @@ def _check_ranges(request: TxnRequest, path: list[bool], current: int, compact: 
 
 
 def _check_range(request: RangeRequest, current: int, compact: int) -> None:
-    """Raise EtcdError if a range in a txn asks for a future or compacted revision.
+    """Raise EtcdError if a Range inside a txn asks for a future or compacted revision.
 
-    A negative revision is compared like any other, whereas a standalone Range treats it as the
-    newest.
+    Inside a txn, a negative revision is refused as compacted if it is below the compact revision. A
+    standalone Range differs: it treats every negative revision as the newest revision.
     """
     if request.revision > current:
         raise EtcdError(FUTURE_REV)
@@ -193,9 +199,12 @@ def check_in_order(
 ) -> None:
     """Raise the EtcdError that etcd 3.7 would report for this txn, if there is one.
 
-    etcd 3.7 checks the chosen operations in order, and a put's lease before its key. Nothing is
-    checked if any compare covers a range of keys, because evaluating that compare could take too
-    long.
+    A txn can have several faults, and the client sees only the first one found. `apply_txn` checks
+    all puts before all ranges, as etcd 3.5 does. This function follows etcd 3.7, which checks the
+    operations in request order, and checks a put's lease before its key.
+
+    If any compare covers a range of keys, this function checks nothing, because evaluating that
+    compare could take too long.
     """
     if compares_ranges(request):
         return

@@ -1,4 +1,8 @@
-"""The versions reported to clients. They are etcd's, because trouped implements etcd's API."""
+"""The etcd versions that trouped reports to clients, and the choice of the cluster version.
+
+trouped implements etcd's API, so it reports an etcd version (`VERSION`) rather than its own release
+number. Which of trouped's features a member supports is tracked separately, by `RELEASE`.
+"""
 
 from __future__ import annotations
 
@@ -47,15 +51,16 @@ def packed(version: str) -> int:
 
 
 def next_cluster_version(decided: str | None, lowest: int, target: str = "") -> str | None:
-    """Return the cluster version that a leader should propose; None to leave it unchanged.
+    """Return the etcd cluster version that a leader should propose; None to leave it unchanged.
 
     `decided` is the current cluster version, or None if there is none yet. `lowest` is the lowest
     server version of all members, as `packed` returns it, or 0 while any member's version is
-    unknown.
+    unknown. `target` is the version that a downgrade in progress aims for, or "".
 
-    The first cluster version is `lowest`, or MIN_CLUSTER_VERSION while `lowest` is unknown. After
-    that the version is only raised, within its major version, and only when all members' versions
-    are known (as in etcd's decideClusterVersion). During a downgrade it becomes `target`.
+    A cluster without a version gets `lowest`, or MIN_CLUSTER_VERSION while `lowest` is unknown. An
+    existing cluster version is raised to `lowest` once all members' versions are known, but never
+    to another major version (as in etcd's decideClusterVersion). Only a downgrade lowers the
+    cluster version, to `target`.
     """
     if not lowest:
         return MIN_CLUSTER_VERSION if decided is None else None

@@ -1,10 +1,12 @@
 """The I/O-free part of watches: matches keys to watchers and encodes their events.
 
-These behaviours of etcd's watch (server/storage/mvcc) are visible to clients and preserved:
+It preserves these client-visible behaviours of etcd's watch (server/storage/mvcc):
+
 1. A put event carries the whole key-value pair; a delete event has only the key and revision.
-2. An event's previous pair is the key's value one revision earlier. It is absent if the key did not
-   exist then, or if that revision is compacted.
-3. A filtered event is simply omitted, but a revision's events are never split.
+2. An event's `prev_kv` is the key-value pair as it was one revision earlier. It is absent if the
+   key did not exist at that earlier revision, or if that revision is compacted.
+3. Events that a watcher's NOPUT or NODELETE filter excludes are omitted. The remaining events of
+   one revision are always delivered together.
 """
 
 from __future__ import annotations
@@ -115,7 +117,7 @@ class Sink(Protocol):
         """
 
     def flush(self) -> None:
-        """Called at the end of each round of `take` calls, after all its events are delivered."""
+        """Signal that a series of `take` calls is complete, so buffered events can be sent."""
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """Cancel a watcher whose next revision has been compacted.

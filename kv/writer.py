@@ -1,16 +1,18 @@
-"""Buffers changes to keys and writes them to the history table in bulk.
+"""Buffers changes to keys and writes them in bulk to the history table (one row per change).
 
-A plain put needs no read, because its result is just its revision. It is only appended to a list of
-pending changes. The list is written before the next read or at the end of the transaction, and the
-previous versions of all its keys are then looked up with one query. This is what makes puts cheap.
+A put without options such as `prev_kv` returns only its revision, so it needs no database read and
+is just appended to a list of pending changes. The list is written before the next read or at the
+end of the transaction. One query then looks up the previous versions of all the listed keys,
+instead of one query per put.
 
 Invariants:
 
 - The row ids of pending changes ascend.
 - All pending changes are written to the store before anything is read through the writer.
-- The writer keeps a running CRC of all history rows. The CRC omits each row's link to the key's
-  previous row, because that link depends on how far pruning has got. It is extended row by row, so
-  it does not depend on how entries were grouped into transactions.
+- The writer keeps a running CRC of all history rows, which must be the same on every member. The
+  CRC therefore omits each row's pointer to the key's previous row, because that pointer depends on
+  how much compacted history this member has deleted. The CRC is extended row by row, so it does not
+  depend on how a member grouped Raft entries into transactions.
 """
 
 from __future__ import annotations
@@ -33,7 +35,11 @@ _HASHED = _HEAD.pack
 
 
 class HistoryWriter:
-    """Collects the changes of the open transaction. Implements kv.store.Reads."""
+    """Buffers the puts and deletes of the open transaction, and writes them to the store in bulk.
+
+    It also implements kv.store.Reads. Each read first writes the buffered changes, and so sees
+    them.
+    """
 
     __slots__ = (
         *("_base", "_note_progress", "_store", "_sub", "_user"),
@@ -50,8 +56,9 @@ class HistoryWriter:
         """Create a writer whose running hash of the history continues from `rolling_hash`.
 
         `note_progress()` is called before each read of a key range, to tell the watchdog that the
-        applier is not stuck. One nested txn can hold 100,000 ranges. If the watchdog killed the
-        applier during that txn, it would do so again after every restart, on every member.
+        applier actor is not stuck. This matters because one nested txn can hold 100,000 ranges.
+        Every member must apply that txn, and applies it again after a restart, so a watchdog that
+        mistook it for a hang would put the whole cluster into a crash loop.
         """
         self._note_progress = note_progress or (lambda: None)
         self.counts = counts or Counts()

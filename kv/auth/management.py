@@ -60,8 +60,9 @@ from trouped.kv.store import AuthRows, Progress, Result
 ROW_BYTES_MAX: Final = 1_000_000_000 - 16
 """The maximum size of a stored user or role, including its name.
 
-The value is SQLite's row size limit minus the record header. It must not be lowered: during a
-rolling upgrade, this member would then refuse grants that members running release 0.2 apply.
+The value is SQLite's row size limit minus the record header. It must not be lowered, because
+trouped 0.2 accepts rows up to this size. During a rolling upgrade, a member with a lower limit
+would refuse a grant that the 0.2 members apply, and the members' states would diverge.
 """
 
 
@@ -340,10 +341,11 @@ class AuthManager:
         self._forget_tokens(lambda _, used: used + 2 * ttl < now, f"{now % 256:02x}")
 
     def _forget_tokens(self, is_over: Callable[[str, int], bool], begin: str = "") -> None:
-        """Delete the tokens for which `is_over(user, last used)` is true.
+        """Delete the tokens for which `is_over(user name, time of last use)` is true.
 
-        There may be very many tokens, so expiry checks only a few at a time: those whose
-        hexadecimal digest starts with `begin`.
+        Only tokens whose hexadecimal digest starts with the prefix `begin` are examined. There may
+        be very many tokens, so the callers that delete expired tokens pass a prefix to limit the
+        work. The default, an empty prefix, examines every token.
         """
         for name, value in self._store.auth_rows(TOKEN_ROW + begin).items():
             if is_over(*decode_used(value)):

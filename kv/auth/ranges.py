@@ -60,8 +60,9 @@ class Ranges:
     def covers(self, begin: bytes, end: bytes | None) -> bool:
         """Return whether the set contains the whole range [begin, end).
 
-        For an empty range (end <= begin), only the key `begin` is checked. etcd checks empty ranges
-        in the same way, except that it sometimes misses the key when the set has several ranges.
+        If the range is empty (end <= begin), the result is whether the set contains the key
+        `begin`. etcd has this rule too, but when the set has several ranges, etcd sometimes fails
+        to find a key that the set contains.
         """
         if end is not None and end <= begin:
             return self.holds(begin)

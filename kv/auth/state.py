@@ -105,7 +105,11 @@ class AuthState:
             raise EtcdError(PERMISSION_DENIED)
 
     def may_read(self, name: str, begin: bytes, end: bytes | None) -> bool:
-        """Return whether a user may now read a whole range, regardless of auth revision."""
+        """Return whether the named user's current permissions allow reading all of [begin, end).
+
+        Unlike `check`, this takes no auth revision, so it does not matter when the user
+        authenticated.
+        """
         return not self.enabled or self._of(name)[False].covers(begin, end)
 
     def readable(self, caller: Caller) -> Ranges:

@@ -1,4 +1,7 @@
-"""In-memory tables for the v2 tree: the reference that the SQLite tables are compared with."""
+"""In-memory storage for the v2 API's directories, files and events.
+
+Tests use it as a reference: they check that the SQLite implementation gives the same results.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from trouped.kv.v2.rows import EVENTS_KEPT, FIRST_INDEX
 
 @slotted
 class TreeData:
-    """The complete state of the v2 tree."""
+    """All stored data of the v2 API: change index, request counters, nodes and recent events."""
 
     index: int = FIRST_INDEX
     counts: list[int] = field(default_factory=list)

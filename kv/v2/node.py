@@ -54,10 +54,11 @@ ROOT: Final = Node(b"", is_dir=True, value=b"", created=0, modified=0)
 
 @frozen
 class Event:
-    """One change to the v2 tree. `node.modified` is its unique index.
+    """One change to a file or directory of the v2 API, as reported to clients and watchers.
 
-    `now` is the timestamp of the request, and the TTLs that the event reports are relative to it.
-    Watchers are not notified of a refresh.
+    `node.modified` is the v2 store's index for the change, and identifies the event. `now` is the
+    timestamp of the request; the TTLs that the event reports are relative to that time. `refresh`
+    marks a change that only renewed the node's TTL, of which watchers are not notified.
     """
 
     action: Action

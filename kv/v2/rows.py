@@ -1,4 +1,7 @@
-"""The storage interface of the v2 tree. All access is in the state machine's transaction."""
+"""The interface through which the v2 API's directories, files and events are stored.
+
+Its reads and writes run in the state machine's database transaction, along with v3 changes.
+"""
 
 from __future__ import annotations
 

@@ -1,11 +1,14 @@
-"""The v2 store: etcd's operations on a tree of directories and files.
+"""The store of etcd's v2 API: applies requests to a tree of directories and files (nodes).
 
 Rules, following etcd 3.4's store:
-1. This module reads no clock. Each request carries the time, and nodes expire only through SYNC
-   requests, so they expire identically on all members.
-2. Each successful change gets one index and produces one event. A refused request changes nothing.
-3. The tree is in the database. A request reads only the nodes on its path, however large the tree
-   is.
+
+1. This module reads no clock; each request carries a timestamp. Nodes with a TTL expire only when a
+   SYNC request, in which the leader announces its time, is applied. They therefore expire
+   identically on all members.
+2. Each successful change increments the store's index and produces one watch event. A refused
+   request changes nothing.
+3. The tree is kept in the database, not in memory. A request reads only the nodes on its path,
+   however large the tree is.
 """
 
 from __future__ import annotations
@@ -96,9 +99,11 @@ class Tree:
         return encode_small_result(index, event)
 
     def execute(self, data: bytes, *, guarded: bool) -> bytes:
-        """Apply a request and return its encoded result (see request.decode_result).
+        """Apply a v2 write request and return its encoded result (see request.decode_result).
 
-        `guarded` means that v3 authentication is enabled.
+        `guarded` means that v3 authentication is enabled. The request is then refused as
+        unauthorized, unless the member that received it is configured to serve the v2 API
+        regardless.
         """
         self._changed = True
         request = request_of(self._decoded.get(data) or fields_of(data))

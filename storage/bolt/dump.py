@@ -1,12 +1,14 @@
-"""Exports the database to a backup file that etcd and its tools can read.
+"""Exports trouped's SQLite database to a bbolt backup file that etcd and its tools can read.
 
-The database is read in one transaction, so the backup is a point-in-time copy. Rows are written as
-they are read.
+The database is read in one transaction, so the backup is a point-in-time copy. Rows are streamed to
+the file as they are read.
 
 The backup omits the members, the Raft indexes and the cluster and storage versions. A restore sets
-these anew, and etcd would refuse a file whose version is newer than its own. The last compaction is
-marked as scheduled but not finished. When etcd starts from the backup, it therefore deletes any
-compacted history that trouped had not yet pruned.
+all of these anew, and etcd would refuse a file whose recorded version is newer than its own.
+
+trouped deletes compacted history in the background, so the backup may still contain some. The
+backup therefore marks the last compaction as scheduled but not finished, which makes etcd delete
+that history when it starts from the backup.
 """
 
 from __future__ import annotations

@@ -55,8 +55,9 @@ def load(file: BoltFile, store: SqliteStore, bump: int = 0) -> Progress:
     """Import a backup that passed `check` into an empty store. Raises BoltError.
 
     Returns a Progress with the imported revision, compact revision and hash. A non-zero `bump`
-    raises the revision by that amount and compacts all earlier history, so that watchers from the
-    old cluster notice that they have missed events.
+    raises the revision by that amount and marks all earlier history as compacted. A client that
+    resumes a watch from the old cluster then gets a "compacted" error, instead of silently missing
+    events.
     """
     progress = Progress(compact_revision=compact_revision(file))
     progress.revision = max(1, progress.compact_revision)

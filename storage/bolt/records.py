@@ -86,7 +86,10 @@ def decode_revision(revision_bytes: bytes) -> tuple[int, int]:
 
 
 def decode_change(entry: Entry) -> Change | None:
-    """Decode an entry of the `key` bucket; return None for a blank. Raises BoltError."""
+    """Decode an entry of etcd's `key` bucket into a change of one key. Raises BoltError.
+
+    Returns None for an entry with an empty value, which marks a revision that changes no key.
+    """
     revision_bytes, value = entry
     row = row_id(*decode_revision(revision_bytes))
     if not value:

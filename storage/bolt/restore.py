@@ -1,9 +1,10 @@
 """Creates a member's data directory from a backup file.
 
-The restored member belongs to a new cluster that starts with the backup's data. That data is in the
-database only, not in the Raft log. The Raft log therefore starts with a snapshot record, which
-covers the entries that would have added the initial members. This forces the leader to send a full
-snapshot to any member that lacks the data, instead of only sending it the Raft log.
+The restored member belongs to a new cluster that starts with the backup's data. That data is put
+directly into the database, so a member that joins later could not obtain it by replaying the Raft
+log. The new Raft log is therefore created as if it had already been compacted: it starts with a
+snapshot record in place of the entries that would have added the initial members. The leader must
+then send a full snapshot of the database to any member that lacks the data.
 """
 
 from __future__ import annotations

@@ -26,9 +26,10 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 NICE: Final = 8
-"""The niceness of the backup process.
+"""The niceness (lowered CPU priority) of the backup process.
 
-Even with all CPUs busy it still gets a fifth of a CPU, so its read transaction does finish.
+At this value the backup still gets a fifth of a CPU when all CPUs are busy. It therefore finishes,
+rather than keeping its database read transaction open indefinitely.
 """
 _AUTOGROUP: Final = Path("/proc/self/autogroup")
 _BUFFER_BYTES: Final = 1 << 20

@@ -1,7 +1,9 @@
-"""Writes a bbolt file from sorted buckets, in one pass and with little memory.
+"""Writes a bbolt file (etcd's backup format) from sorted keys, in one pass with little memory.
 
-The first three pages are written last, because they hold the root bucket and the page count, which
-are known only at the end. Until then, only one key and one page number per leaf stay in memory.
+Leaf pages are written as they fill up. Only each leaf's first key and page number stay in memory,
+to build the branch pages from. The file's first three pages (two meta pages and the root bucket)
+are written last, because they hold the page count and the location of each bucket, which are known
+only at the end.
 """
 
 from __future__ import annotations
