@@ -484,8 +484,8 @@ def leases_section(result: Mapping[str, Any]) -> str:
             "The second scenario measures expiry under a load of 1,000 puts in flight. It grants "
             f"{result['expiring']:,} leases, {result['expiring_per_second']:g} per second, each "
             f"with one key and a TTL of {result['expiring_ttl']} s. A lease is due to expire one "
-            "TTL after the response to its grant. It is late by the time from then until a "
-            "watcher sees its key deleted.\n",
+            "TTL after the response to its grant. Its lateness is the time from that moment "
+            "until a watcher sees its key deleted.\n",
             f"Every round of a scenario runs on a fresh member. {SPREAD_WORDS}\n",
             table(["", *result["labels"]], rows),
         ]

@@ -3,7 +3,7 @@
 Memory use is measured as PSS (proportional set size). To report it, the kernel walks a process's
 page tables, which takes a millisecond or more per actor. A scrape waits for the thread without
 blocking the event loop. After WAIT_SECONDS the scrape stops waiting and uses the cached values. The
-thread can also run another slow measurement for the caller.
+owner of the cache may pass a function (`extra`) with other slow work to run on the same thread.
 """
 
 from __future__ import annotations

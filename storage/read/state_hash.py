@@ -53,10 +53,11 @@ class StateHash(HashScan):
         self.hash = crc32(b"%d" % rest, self.hash)
 
     def _of_tree(self, rest: int) -> int:
-        """Extend the hash `rest` with the latest v2 events, in a single step.
+        """Add the v2 store to `rest`, the hash of the other state, within one read transaction.
 
-        The v2 tree itself is not hashed. It may be too large for one transaction, and it keeps no
-        old versions, so a second transaction could not read the same state.
+        The latest v2 events are hashed in place of the tree. The tree may be too large for one
+        transaction, and it keeps no old versions, so a second transaction could not read the same
+        state.
         """
         from trouped.storage.db.v2_tree import TreeReads  # most members never need it
 

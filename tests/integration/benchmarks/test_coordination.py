@@ -45,7 +45,7 @@ def test_the_report_has_the_scenarios_that_were_run() -> None:
 
 
 def test_a_watcher_that_missed_events_is_reported() -> None:
-    assert "in time: 1." in report.watch_section(watch_result(complete=False))
+    assert "failed this check: 1." in report.watch_section(watch_result(complete=False))
 
 
 def test_a_floor_that_is_missed_is_named() -> None:
