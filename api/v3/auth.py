@@ -50,7 +50,7 @@ such a member runs, even if the cluster earlier recorded that all members run a 
 """
 OLD_MEMBERS: Final = (
     "trouped: not all members are known to check permissions: "
-    "upgrade all members and run them at the same time"
+    "upgrade them, and have them all running at the same time"
 )
 AGREEMENT_SECONDS: Final = 3.0
 """How long a change to users or roles waits in a new cluster before it is refused.
