@@ -24,6 +24,7 @@ from trouped.actors.runtime.faults import (
     number_of,
     seconds_of,
 )
+from trouped.supervisor.faults import pidfd
 
 DISK_FILE: Final = "disk-faults"
 """The file in the run directory that describes the current disk fault to storage.fs.faults."""
@@ -127,7 +128,7 @@ class SupervisorFaults:
         except KeyError:
             return {"error": f"no actor {actor!r}"}
         try:
-            descriptor = os.pidfd_open(pid) if pid else -1
+            descriptor = pidfd.open_process(pid) if pid else -1
         except ProcessLookupError:
             descriptor = -1
         if descriptor < 0 or self._pid_of(actor) != pid:
@@ -183,4 +184,4 @@ class SupervisorFaults:
 
 def _send(descriptor: int, number: signal.Signals) -> None:
     with suppress(ProcessLookupError):
-        signal.pidfd_send_signal(descriptor, number)
+        pidfd.send_signal(descriptor, number)
