@@ -8,6 +8,8 @@ import pytest
 
 from trouped.supervisor.faults import pidfd
 
+pytestmark = pytest.mark.e2e
+
 
 def test_a_signal_reaches_the_process_until_it_is_gone() -> None:
     with subprocess.Popen(["sleep", "30"]) as child:
