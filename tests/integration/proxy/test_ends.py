@@ -216,8 +216,10 @@ async def send_until_blocked(writer):
 
 def test_proxy_does_not_buffer_for_a_member_that_never_reads():
     """This holds even if the client sends before the two are joined."""
+    writers = []
 
     async def never_read(reader, writer):
+        writers.append(writer)  # the garbage collector would close a paused connection
         writer.transport.pause_reading()
 
     async def scenario(reader, writer):

@@ -40,7 +40,8 @@ def test_slow_lookups_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
     gate.set()
 
     eventually(lambda: resolver.find("quick", 0.0) != (), "the quick one is found")
-    assert asked == ["slow", "quick"]
+    eventually(lambda: resolver.find("slow", 0.0) != (), "the slow one is found")
+    assert sorted(asked) == ["quick", "slow"]  # separate threads, in either order
 
 
 def test_refresh_finds_a_changed_address(monkeypatch: pytest.MonkeyPatch) -> None:
