@@ -203,5 +203,5 @@ def sender_of(message: Any, among: Iterable[str]) -> str:
     found = [name for name in among if kind(name) in kinds]
     if found:
         return found[0]
-    listed = ", ".join(kinds) or "nobody"
+    listed = ", ".join(kinds) or "none"
     raise LookupError(f"{type(message).__name__} is sent by {listed}, none of which is a neighbour")
