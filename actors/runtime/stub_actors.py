@@ -203,5 +203,7 @@ def sender_of(message: Any, among: Iterable[str]) -> str:
     found = [name for name in among if kind(name) in kinds]
     if found:
         return found[0]
-    listed = ", ".join(kinds) or "none"
+    if not kinds:
+        raise LookupError(f"no actor sends {type(message).__name__}")
+    listed = ", ".join(kinds)
     raise LookupError(f"{type(message).__name__} is sent by {listed}, none of which is a neighbour")
