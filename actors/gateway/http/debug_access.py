@@ -7,8 +7,8 @@
 
 A user is identified by a password (HTTP Basic), by a token, or by the certificate's Common Name, as
 for gRPC. Passwords are checked against this member's own database, so that an administrator can
-still sign in when the cluster has no quorum. The page's HTML holds no data and asks for the
-password, so it needs no credentials itself. `--unsafe-debug-on-metrics-urls` exempts metrics URLs.
+still sign in when the cluster has no quorum. The page's files hold no data and ask for the
+password, so they need no credentials. `--unsafe-debug-on-metrics-urls` exempts metrics URLs.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from trouped.actors.gateway.http.page_files import is_page_file
 from trouped.api.auth.authenticator import Authenticator
 from trouped.api.auth.tokens import Source
 from trouped.api.v3.auth import Hasher
@@ -36,7 +37,6 @@ from trouped.kv.errors import (
 from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
 from trouped.storage.read.reader import Reader
 
-PAGE_PATH: Final = "/debug/actors"
 RECHECK_SECONDS: Final = 0.1
 """How often the credentials of an open stream are checked again."""
 
@@ -182,7 +182,8 @@ class DebugAccess:
         return None
 
     def _needs_user(self, client: _Client) -> bool:
-        return self._guard.on and not client.on_metrics_url and client.request.path != PAGE_PATH
+        is_open = client.on_metrics_url or is_page_file(client.request.path)
+        return self._guard.on and not is_open
 
     def _verify_password(
         self, client: _Client, name: str, password: str, handle: Callable[[], None]

@@ -10,7 +10,7 @@ closes its connection, so that a browser whose gateway gets stuck reaches anothe
 request. A handler that raises is reported and answered with 500, as in Go's net/http. It has only
 read state, so the gateway keeps serving.
 
-    /debug/actors                         the web page
+    /debug/actors                         the web page, see page_files.py
     /debug/actors/tree.json top.json edges.json peers.json events.json
     /debug/actors/explain.json slow.json crashes.json
     /debug/actors/explain.json?over=100ms&limit=20&kept   the options of `troupectl explain`
@@ -30,12 +30,11 @@ import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from importlib.resources import files
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
 from trouped import __version__
-from trouped.actors.gateway.http import debug_faults
+from trouped.actors.gateway.http import debug_faults, page_files
 from trouped.actors.gateway.http.debug_streams import EventStreams, report_failure
 from trouped.actors.gateway.http.debug_vars import expvars
 from trouped.base.redaction import map_strings, redact_urls
@@ -75,12 +74,6 @@ For a CPU profile of an actor, with its pid from `troupectl tree`:
   pip install py-spy && py-spy record --pid PID --output profile.svg
 """,
     headers=(("X-Go-Pprof", "1"), *_HEADERS),  # makes `go tool pprof` show the text
-)
-_POLICY: Final = (
-    "Content-Security-Policy",
-    "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; "
-    "connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; "
-    "frame-ancestors 'none'",
 )
 T = TypeVar("T")
 Handler = Callable[[Request], Response | None]
@@ -145,7 +138,8 @@ class DebugRoutes:
         routes.add("/debug/vars", self._guarded(self._vars), "GET")
         for path in (PPROF, f"{PPROF}/"):
             routes.add(path, lambda _: _NO_PROFILES, "GET", "HEAD", "POST")
-        routes.add(ROOT, self._guarded(self._page))
+        for path in (ROOT, page_files.FILES_PATH):
+            routes.add(path, page_files.serve)
         routes.add(f"{ROOT}/", self._guarded(self._data))
         routes.add(f"{ROOT}/faults", self._guarded(self._faults), "GET", "POST")
 
@@ -157,10 +151,6 @@ class DebugRoutes:
                 return _failed(report_failure(error), 500)
 
         return handle
-
-    def _page(self, _: Request) -> Response:
-        body = files("trouped.actors.gateway.http").joinpath("web/actors.html").read_bytes()
-        return Response(200, body, "text/html; charset=utf-8", (*_HEADERS, _POLICY), closes=True)
 
     def _vars(self, request: Request) -> Response | None:
         return self._on_thread(request, lambda: expvars(self._view()))

@@ -306,7 +306,7 @@ def sign_in(browser: Browser, **fields: str) -> None:
 @pytest.mark.long
 @pytest.mark.skipif(chromium() is None, reason="needs Chromium")
 def test_page_asks_for_credentials(site: Site, browser: Browser) -> None:
-    asks = "typeof locked !== 'undefined' && !document.getElementById('sign-in').hidden"
+    asks = "document.getElementById('sign-in')?.hidden === false"
     refusal = "document.getElementById('refusal').textContent.includes('{}')".format
     rows = "document.querySelectorAll('#rows tr').length"
     site.add_user("bob", "sécret")
@@ -320,7 +320,7 @@ def test_page_asks_for_credentials(site: Site, browser: Browser) -> None:
     assert browser.evaluate(rows) == 0
 
     sign_in(browser, user="bob", password="sécret")
-    browser.until(f"{rows} >= 7 && listening.readyState === EventSource.OPEN")
+    browser.until(f"{rows} >= 7")
     browser.until("document.querySelectorAll('#events li').length > 0")
     assert browser.evaluate("document.getElementById('version').textContent").endswith(__version__)
     assert browser.evaluate("localStorage.length + sessionStorage.length") == 0

@@ -339,7 +339,6 @@ def test_page_can_be_operated_by_keyboard(member: Member, browser: Browser) -> N
     browser.until("document.querySelectorAll('#inside table tr').length > 3")
     name = browser.evaluate("document.getElementById('h-detail').textContent")
     browser.press("4")
-    browser.until("tap !== null && tap.readyState === EventSource.OPEN")
     with Client(member.endpoint) as client:
 
         def is_tapped() -> bool:  # the stream is open before the tap is
@@ -350,7 +349,7 @@ def test_page_can_be_operated_by_keyboard(member: Member, browser: Browser) -> N
         eventually(is_tapped, "the tap shows a put")
     assert SECRET.decode() not in browser.evaluate("document.body.textContent")
     browser.press("Escape")
-    browser.until("document.getElementById('detail').hidden && tap === null")
+    browser.until("document.getElementById('detail').hidden")
 
     assert name == "applier"
     browser.check_no_problems()

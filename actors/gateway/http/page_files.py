@@ -1,0 +1,51 @@
+"""Serves the status page's files from `web/`: one HTML file, style sheets and JavaScript modules.
+
+The files hold no data about the member, so they need no credentials. The page's content security
+policy allows nothing but these files and requests to the same member.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from importlib.resources import files
+from pathlib import PurePath
+from typing import Final
+
+from trouped.base.page_address import PATH
+from trouped.net.http.messages import NO_SNIFFING, NOT_FOUND, Request, Response
+
+FILES_PATH: Final = f"{PATH}/web/"
+_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
+_HEADERS: Final = (
+    ("Cache-Control", "no-store"),
+    *NO_SNIFFING,
+    (
+        "Content-Security-Policy",
+        "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; "
+        "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+)
+
+
+def is_page_file(path: str) -> bool:
+    """Return whether a URL path names one of the page's files."""
+    return path in _responses()
+
+
+def serve(request: Request) -> Response:
+    """Respond with the file that the request names."""
+    return _responses().get(request.path, NOT_FOUND)
+
+
+@cache
+def _responses() -> dict[str, Response]:
+    found = {}
+    for file in files("trouped.actors.gateway.http").joinpath("web").iterdir():
+        suffix = PurePath(file.name).suffix
+        if suffix in _TYPES:
+            is_page = suffix == ".html"
+            content_type = f"{_TYPES[suffix]}; charset=utf-8"
+            # Browsers fetch the other files concurrently, perhaps on one HTTP/2 connection.
+            response = Response(200, file.read_bytes(), content_type, _HEADERS, closes=is_page)
+            found[PATH if is_page else FILES_PATH + file.name] = response
+    return found

@@ -1,0 +1,93 @@
+// Requests to the member's debug routes: credentials, timeouts, polling and event streams.
+
+const base = location.pathname + "/";
+
+// A timeout may mean a stuck gateway. Abort the request: a new connection reaches a healthy gateway.
+export const TIMEOUT_MAX_MS = 5000;
+const TIMEOUT_MS = 1200, STREAM_IDLE_MS = 1500, timedOut = new Error("request timed out");
+// Credentials live in this variable alone: reloading the page signs out.
+let credentials = {};
+export const session = { locked: false, failing: 0 };
+
+const signOutListeners = [], signInListeners = [];
+// A section that shows the member's data must remove it in such a listener.
+export const onSignOut = listener => signOutListeners.push(listener);
+export const onSignIn = listener => signInListeners.push(listener);
+export function signOut(reason) {
+  credentials = {}; session.locked = true;
+  for (const listener of signOutListeners) listener(reason);
+}
+export function signIn(headers) {
+  credentials = headers; session.locked = false;
+  for (const listener of signInListeners) listener();
+}
+
+async function request(path, { headers, ...options }) {
+  const used = credentials;
+  const answer = await fetch(base + path, { cache: "no-store", ...options, headers: { ...used, ...headers } });
+  const refused = answer.status === 401 || (answer.status === 403 && path !== "faults");
+  if (refused && used === credentials && !session.locked) {
+    const signedIn = Object.keys(used).length > 0;
+    signOut(signedIn ? "These credentials are no longer accepted." : "");
+  }
+  return answer;
+}
+export const fetchJson = async (path, options, milliseconds) => {
+  const controller = new AbortController(), timer = setTimeout(() => controller.abort(), milliseconds);
+  try {
+    const answer = await request(path, { signal: controller.signal, ...options });
+    const found = await answer.json().catch(error => { if (controller.signal.aborted || answer.ok) throw error; return {}; });
+    if (!answer.ok) throw new Error(found.error || answer.statusText);
+    return found;
+  } catch (error) {
+    throw controller.signal.aborted ? timedOut : error;
+  } finally { clearTimeout(timer); }
+};
+const timeout = () => Math.min(TIMEOUT_MAX_MS, TIMEOUT_MS * 2 ** Math.max(0, session.failing - 1));
+export const ask = (path, milliseconds = timeout()) => fetchJson(path, {}, milliseconds);
+const sleep = milliseconds => new Promise(done => setTimeout(done, milliseconds));
+
+// Server-sent events, read with fetch because an EventSource cannot send credentials.
+async function readEvents(body, listeners, resetIdleTimer) {
+  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let rest = "", chunk; !(chunk = await reader.read()).done;) {
+    resetIdleTimer();
+    const blocks = (rest + chunk.value).split("\n\n");
+    rest = blocks.pop();
+    for (const block of blocks) {
+      const fields = Object.fromEntries(block.split("\n").map(line => line.split(/: (.*)/s, 2)));
+      if (fields.data) listeners[fields.event || "message"]?.({ data: fields.data, lastEventId: fields.id });
+    }
+  }
+}
+export function follow(path, listeners) {
+  let attempt, timer;
+  const { CONNECTING, OPEN, CLOSED } = EventSource;
+  const stream = { readyState: CONNECTING, close() { stream.readyState = CLOSED; attempt.abort(); } };
+  const resetIdleTimer = () => { clearTimeout(timer); timer = setTimeout(() => attempt.abort(), STREAM_IDLE_MS); };
+  const connect = async () => {
+    const answer = await request(path, { signal: attempt.signal });
+    if (!answer.ok) { stream.readyState = CLOSED; listeners.error?.(); return; }
+    if (stream.readyState !== CLOSED) stream.readyState = OPEN;
+    await readEvents(answer.body, listeners, resetIdleTimer);
+  };
+  (async () => {
+    while (stream.readyState !== CLOSED) {
+      attempt = new AbortController(); resetIdleTimer();
+      await connect().catch(error => console.debug(`stream ${path}: ${error}`));
+      clearTimeout(timer);
+      if (stream.readyState === CLOSED) return;
+      stream.readyState = CONNECTING;
+      if (!attempt.signal.aborted) await sleep(1000);
+    }
+  })();
+  return stream;
+}
+
+// Runs `work` repeatedly, but only while the page is visible and signed in.
+export async function every(milliseconds, work) {
+  for (;;) {
+    const failed = document.hidden || session.locked ? null : await work().catch(error => error);
+    if (failed !== timedOut) await sleep(milliseconds);
+  }
+}
