@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -56,15 +56,10 @@ class Node(Member):
 
 @dataclass(slots=True)
 class Cluster:
-    """A cluster of trouped or of etcd, as the target of a benchmark.
-
-    `target` says where the load goes: to "all" members, or only to the "leader".
-    """
+    """A cluster of trouped or of etcd, as the target of a benchmark."""
 
     server: Server
     nodes: list[Node]
-    target: str = "all"
-    _leader: Node | None = field(default=None)
 
     @classmethod
     def of(
@@ -72,7 +67,6 @@ class Cluster:
         server: Server,
         folder: Path,
         size: int,
-        target: str,
         certificate: Path | None = None,
     ) -> Cluster:
         """Prepare a cluster with its data under a directory, without starting it."""
@@ -84,14 +78,14 @@ class Cluster:
         listed = ",".join(f"{node.name}={node.peer_url}" for node in nodes)
         for node in nodes:
             node.peers = listed
-        return cls(server, nodes, target)
+        return cls(server, nodes)
 
     def start(self) -> None:
         """Start all members and wait for a leader. Raises MemberError."""
         began = [start_soon(node) for node in self.nodes]
         for wait in began:
             wait()
-        self._leader = self.find_leader()
+        self.find_leader()
 
     def stop(self) -> None:
         """Stop all members."""
@@ -107,34 +101,22 @@ class Cluster:
                 if status is not None and status.leader == status.header.member_id:
                     return node
             time.sleep(_PROBE_PAUSE)
-        raise MemberError(f"three members of {self.server.label} have no leader")
-
-    @property
-    def leader(self) -> Node:
-        """The member that was the leader at startup. Raises MemberError before `start`."""
-        if self._leader is None:
-            raise MemberError(f"{self.server.label} is not running")
-        return self._leader
+        raise MemberError(f"the members of {self.server.label} have no leader")
 
     @property
     def endpoint(self) -> str:
-        """The comma-separated endpoints that receive the load, starting with the leader's."""
-        return ",".join(node.endpoint for node in self._loaded())
+        """The comma-separated endpoints of all members."""
+        return ",".join(node.endpoint for node in self.nodes)
 
     @property
     def tls_endpoint(self) -> str:
-        """The comma-separated TLS endpoints that receive the load, starting with the leader's."""
-        return ",".join(node.tls_endpoint for node in self._loaded())
+        """The comma-separated TLS endpoints of all members."""
+        return ",".join(node.tls_endpoint for node in self.nodes)
 
     @property
     def certificate(self) -> Path | None:
         """The certificate that all members share, if they use TLS."""
         return self.nodes[0].certificate
-
-    def _loaded(self) -> list[Node]:
-        if self.target == "leader":
-            return [self.leader]
-        return [self.leader, *(node for node in self.nodes if node is not self.leader)]
 
     def cpu_seconds(self) -> float:
         """Return user and system time of all members since they started."""
@@ -143,10 +125,6 @@ class Cluster:
     def pss_bytes(self) -> int:
         """Return the proportional set size of all members."""
         return sum(node.pss_bytes() for node in self.nodes)
-
-    def metrics(self) -> dict[str, float]:
-        """Return the values on the leader's /metrics page, by name."""
-        return self.leader.metrics()
 
 
 def start_soon(node: Node) -> Callable[[], object]:
@@ -171,7 +149,6 @@ def status_of(endpoint: str) -> rpc_pb2.StatusResponse | None:
 def clusters(
     servers: Sequence[Server],
     size: int,
-    target: str,
     parent: Path | None = None,
     *,
     tls: bool = False,
@@ -186,7 +163,7 @@ def clusters(
         try:
             for number, server in enumerate(servers):
                 home = folder / f"{number}-{server.label.replace(' ', '-')}"
-                cluster = Cluster.of(server, home, size, target, certificate)
+                cluster = Cluster.of(server, home, size, certificate)
                 made.append(cluster)
                 cluster.start()
             yield made

@@ -5,8 +5,7 @@ scheduled time, so a stall shows in every put that it delays.
 
 Each repetition of the measurement writes many revisions, and then measures put latency for a fixed
 period as a baseline. It then calls Compact on all history, with `physical` set so that the call
-waits for the deletion, and measures put latency for an equally long period from that call on. The
-benchmark rewrites its section of docs/benchmarks.md.
+waits for the deletion, and measures put latency for an equally long period from that call on.
 """
 
 from __future__ import annotations
@@ -121,7 +120,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(report.compaction_section(result))
     if not (given.quick or given.no_docs):
         results.save("compaction", result)
-        report.write("compaction")
     return 0
 
 

@@ -5,8 +5,6 @@ Each scenario runs on a fresh member of each server:
   TTL, and then renewed at full speed. Measures memory, CPU and rates. No lease may be lost.
 - expiring: 150 leases per second, with one key each, expire while puts saturate the server. A
   watcher measures how long after its TTL each key is deleted. None may be deleted early.
-
-Writes its section of docs/benchmarks.md, unless --quick, --only or --no-docs is given.
 """
 
 from __future__ import annotations
@@ -361,7 +359,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(report.leases_section(result))
     if not (given.quick or given.only or given.no_docs):
         results.save("leases", result)
-        report.write("leases")
     bad = wrong(scenes)
     for name in bad:
         print(f"not met: leases {name.replace('_', ' ')}")

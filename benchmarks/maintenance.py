@@ -215,7 +215,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(report.maintenance_section(result))
     if not (given.quick or given.no_docs):
         results.save("maintenance", result)
-        report.write("maintenance")
     return 0
 
 

@@ -46,15 +46,15 @@ class Server:
 
     @classmethod
     def named(cls, name: str) -> Server:
-        """Find the program `name` in this Python interpreter's directory, or else on PATH.
+        """Find a program by its path, or by its name: beside this Python, or else on PATH.
 
-        Raises MemberError if the program is in neither place.
+        Raises MemberError if there is no such program.
         """
         beside = Path(sys.executable).parent / name
-        found = str(beside) if beside.exists() else shutil.which(name)
+        found = str(beside) if "/" not in name and beside.exists() else shutil.which(name)
         if found is None:
             raise MemberError(f"no program {name} beside {sys.executable} or on PATH")
-        return cls(name, Path(found))
+        return cls(Path(name).name, Path(found).absolute())
 
 
 @dataclass(slots=True)

@@ -2,13 +2,10 @@
 
 A run is one measurement of one server. Servers A and B are measured in the order A B, B A, A B, and
 so on, so that drift affects both equally. Each pair of runs yields one ratio of A's result to B's.
-Measurement noise is estimated from the ratio between consecutive runs of the same server, which
-would be exactly 1 without noise.
 """
 
 from __future__ import annotations
 
-import itertools
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -41,12 +38,3 @@ def ratios(subject: Sequence[float], reference: Sequence[float]) -> list[float]:
     Raises ValueError if the lengths differ.
     """
     return [above / below for above, below in zip(subject, reference, strict=True)]
-
-
-def noise(runs: Sequence[float]) -> list[float]:
-    """Return the ratio of each run's result to that of the previous run.
-
-    The runs are of the same server under the same load, so any deviation from 1 is measurement
-    noise.
-    """
-    return [later / earlier for earlier, later in itertools.pairwise(runs)]

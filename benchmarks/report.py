@@ -1,33 +1,20 @@
-"""Renders the sections of docs/benchmarks.md from the benchmark results.
+"""Formats benchmark results, and fills the tables of docs/benchmarks.md with them.
 
-Each benchmark replaces its own section of the page. A figure that was measured several times is
-shown as the median. trouped and etcd are measured in pairs of runs, and each pair gives one
-trouped/etcd ratio. The page shows the median, minimum and maximum of those ratios.
-
-`python -m benchmarks.report` rewrites the sections of all saved results.
+The page marks the place of each table with the comments `<!-- NAME -->` and `<!-- end -->`. A
+benchmark calls `publish`, which saves its result in build/benchmarks/NAME.json and fills that
+place. `python -m benchmarks.report` fills the page again from all saved results.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks import pairs, results
 
 PAGE: Final = results.ROOT / "docs" / "benchmarks.md"
-NOT_KNOWN: Final = "n/a"
-TLS_WORDS: Final = (
-    "Clients and peers use TLS in this benchmark. Each floor is 0.9 times the ratio that the "
-    "same workload reached without TLS, in [Three members](#three-members).\n"
-)
-COST_WORDS: Final = (
-    "The next table shows latency and resource use, as medians of the runs. The columns p50, p99 "
-    "and max are request latencies in ms. CPU is the server's CPU time per operation in µs, and "
-    "PSS is its memory in MB after a run. CPU and PSS cover all server processes, but not the "
-    "load generator."
-)
 SPREAD_WORDS: Final = "Each figure is the median of the rounds, with their range in parentheses."
 
 
@@ -44,226 +31,43 @@ def median(runs: Sequence[Mapping[str, Any]], name: str) -> float:
     return pairs.spread([run[name] for run in runs]).median
 
 
-def ratio(workload: Mapping[str, Any], name: str = "ops_per_second") -> pairs.Spread:
-    """Return the median, minimum and maximum ratio between two servers for the measurement `name`.
-
-    Each pair of runs gives one ratio: the value of the server under test divided by the value of
-    the reference server.
-    """
-    subject, reference = workload["runs"]
-    return pairs.spread(
-        pairs.ratios([run[name] for run in subject], [run[name] for run in reference])
-    )
+def ratio(runs: Sequence[Sequence[Mapping[str, Any]]]) -> pairs.Spread:
+    """Return the first server's throughput divided by the second's, over all pairs of runs."""
+    subject, reference = ([run["ops_per_second"] for run in each] for each in runs)
+    return pairs.spread(pairs.ratios(subject, reference))
 
 
-def floors_met(result: Mapping[str, Any]) -> bool:
-    """Return whether every workload meets its minimum trouped/etcd throughput ratio, if it has one.
-
-    The median of a workload's measured ratios is what is compared with the minimum.
-    """
-    return all(_met(workload) is not False for workload in result["workloads"])
-
-
-def _met(workload: Mapping[str, Any]) -> bool | None:
-    floor = workload["floor"]
-    return None if floor is None else ratio(workload).median >= floor
-
-
-def bench_section(result: Mapping[str, Any]) -> str:
-    """Return the Markdown section of docs/benchmarks.md for the results of `make bench`."""
-    parts = [
-        "## Side by side\n",
-        facts_line(result["facts"], "make bench"),
-        "This benchmark compares single members. Each request uses a random one of "
-        f"{result['keys']:,} preloaded keys, with values of {result['value_bytes']} bytes. Each "
-        "row names an operation and the number of requests in flight; `range` is a linearizable "
-        "read, and `serializable` a serializable one.\n",
-        _method(result),
-        _speed_table(result),
-        f"{COST_WORDS}\n",
-        _cost_table(result),
-        f"Just after startup and without clients, {_idle(result)}.\n",
-        _noise(result),
-        "### Puts for each fdatasync\n",
-        "The table shows how many puts share one disk sync, so a higher number means better "
-        "group commit. The `/metrics` rows use each server's own counter, which counts only "
-        "syncs of the Raft log, and are medians of the runs. The `strace` rows come from a "
-        "separate run that counts every fdatasync and fsync; the parentheses give its number of "
-        "puts and the syncs of each process.\n",
-        _sync_table(result),
-    ]
-    return "\n".join(part for part in parts if part)
-
-
-def _method(result: Mapping[str, Any]) -> str:
-    """Return the report paragraph that explains how the servers were measured and compared."""
-    subject, reference = result["labels"]
-    return (
-        f"Each workload was measured in {result['pairs']} pairs of runs. A pair is one run of "
-        f"{result['seconds']:g} s against each server, and its ratio is the operations per second "
-        f"(op/s) of {subject} divided by those of {reference}. The table shows the median ratio, "
-        f"with the lowest and highest in parentheses. A ratio above 1 means that {subject} is "
-        "faster.\n"
-    )
-
-
-def _speed_table(result: Mapping[str, Any]) -> str:
-    rows = []
-    for workload in result["workloads"]:
-        found = ratio(workload)
-        subject, reference = workload["runs"]
-        floor, met = workload["floor"], _met(workload)
-        rows.append(
-            [
-                f"{workload['op']} {workload['in_flight']}",
-                str(workload["connections"]),
-                f"{median(subject, 'ops_per_second'):,.0f}",
-                f"{median(reference, 'ops_per_second'):,.0f}",
-                _spread(found),
-                "" if floor is None else f"{floor:.2f}",
-                "" if met is None else "met" if met else "**not met**",
-            ]
-        )
-    labels = [f"{label} op/s" for label in result["labels"]]
-    head = ["in flight", "connections", *labels, "ratio", "floor", ""]
-    return table(head, rows)
-
-
-def _cost_table(result: Mapping[str, Any]) -> str:
-    rows = []
-    for workload in result["workloads"]:
-        row = [f"{workload['op']} {workload['in_flight']}"]
-        for name in ("p50", "p99", "max"):
-            row += [f"{median(runs, name):.2f}" for runs in workload["runs"]]
-        row += [f"{median(runs, 'server_us_per_op'):.0f}" for runs in workload["runs"]]
-        row += [f"{median(runs, 'pss_bytes') / 1e6:.0f}" for runs in workload["runs"]]
-        rows.append(row)
-    head = ["in flight"]
-    for name in ("p50", "p99", "max", "CPU", "PSS"):
-        head += [f"{name} {label}" for label in result["labels"]]
-    return table(head, rows)
-
-
-def _noise(result: Mapping[str, Any]) -> str:
-    """Return the report's sentence on measurement noise, or "" if there are too few runs.
-
-    Noise is the range of throughput ratios between consecutive runs of the same server and
-    workload.
-    """
-    found = [
-        ratio
-        for workload in result["workloads"]
-        for runs in workload["runs"]
-        for ratio in pairs.noise([run["ops_per_second"] for run in runs])
-    ]
-    if not found:
-        return ""
-    return (
-        "The measurements are noisy. When a workload was repeated on the same server, its "
-        f"throughput was between {min(found):.2f} and {max(found):.2f} times that of the run "
-        "before.\n"
-    )
-
-
-def _sync_table(result: Mapping[str, Any]) -> str:
-    rows = []
-    for workload in result["workloads"]:
-        if workload["op"] == "put":
-            row = [f"put {workload['in_flight']}, /metrics"]
-            for runs in workload["runs"]:
-                known = [run["puts_per_sync"] for run in runs if run["puts_per_sync"] is not None]
-                row.append(f"{pairs.spread(known).median:.1f}" if known else NOT_KNOWN)
-            rows.append(row)
-    for traced in result["syncs"]:
-        row = [f"put {traced['in_flight']}, strace"]
-        rows.append([*row, *(_traced(count) for count in traced["counts"])])
-    return table(["in flight", *result["labels"]], rows)
-
-
-def _traced(count: Mapping[str, Any] | None) -> str:
-    if count is None or not count["syncs"]:
-        return NOT_KNOWN
-    total = sum(count["syncs"].values())
-    by_process = ", ".join(f"{name} {calls}" for name, calls in sorted(count["syncs"].items()))
-    return f"{count['puts'] / total:.1f} ({count['puts']} puts; {by_process})"
-
-
-def _spread(found: pairs.Spread) -> str:
+def spread_text(found: pairs.Spread) -> str:
+    """Format a ratio as "median (minimum to maximum)"."""
     return f"{found.median:.2f} ({found.least:.2f} to {found.greatest:.2f})"
 
 
-def _idle(result: Mapping[str, Any]) -> str:
-    found = zip(result["labels"], result["idle_pss_bytes"], result["idle_cpu_percent"], strict=True)
-    return "; ".join(
-        f"{label} uses {size / 1e6:.0f} MB of memory and {percent:.1f} % of a core"
-        for label, size, percent in found
-    )
+def figure(number: float) -> str:
+    """Format a measurement with two decimals below 10, one below 100, and otherwise none."""
+    return f"{number:,.{2 if number < 10 else 1 if number < 100 else 0}f}"
 
 
-def facts_line(facts: Mapping[str, Any], command: str) -> str:
+def medians(runs: Sequence[Sequence[Mapping[str, Any]]], name: str) -> str:
+    """Format each server's median of the measurement `name` as "first / second"."""
+    return " / ".join(figure(median(each, name)) for each in runs)
+
+
+def facts_line(facts: Mapping[str, Any]) -> str:
     """Return the report's sentence that describes the benchmark's machine and software versions."""
     versions = (
         f"{label} {text.removeprefix('etcd Version: ')}"
         for label, text in facts["versions"].items()
-        if label != "trouped"
+        if not label.startswith("trouped")
     )
     return (
-        f"Measured with `{command}` on {facts['cpu']} ({facts['cores']} cores, "
+        f"Measured on {facts['cpu']} ({facts['cores']} cores, "
         f"{facts['memory_bytes'] / 2**30:.0f} GiB) under Linux, using Python {facts['python']} "
-        f"and {', '.join(versions)}.\n"
+        f"and {', '.join(versions) or 'no etcd'}.\n"
     )
-
-
-def cluster_section(result: Mapping[str, Any]) -> str:
-    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-cluster`.
-
-    With `tls`, the section is the one for `make bench-cluster-tls`.
-    """
-    tls = result["tls"]
-    parts = [
-        f"## Three members{' by TLS' if tls else ''}\n",
-        facts_line(result["facts"], f"make bench-cluster{'-tls' if tls else ''}"),
-        "This benchmark compares a cluster of three trouped members with a cluster of three etcd "
-        "members. Both clusters run on the same machine, and only one is under load at a time. "
-        f"Client connections go to {result['target']}. Each request uses a "
-        f"random one of {result['keys']:,} preloaded keys, with values of {result['value_bytes']} "
-        "bytes. Each row names an operation and the number of requests in flight.\n",
-        TLS_WORDS if tls else "",
-        _method(result),
-        _speed_table(result),
-        f"{COST_WORDS} They are totals for the three members.\n",
-        _cost_table(result),
-        _noise(result),
-    ]
-    for label, lines in result["check_perf"].items():
-        quoted = "\n".join(f"    {line}" for line in lines)
-        parts.append(
-            f"Against three members of {label}, `etcdctl check perf --load=m` printed:\n\n"
-            f"{quoted}\n"
-        )
-    return "\n".join(part for part in parts if part)
-
-
-def v2_section(result: Mapping[str, Any]) -> str:
-    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-v2`."""
-    parts = [
-        "## The v2 API\n",
-        facts_line(result["facts"], "make bench-v2"),
-        "Both servers run with `--enable-v2`. Each request uses a random one of "
-        f"{result['keys']:,} keys in one v2 directory, with values of {result['value_bytes']} "
-        "bytes. Gets do not set `quorum`. Each request in flight has its own persistent HTTP/1.1 "
-        "connection. Each row names an operation and the number of requests in flight.\n",
-        _method(result),
-        _speed_table(result),
-        f"{COST_WORDS}\n",
-        _cost_table(result),
-        _noise(result),
-    ]
-    return "\n".join(part for part in parts if part)
 
 
 def scale_section(result: Mapping[str, Any]) -> str:
-    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-scale`."""
+    """Return the report of `make bench-scale`."""
     rows = []
     for name, unit, scale, digits in (
         ("first_start_seconds", "First start, ms", 1e3, 0),
@@ -286,7 +90,7 @@ def scale_section(result: Mapping[str, Any]) -> str:
     return "\n".join(
         [
             "## A million keys\n",
-            facts_line(result["facts"], "make bench-scale"),
+            facts_line(result["facts"]),
             "This benchmark measures the startup time and memory of one member, first empty and "
             f"then filled with {result['keys']:,} keys with values of {result['value_bytes']} "
             "bytes. Startup time runs from the launch of the process until it answers a "
@@ -301,7 +105,7 @@ def scale_section(result: Mapping[str, Any]) -> str:
 
 
 def compaction_section(result: Mapping[str, Any]) -> str:
-    """Return the section of docs/benchmarks.md for the results of `make bench-compaction`."""
+    """Return the report of `make bench-compaction`."""
     rows = []
     for server in result["servers"]:
         rounds = server["rounds"]
@@ -324,7 +128,7 @@ def compaction_section(result: Mapping[str, Any]) -> str:
     return "\n".join(
         [
             "## Puts while history is compacted\n",
-            facts_line(result["facts"], "make bench-compaction"),
+            facts_line(result["facts"]),
             "This benchmark measures how much a compaction delays puts. Each round first writes "
             f"{result['revisions']:,} revisions of {result['keys']:,} keys. It then sends puts at "
             "a fixed rate, half of the server's maximum (saturation) throughput, with at most "
@@ -341,7 +145,7 @@ def compaction_section(result: Mapping[str, Any]) -> str:
 
 
 def maintenance_section(result: Mapping[str, Any]) -> str:
-    """Return the section of docs/benchmarks.md for the results of `make bench-maintenance`."""
+    """Return the report of `make bench-maintenance`."""
     servers = result["servers"]
     rows = []
     for work, title in (("snapshot", "`snapshot save`"), ("defragment", "`defrag`")):
@@ -361,7 +165,7 @@ def maintenance_section(result: Mapping[str, Any]) -> str:
     return "\n".join(
         [
             "## Backups and defragmentation\n",
-            facts_line(result["facts"], "make bench-maintenance"),
+            facts_line(result["facts"]),
             "This benchmark measures how much a backup and a defragmentation delay puts. It "
             f"saves and restores a backup of {result['keys']:,} keys with values of "
             f"{result['value_bytes']} bytes. It then deletes all but one in {result['left']} of "
@@ -409,7 +213,7 @@ def watch_floors(
 
 
 def watch_section(result: Mapping[str, Any]) -> str:
-    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-watch`."""
+    """Return the report of `make bench-watch`."""
     scenes = result["scenes"]
     floors = {
         name: text if met else f"{text}: NOT MET" for name, text, met, _ in watch_floors(scenes)
@@ -436,7 +240,7 @@ def watch_section(result: Mapping[str, Any]) -> str:
     return "\n".join(
         [
             "## Watchers\n",
-            facts_line(result["facts"], "make bench-watch"),
+            facts_line(result["facts"]),
             "This benchmark measures four scenarios: event latency, fan-out to many watchers, "
             f"the cost of idle watchers, and watchers that catch up from {result['history']:,} "
             f"revisions back. Each scenario runs on a fresh member, in {result['rounds']} rounds "
@@ -449,7 +253,7 @@ def watch_section(result: Mapping[str, Any]) -> str:
 
 
 def leases_section(result: Mapping[str, Any]) -> str:
-    """Return the Markdown section of docs/benchmarks.md for the results of `make bench-leases`."""
+    """Return the report of `make bench-leases`."""
     scenes = result["scenes"]
     rows = []
     for scene, title, name, scale, digits in (
@@ -476,7 +280,7 @@ def leases_section(result: Mapping[str, Any]) -> str:
     return "\n".join(
         [
             "## Leases\n",
-            facts_line(result["facts"], "make bench-leases"),
+            facts_line(result["facts"]),
             f"The first scenario measures keep-alives. It grants {result['leases']:,} leases with "
             f"a TTL of {result['kept_ttl']} s. For {result['kept_seconds']:g} s it renews each "
             f"lease three times per TTL (a steady {per_second:,.0f} keep-alives/s), and then it "
@@ -509,38 +313,37 @@ def _figures(
     return found
 
 
-SECTIONS: Final[Mapping[str, Callable[[Mapping[str, Any]], str]]] = {
-    "bench": bench_section,
-    "cluster": cluster_section,
-    "cluster-tls": cluster_section,
-    "scale": scale_section,
-    "compaction": compaction_section,
-    "maintenance": maintenance_section,
-    "watch": watch_section,
-    "leases": leases_section,
-    "v2": v2_section,
-}
+def put(page: str, name: str, text: str) -> str:
+    """Return the page with `text` in the place marked `name`. Raises LookupError without one."""
+    place = re.search(rf"^<!-- {re.escape(name)} -->\n(.*?)^<!-- end -->$", page, re.M | re.S)
+    if place is None:
+        raise LookupError(f"add the lines <!-- {name} --> and <!-- end --> to {PAGE.name}")
+    return f"{page[: place.start(1)]}\n{text.strip()}\n\n{page[place.end(1) :]}"
 
 
-def put(page: str, section: str) -> str:
-    """Return the page with `section` replacing the section that has the same heading."""
-    heading = section.partition("\n")[0]
-    there = re.compile(rf"^{re.escape(heading)}\n.*?(?=^## |\Z)", re.M | re.S)
-    if there.search(page) is None:
-        return f"{page.rstrip()}\n\n{section}"
-    return there.sub(lambda _: f"{section.rstrip()}\n\n", page).rstrip() + "\n"
+def publish(
+    name: str,
+    result: Mapping[str, Any],
+    text: str,
+    folder: Path = results.FOLDER,
+    target: Path = PAGE,
+) -> None:
+    """Save a result with its table `text`, and put the table in the place marked `name`.
 
-
-def write(*names: str, folder: Path = results.FOLDER, target: Path = PAGE) -> None:
-    """Update the named sections (all by default) of docs/benchmarks.md from the benchmark results.
-
-    A section without results is left unchanged.
+    If the result has "facts" (see `results.facts`), a line about the machine follows the table.
     """
-    found = results.load_sections(folder)
+    if "facts" in result:
+        text = f"{text.strip()}\n\n{facts_line(result['facts'])}"
+    results.save(name, {**result, "table": text}, folder)
+    target.write_text(put(target.read_text(), name, text))
+
+
+def write(folder: Path = results.FOLDER, target: Path = PAGE) -> None:
+    """Fill the page from all saved results. A table without a result is left unchanged."""
     page = target.read_text()
-    for name, render in SECTIONS.items():
-        if name in found and (not names or name in names):
-            page = put(page, render(found[name]))
+    for name, result in results.load(folder).items():
+        if "table" in result:
+            page = put(page, name, result["table"])
     target.write_text(page)
 
 

@@ -1,4 +1,4 @@
-"""Saves benchmark results as JSON in build/, one file per section of docs/benchmarks.md."""
+"""Saves benchmark results as JSON in build/, one file per benchmark."""
 
 from __future__ import annotations
 
@@ -16,17 +16,6 @@ from benchmarks.generator import ROOT
 from benchmarks.members import Server
 
 FOLDER: Final = ROOT / "build" / "benchmarks"
-SECTIONS: Final = (
-    "bench",
-    "cluster",
-    "cluster-tls",
-    "scale",
-    "compaction",
-    "maintenance",
-    "watch",
-    "leases",
-    "v2",
-)
 
 
 def facts(*servers: Server) -> dict[str, Any]:
@@ -65,20 +54,15 @@ def version(server: Server) -> str:
         return "unknown"
 
 
-def save(section: str, result: Mapping[str, Any], folder: Path = FOLDER) -> None:
-    """Write one benchmark's result to `<section>.json` in `folder`."""
+def save(name: str, result: Mapping[str, Any], folder: Path = FOLDER) -> None:
+    """Write one benchmark's result to `<name>.json` in `folder`."""
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / f"{section}.json").write_text(json.dumps(result, indent=1) + "\n")
+    (folder / f"{name}.json").write_text(json.dumps(result, indent=1) + "\n")
 
 
-def load_sections(folder: Path = FOLDER) -> dict[str, dict[str, Any]]:
-    """Load all saved benchmark results, keyed by their section name in SECTIONS."""
-    found = {}
-    for section in SECTIONS:
-        path = folder / f"{section}.json"
-        if path.exists():
-            found[section] = json.loads(path.read_text())
-    return found
+def load(folder: Path = FOLDER) -> dict[str, dict[str, Any]]:
+    """Load all saved results, by name."""
+    return {path.stem: json.loads(path.read_text()) for path in sorted(folder.glob("*.json"))}
 
 
 def _processor() -> str:

@@ -147,7 +147,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(report.scale_section(result))
     if not (given.quick or given.no_docs):
         results.save("scale", result)
-        report.write("scale")
     return 0
 
 

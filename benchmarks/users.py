@@ -87,8 +87,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                     found[which].append(load(*loads[which]).ops_per_second)
             ratio = spread(ratios(*found))
             speeds = [f"{spread(runs).median:,.0f}" for runs in found]
-            told = f"{ratio.median:.2f} ({ratio.least:.2f} to {ratio.greatest:.2f})"
-            rows.append([f"{op} {in_flight}", *speeds, told])
+            rows.append([f"{op} {in_flight}", *speeds, report.spread_text(ratio)])
     print(report.table(["in flight", "with users op/s", "without op/s", "ratio"], rows))
     return 0
 

@@ -1,7 +1,8 @@
 """`make bench-v2`: compares the throughput and latency of the v2 HTTP API in trouped and etcd.
 
-The benchmark rewrites its section of docs/benchmarks.md, even if trouped misses a target. With
---only, --quick or --no-docs it prints the result table and writes no file.
+etcd 3.6 removed that API, so the default reference is the installed etcd 3.5. Each request in
+flight has its own HTTP/1.1 connection. The exit code is 1 if trouped is the slower one with 100
+requests in flight.
 """
 
 from __future__ import annotations
@@ -9,42 +10,43 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from benchmarks import bench, report, results
+from benchmarks import bench, report
+from benchmarks.generator import Options, load
 from benchmarks.members import members
+from benchmarks.pairs import turns
 from benchmarks.payloads import V2_FILL, V2_GET, V2_PUT
-from benchmarks.workloads import KEYS, Workload
+from benchmarks.workloads import KEYS
 
-PAIRS: Final = 9
 FLAGS: Final = ("--enable-v2=true",)
-WORKLOADS: Final = (
-    Workload(V2_PUT, 1, None),
-    Workload(V2_PUT, 100, 1.0),
-    Workload(V2_PUT, 1000, None),
-    Workload(V2_GET, 1, None),
-    Workload(V2_GET, 100, 1.0),
-    Workload(V2_GET, 1000, None),
-)
+WORKLOADS: Final = [(op, in_flight) for op in (V2_PUT, V2_GET) for in_flight in (1, 100, 1000)]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark. Return 1 if a workload misses its minimum throughput ratio to etcd."""
-    known = {workload.name: workload for workload in WORKLOADS}
-    options = bench.pairs_parser(__doc__, known, PAIRS)
+    """Run the benchmark, and return the exit code."""
+    options = bench.parser(__doc__)
+    options.set_defaults(reference="etcd")
     given = options.parse_args(arguments)
+    pairs, seconds = (3, 1.0) if given.quick else (9, 5.0)
     both = [replace(server, extra=FLAGS) for server in bench.servers(given)]
-    result = bench.paired(given, both, PAIRS, KEYS)
-    pairs, seconds = result["pairs"], result["seconds"]
+    rows, passed = [], True
     with members(both, given.directory) as pair:
-        result["fill_per_second"] = [bench.fill(member, KEYS, V2_FILL) for member in pair]
-        chosen = [known[name] for name in given.only or known]
-        result["workloads"] = [bench.compare(pair, each, pairs, seconds) for each in chosen]
-    print(report.v2_section(result))
-    if not (given.only or given.quick or given.no_docs):
-        results.save("v2", result)
-        report.write("v2")
-    return 0 if report.floors_met(result) else 1
+        for member in pair:
+            bench.fill(member, KEYS, V2_FILL)
+        for op, count in WORKLOADS:
+            wanted = Options(op=op, in_flight=count, connections=count, seconds=seconds, keys=KEYS)
+            runs: list[list[dict[str, Any]]] = [[], []]
+            for order in turns(pairs):
+                for which in order:
+                    run = load(pair[which].endpoint, wanted)
+                    runs[which].append({"ops_per_second": run.ops_per_second, "p99_ms": run.p99})
+            ratio = report.ratio(runs)
+            passed &= count != 100 or ratio.median >= 1
+            medians = (report.medians(runs, name) for name in ("ops_per_second", "p99_ms"))
+            rows.append([f"{op} {count}", report.spread_text(ratio), *medians])
+    print(report.table(["in flight", "ratio", "op/s", "p99, ms"], rows))
+    return 0 if passed else 1
 
 
 if __name__ == "__main__":

@@ -9,8 +9,7 @@ Each scenario runs on a fresh member of each server:
   during it.
 
 The client counts events by a marker in their values instead of parsing protobuf, so that the server
-is what is measured. Each value holds the time of its put, which gives the event's latency. Writes
-its section of docs/benchmarks.md, unless --quick, --only or --no-docs is given.
+is what is measured. Each value holds the time of its put, which gives the event's latency.
 """
 
 from __future__ import annotations
@@ -329,7 +328,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print(report.watch_section(result))
     if not (given.quick or given.only or given.no_docs):
         results.save("watch", result)
-        report.write("watch")
     missed = [said for _, _, met, said in report.watch_floors(scenes) if not met]
     for said in missed:
         print(f"floor not met: {said}")

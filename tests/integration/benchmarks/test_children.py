@@ -28,8 +28,6 @@ with (
     time.sleep(120)
 """
 BENCHMARKS = (
-    "bench",
-    "cluster",
     "compaction",
     "leases",
     "maintenance",

@@ -9,8 +9,7 @@ import pytest
 
 from benchmarks.latency import LoadResult, percentile, timeline, worst
 from benchmarks.members import parse_metrics
-from benchmarks.pairs import Spread, noise, ratios, spread, turns
-from benchmarks.syncs import count_calls, puts_per_sync
+from benchmarks.pairs import Spread, ratios, spread, turns
 
 
 def test_the_servers_swap_places_from_pair_to_pair() -> None:
@@ -34,11 +33,6 @@ def test_ratios_go_pair_by_pair() -> None:
     assert ratios([1.0, 9.0], [2.0, 3.0]) == [0.5, 3.0]
     with pytest.raises(ValueError, match="shorter"):
         ratios([1.0, 2.0], [1.0])
-
-
-def test_the_noise_is_each_run_over_the_one_before() -> None:
-    assert noise([2.0, 4.0, 1.0]) == [2.0, 0.25]
-    assert noise([2.0]) == []
 
 
 def test_a_spread_is_median_least_and_greatest() -> None:
@@ -90,40 +84,7 @@ def test_a_result_survives_json() -> None:
     assert result.failed == 3
 
 
-def test_puts_per_sync_count_requests_where_proposals_are_batches() -> None:
-    before = {
-        "etcd_server_proposals_committed_total": 1.0,
-        "etcd_disk_wal_fsync_duration_seconds_count": 1.0,
-    }
-    after = {
-        "etcd_server_proposals_committed_total": 31.0,
-        "etcd_disk_wal_fsync_duration_seconds_count": 4.0,
-    }
-    requests_before = {"trouped_requests_total": 10.0}
-    requests_after = {"trouped_requests_total": 85.0}
-
-    assert puts_per_sync(before, after) == 10.0
-    assert puts_per_sync(before | requests_before, after | requests_after) == 25.0
-    assert puts_per_sync(before, before) is None
-    assert puts_per_sync({}, {}) is None
-
-
 def test_metrics_without_labels_are_read_and_the_others_left_out() -> None:
     text = '# HELP a b\n# TYPE a counter\na_total 5\nb{x="1"} 7\nc 1.5e+03\n\n'
 
     assert parse_metrics(text) == {"a_total": 5.0, "c": 1500.0}
-
-
-def test_syncs_are_counted_where_they_begin_by_the_process_that_made_them() -> None:
-    trace = (
-        "11 fdatasync(7)                      = 0\n"
-        "12 fsync(8 <unfinished ...>\n"
-        "11 fdatasync(7)                      = 0\n"
-        "12 <... fsync resumed>)              = 0\n"
-        "99 fsync(9) = 0\n"
-        "11 --- SIGSTOP {si_signo=SIGSTOP} ---\n"
-    )
-
-    counts = count_calls(trace, {11: "raft-node", 12: "snapshotter"})
-
-    assert counts == {"raft-node": 2, "snapshotter": 1, "other": 1}

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import connects
 from benchmarks.generator import GeneratorError, Options, load
 from benchmarks.latency import LoadResult
 from benchmarks.load import connections_for, parser, run
@@ -52,9 +51,7 @@ def test_a_counted_load_sends_exactly_that_many() -> None:
         assert 0 < result.p50 <= result.p90 <= result.p99 <= result.max
 
 
-def test_a_tls_load_presents_its_client_certificate(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_tls_load_presents_its_client_certificate(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     own, server_pair = authority.issue("bench"), authority.issue("server")
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.path)
@@ -67,8 +64,6 @@ def test_a_tls_load_presents_its_client_certificate(
 
         assert result.ops == 100
         assert result.failed == 0
-        connects.main(["--endpoint", server.endpoint, "--seconds", "0.05", *files])
-        assert float(capsys.readouterr().out) > 0
 
 
 @retry_if_starved

@@ -1,0 +1,136 @@
+"""`make bench`: compares trouped's throughput with etcd's on the loads of real clients.
+
+A cluster of each stays up while the load alternates between them. The clients use all members.
+Without SCENE arguments, the benchmark runs the scenes that have a target, and fills their tables
+in docs/benchmarks.md. The exit code is 1 if a target is missed.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks import bench, go_load, report, results, scenes
+from benchmarks.cluster_members import Cluster, clusters
+from benchmarks.members import Server
+from benchmarks.pairs import turns
+from benchmarks.payloads import frame
+from benchmarks.unary import call
+from trouped.etcdpb import rpc_pb2
+
+SETTLE_SECONDS: Final = 0.15
+"""The wait after a run, so that the CPU time includes work that a server does after answering."""
+TABLES: Final = {1: "one-member", 3: "three-members"}
+
+
+class KeySets:
+    """Writes each key set to a pair of clusters when the first scene needs it."""
+
+    def __init__(self, pair: Sequence[Cluster]) -> None:
+        """Start with empty clusters."""
+        self._pair = pair
+        self._filled: dict[str, dict[str, object]] = {}
+
+    def prepare(self, scene: scenes.Scene) -> None:
+        """Write the scene's keys, in place of a set of the same name and another size."""
+        if self._filled.get(scene.set) == scene.data():
+            return
+        prefix = b"/registry/pods/" if scene.set == "pods" else b"/%s/" % scene.set.encode()
+        delete = rpc_pb2.DeleteRangeRequest(key=prefix, range_end=prefix[:-1] + b"0")
+        for cluster in self._pair:
+            request = frame(delete.SerializeToString())
+            call(cluster.nodes[0].endpoint, "/etcdserverpb.KV/DeleteRange", request, 60.0)
+            go_load.run("fill", scene.data() | {"endpoints": cluster.endpoint})
+        self._filled[scene.set] = scene.data()
+
+
+def measure(cluster: Cluster, scene: scenes.Scene, seconds: float) -> dict[str, Any]:
+    """Run a scene once; return its throughput, latency and the servers' CPU per operation."""
+    cpu = cluster.cpu_seconds()
+    run = go_load.run("scene", scene.flags() | {"endpoints": cluster.endpoint, "seconds": seconds})
+    time.sleep(SETTLE_SECONDS)
+    return run | {"cpu_ms": (cluster.cpu_seconds() - cpu) / run["count"] * 1000}
+
+
+def compare(
+    servers: Sequence[Server],
+    size: int,
+    names: Sequence[str],
+    pairs: int,
+    seconds: float,
+    directory: Path | None = None,
+) -> list[dict[str, Any]]:
+    """Measure the named scenes on a cluster of `size` members of each server."""
+    measured = []
+    with clusters(servers, size, directory) as pair:
+        key_sets = KeySets(pair)
+        for name in names:
+            scene = scenes.parse(name)
+            key_sets.prepare(scene)
+            runs: list[list[dict[str, Any]]] = [[], []]
+            for order in turns(pairs):
+                for which in order:
+                    runs[which].append(measure(pair[which], scene, seconds))
+            print(f"{name}: {report.spread_text(report.ratio(runs))}", file=sys.stderr, flush=True)
+            target = scenes.TARGETS.get(size, {}).get(name)
+            measured.append({"name": name, "target": target, "runs": runs})
+    return measured
+
+
+def missed(measured: Mapping[str, Any]) -> bool:
+    """Return whether a scene's median ratio is below its target."""
+    return bool(report.ratio(measured["runs"]).median < (measured["target"] or 0))
+
+
+def render(result: Mapping[str, Any]) -> str:
+    """Return the table of one cluster size."""
+    rows = []
+    for each in result["scenes"]:
+        scene, runs = scenes.parse(each["name"]), each["runs"]
+        target = f"{each['target']:g}" if each["target"] else ""
+        rows.append(
+            [
+                f"`{each['name']}`: {scene.describe()}",
+                str(scene.workers),
+                report.spread_text(report.ratio(runs)),
+                f"{target}, **missed**" if missed(each) else target,
+                *(report.medians(runs, name) for name in ("ops_per_second", "p99_ms", "cpu_ms")),
+            ]
+        )
+    head = ["scene", "in flight", "ratio", "target", "op/s", "p99, ms", "CPU per op, ms"]
+    return report.table(head, rows)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the benchmark, and return the exit code."""
+    options = bench.parser(f"{__doc__}\n{scenes.__doc__}\nNames: {', '.join(scenes.SCENES)}.")
+    options.add_argument("scenes", nargs="*", metavar="SCENE", help="run these; write no file")
+    options.add_argument("--members", type=int, choices=(1, 3, 5), help="(3, then 1)")
+    options.add_argument("--pairs", type=bench.positive(int), help="pairs of runs of a scene (5)")
+    options.add_argument("--seconds", type=bench.positive(float), help="length of a run (1.5)")
+    given = options.parse_intermixed_args(arguments)
+    try:
+        for name in given.scenes:
+            scenes.parse(name)
+    except ValueError as error:
+        options.error(str(error))
+    servers = bench.servers(given)
+    pairs = given.pairs or (1 if given.quick else 5)
+    seconds = given.seconds or (1.0 if given.quick else 1.5)
+    passed = True
+    for size in [given.members] if given.members else scenes.TARGETS:
+        names = given.scenes or list(scenes.TARGETS.get(size, scenes.TARGETS[3]))
+        result = {"facts": results.facts(*servers), "pairs": pairs, "seconds": seconds}
+        result["scenes"] = compare(servers, size, names, pairs, seconds, given.directory)
+        print(f"Members: {size}\n\n{render(result)}", flush=True)
+        if size in TABLES and not (given.scenes or given.quick or given.no_docs):
+            report.publish(TABLES[size], result, render(result))
+        passed &= not any(map(missed, result["scenes"]))
+    return 0 if passed or given.quick else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

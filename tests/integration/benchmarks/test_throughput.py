@@ -1,0 +1,57 @@
+"""The throughput benchmark: its scene syntax, its clusters, and a short run of every scene."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from benchmarks import scenes, throughput
+from benchmarks.cluster_members import Cluster
+from benchmarks.members import MemberError, Server
+
+BROKEN = Server("some", Path("/bin/false"))
+
+
+def test_a_scene_takes_its_concurrency_and_sizes_from_its_name() -> None:
+    scene = scenes.parse("pages7,limit=50,keys=900,bytes=20")
+
+    assert (scene.workers, scene.limit, scene.keys, scene.bytes) == (7, 50, 900, 20)
+    assert scenes.parse("put,bytes=1000000").keys == 100
+    assert all(scenes.parse(name) for targets in scenes.TARGETS.values() for name in targets)
+
+
+@pytest.mark.parametrize("text", ["", "putt", "put0", "put,keys=0", "put,size=1", "put,bytes=-1"])
+def test_a_bad_scene_is_refused(text: str) -> None:
+    with pytest.raises(ValueError, match=repr(text)):
+        scenes.parse(text)
+
+
+def test_every_member_is_configured_with_all_peers(tmp_path: Path) -> None:
+    commands = [node.command() for node in Cluster.of(BROKEN, tmp_path, 3).nodes]
+
+    (peers,) = {command[command.index("--initial-cluster") + 1] for command in commands}
+    assert [command[command.index("--name") + 1] for command in commands] == ["m1", "m2", "m3"]
+    assert peers.count("http://127.0.0.1:") == 3
+
+
+@pytest.mark.e2e
+def test_a_member_that_exits_is_reported(tmp_path: Path) -> None:
+    made = Cluster.of(BROKEN, tmp_path, 3)
+
+    with pytest.raises(MemberError, match="exit code 1"):
+        made.start()
+    made.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.e2e
+@pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
+def test_every_scene_runs(tmp_path: Path) -> None:
+    names = [f"{name}2,keys=1000,bytes=100" for name in scenes.SCENES]
+
+    measured = throughput.compare([Server.named("trouped")] * 2, 1, names, 1, 0.05, tmp_path)
+
+    assert all(run["count"] for each in measured for runs in each["runs"] for run in runs)
+    assert len(throughput.render({"scenes": measured}).splitlines()) == 2 + len(names)
