@@ -1,17 +1,18 @@
 """Starts a cluster of trouped or etcd on loopback, and presents it as one benchmark target.
 
-If a certificate is given, the members use TLS for both clients and peers.
+If a certificate is given, the members use mTLS for both clients and peers.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from benchmarks import procfs
 from benchmarks.members import (
     Member,
     MemberError,
@@ -48,7 +49,10 @@ class Node(Member):
         """Return the member's command line. trouped and etcd get the same flags."""
         given = Member.command(self)
         if self.certificate is not None:
-            given.append("--peer-auto-tls")
+            own, key = str(self.certificate), str(self.certificate.with_suffix(".key"))
+            given += ["--client-cert-auth", "--trusted-ca-file", own]
+            given += ["--peer-client-cert-auth", "--peer-trusted-ca-file", own]
+            given += ["--peer-cert-file", own, "--peer-key-file", key]
         given[given.index("--name") + 1] = self.name
         given[given.index("--initial-cluster") + 1] = self.peers
         return [*given, "--initial-cluster-token", self.server.label.replace(" ", "-")]
@@ -122,9 +126,18 @@ class Cluster:
         """Return user and system time of all members since they started."""
         return sum(node.cpu_seconds() for node in self.nodes)
 
-    def pss_bytes(self) -> int:
-        """Return the proportional set size of all members."""
-        return sum(node.pss_bytes() for node in self.nodes)
+    def pss_bytes(self, field: str = "Pss") -> int:
+        """Return the proportional set size of all members; see `procfs.pss_bytes`."""
+        return sum(procfs.pss_bytes(node.pid, field) for node in self.nodes)
+
+    def disk_bytes(self) -> int:
+        """Return the disk space that the data directories of all members take."""
+        total = 0
+        for node in self.nodes:
+            for path in (node.folder / "data").rglob("*"):
+                with suppress(FileNotFoundError):  # the member has just deleted it
+                    total += path.stat().st_blocks * 512
+        return total
 
 
 def start_soon(node: Node) -> Callable[[], object]:

@@ -16,8 +16,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from benchmarks import procfs
 from benchmarks.children import tied_to_parent
@@ -246,14 +252,24 @@ def free_port() -> int:
 
 
 def make_certificate(folder: Path) -> Path:
-    """Create a self-signed certificate for 127.0.0.1, with its key in the same directory."""
-    from trouped.supervisor.startup import client_tls
+    """Create a self-signed certificate for 127.0.0.1, with its key in the same directory.
 
-    until = datetime.now(UTC) + timedelta(days=1)
+    It serves as the CA, and as the identity of servers and clients.
+    """
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name.from_rfc4514_string("CN=benchmark")
+    since = datetime.now(UTC) - timedelta(minutes=1)
+    host = x509.SubjectAlternativeName([x509.IPAddress(IPv4Address("127.0.0.1"))])
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), 1, since, since + timedelta(days=1))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(host, critical=False)
+        .sign(key, SHA256())
+    )
     path = folder / "server.crt"
-    cert, key = client_tls.make_certificate(["127.0.0.1"], until)
-    path.write_bytes(cert)
-    path.with_suffix(".key").write_bytes(key)
+    path.write_bytes(certificate.public_bytes(Encoding.PEM))
+    secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    path.with_suffix(".key").write_bytes(secret)
     return path
 
 

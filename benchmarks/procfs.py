@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -59,8 +60,11 @@ def cpu_seconds(root: int) -> float:
     return sum(stat.cpu_seconds for stat in tree(root))
 
 
-def pss_bytes(root: int) -> int:
-    """Return the proportional set size (PSS) of the process `root` and its descendants."""
+def pss_bytes(root: int, field: str = "Pss") -> int:
+    """Return the proportional set size (PSS) of the process `root` and its descendants.
+
+    With the field "Pss_Anon", mapped files and shared memory are left out.
+    """
     total = 0
     for stat in tree(root):
         try:
@@ -68,6 +72,20 @@ def pss_bytes(root: int) -> int:
         except (FileNotFoundError, ProcessLookupError):
             continue
         for line in text.splitlines():
-            if line.startswith("Pss:"):
+            if line.startswith(f"{field}:"):
                 total += int(line.split()[1]) * 1024
     return total
+
+
+def activity(pid: int) -> tuple[float, int]:
+    """Return the CPU seconds of one process, and how often its threads have slept.
+
+    Unlike `cpu_seconds`, this is exact to the nanosecond, but leaves out threads that have ended.
+    """
+    nanoseconds = sleeps = 0
+    for task in (PROC / str(pid) / "task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):
+            nanoseconds += int((task / "schedstat").read_text().split()[0])
+            status = (task / "status").read_text()
+            sleeps += int(status.partition("\nvoluntary_ctxt_switches:")[2].split()[0])
+    return nanoseconds / 1e9, sleeps

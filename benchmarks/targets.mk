@@ -1,12 +1,18 @@
 # Side by side with etcd; see docs/benchmarks.md. ETCD_3_7=PATH names the etcd to compare with.
-.PHONY: bench bench-quick bench-scale bench-compaction bench-watch bench-maintenance \
-	bench-leases bench-users bench-v2 bench-docs
+.PHONY: bench bench-quick bench-kubernetes bench-idle bench-scale bench-compaction bench-watch \
+	bench-maintenance bench-leases bench-users bench-v2 bench-docs
 
 bench:             ## the loads of real clients, on three members and on one: seven minutes
 	$(PYTHON) -m benchmarks.throughput
 
 bench-quick:       ## one pair of runs of each of those loads: about a minute and a half
 	$(PYTHON) -m benchmarks.throughput --quick
+
+bench-kubernetes:  ## the largest Kubernetes-shaped load that three members sustain: ten minutes
+	$(PYTHON) -m benchmarks.kubernetes
+
+bench-idle:        ## CPU, wake-ups and memory of an idle member: half a minute
+	$(PYTHON) -m benchmarks.idle
 
 bench-scale:       ## starts and memory with a million keys
 	$(PYTHON) -m benchmarks.scale

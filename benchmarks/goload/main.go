@@ -3,6 +3,7 @@
 //
 //	goload fill  [flags]    write the keys that the scenes read
 //	goload scene [flags]    repeat one operation as fast as the server answers
+//	goload kube  [flags]    run the load of a Kubernetes cluster
 package main
 
 import (
@@ -29,7 +30,7 @@ var (
 	background  = context.Background()
 )
 
-var commands = map[string]func() any{"fill": fillScenes, "scene": runScene}
+var commands = map[string]func() any{"fill": fillScenes, "scene": runScene, "kube": runKube}
 
 func main() {
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {

@@ -205,9 +205,9 @@ func runScene() any {
 		clients[i] = connect()
 	}
 	if *operation == "update" || *operation == "mixed" {
-		events := clients[0].Watch(background, setPrefix(), etcd.WithPrefix(), etcd.WithPrevKV())
+		changes := clients[0].Watch(background, setPrefix(), etcd.WithPrefix(), etcd.WithPrevKV())
 		go func() {
-			for response := range events {
+			for response := range changes {
 				check(response.Err())
 			}
 		}()
