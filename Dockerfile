@@ -1,7 +1,7 @@
 # The image of a member. Configure it with flags (the container's `command`). No ETCD_ variable is
 # set here, because a member refuses to start if both a flag and its variable are set.
-# It builds with or without BuildKit, from a package index or a wheelhouse. Only the base image and
-# the Python packages are downloaded.
+# It builds with or without BuildKit, from a package index or a wheelhouse. Only the base image, the
+# Python packages and Debian's etcd-client are downloaded.
 ARG PYTHON_IMAGE=python:3.11-slim
 
 # --- build stage: installs trouped and its dependencies -----------------------------------------
@@ -15,17 +15,33 @@ COPY LICENSE wheelhouse* /wheelhouse/
 COPY . .
 RUN python3 -m venv /opt/trouped \
     && /opt/trouped/bin/pip install --no-cache-dir --find-links=/wheelhouse . \
-    && /opt/trouped/bin/pip uninstall --yes pip setuptools
+    && /opt/trouped/bin/pip uninstall --yes pip setuptools \
+    && install -m 755 deploy/entrypoint.sh /opt/trouped/bin/trouped-entrypoint
 
 # --- final image --------------------------------------------------------------------------------
 FROM ${PYTHON_IMAGE}
 LABEL org.opencontainers.image.title="trouped" \
       org.opencontainers.image.description="An etcd-compatible key-value store" \
       org.opencontainers.image.licenses="Apache-2.0"
+# `--build-arg WITH_ETCDCTL=false` leaves etcdctl out, for offline builds.
+ARG WITH_ETCDCTL=true
+RUN case "$WITH_ETCDCTL" in \
+    true) apt-get update \
+        && apt-get install --yes --no-install-recommends etcd-client \
+        && rm -rf /var/lib/apt/lists/* \
+        && ln -s /usr/bin/etcdctl /usr/local/bin/etcdctl ;; \
+    false) ;; \
+    *) echo "WITH_ETCDCTL must be true or false, not $WITH_ETCDCTL" >&2 && exit 1 ;; \
+    esac
 COPY --from=build /opt/trouped /opt/trouped
-# Any user may run a member: it creates private subdirectories for its data and its sockets.
-RUN install -d -m 1777 /var/lib/trouped /run/trouped
-ENV PATH=/opt/trouped/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+# Any user may run a member: it creates private subdirectories for its data and its sockets. The
+# second line has the paths at which users of etcd's image mount volumes. A new named volume
+# inherits the mode of its mount point.
+RUN install -d -m 1777 /var/lib/trouped /run/trouped \
+        /var/lib/etcd /var/etcd /etcd-data \
+    && ln -s /opt/trouped/bin/trouped /usr/local/bin/etcd
+ENV PATH=/opt/trouped/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
+    TROUPED_IN_CONTAINER=true
 USER 65532:65532
 WORKDIR /var/lib/trouped
 VOLUME ["/var/lib/trouped"]
@@ -33,4 +49,4 @@ EXPOSE 2379 2380
 # The supervisor is PID 1: it reaps children, handles signals and stops the actors in order.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=3 CMD ["troupectl", "health"]
-ENTRYPOINT ["trouped"]
+ENTRYPOINT ["trouped-entrypoint"]

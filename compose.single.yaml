@@ -18,6 +18,9 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --enable-faults=${ENABLE_FAULTS:-false}
 
 volumes:
+  m1-run:
+    driver_opts: {type: tmpfs, device: tmpfs, o: "mode=1777,size=16m"}
   m1:

@@ -30,6 +30,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key
       - --trusted-ca-file=/run/secrets/ca.crt
@@ -50,6 +51,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key
       - --trusted-ca-file=/run/secrets/ca.crt
@@ -70,11 +72,14 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --enable-faults=${ENABLE_FAULTS:-false}
       - --cert-file=/run/secrets/member.crt
       - --key-file=/run/secrets/member.key
       - --trusted-ca-file=/run/secrets/ca.crt
 
 volumes:
+  m1-run:
+    driver_opts: {type: tmpfs, device: tmpfs, o: "mode=1777,size=16m"}
   m1:
   m2:
   m3:

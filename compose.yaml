@@ -1,14 +1,13 @@
 # Three members on a private network, reachable from this machine, with data in named volumes:
 #   docker compose up -d --build && docker compose exec m1 troupectl tree
+# The same with fault injection, a light load, Prometheus and Grafana (or: make demo):
+#   ENABLE_FAULTS=true docker compose --profile demo up --build
 # For a single member, use compose.single.yaml.
 name: trouped
 
 x-member: &member
-  build:
-    context: .
-    args:
-      PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim}
-  image: trouped:latest
+  image: ${TROUPED_IMAGE:-trouped:latest}
+  pull_policy: never # m1 builds it
   read_only: true
   tmpfs:
     - /run/trouped:mode=1777,size=16m
@@ -25,6 +24,15 @@ x-member: &member
 services:
   m1:
     <<: *member
+    # Only one service builds the image, because builds that export the same tag at once can fail.
+    build:
+      context: .
+      args:
+        PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.11-slim}
+        WITH_ETCDCTL: ${WITH_ETCDCTL:-true}
+        PIP_NO_INDEX: ${PIP_NO_INDEX:-0}
+    tmpfs:
+      - /tmp:mode=1777,size=16m
     command:
       - --name=m1
       - --data-dir=/var/lib/trouped/m1.etcd
@@ -36,10 +44,12 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:2379:2379"
     volumes:
       - m1:/var/lib/trouped
+      - m1-run:/run/trouped # a tmpfs too, but one that the service `demo` can mount
 
   m2:
     <<: *member
@@ -54,6 +64,7 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:22379:2379"
     volumes:
@@ -72,12 +83,54 @@ services:
       - --initial-cluster-state=new
       - --initial-cluster-token=trouped
       - --stopped-exit-code=143
+      - --enable-faults=${ENABLE_FAULTS:-false}
     ports:
       - "127.0.0.1:32379:2379"
     volumes:
       - m3:/var/lib/trouped
 
+  # Sends a light load, and prints the status page's address with m1's key for fault injection.
+  demo:
+    <<: *member
+    profiles: [demo]
+    command: [demo, "--endpoints=m1:2379,m2:2379,m3:2379"]
+    environment:
+      ETCD_RUN_DIR: /run/m1
+    volumes:
+      - m1-run:/run/m1:ro
+    healthcheck:
+      disable: true
+    depends_on: [m1, m2, m3]
+
+  prometheus:
+    profiles: [demo]
+    image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
+    command:
+      - --config.file=/etc/prometheus/prometheus.yaml
+      - --storage.tsdb.path=/prometheus
+    ports:
+      - "127.0.0.1:9090:9090"
+    volumes:
+      - ./deploy/demo/prometheus.yaml:/etc/prometheus/prometheus.yaml:ro
+      - ./deploy/prometheus/alerts.yaml:/etc/prometheus/alerts.yaml:ro
+
+  grafana:
+    profiles: [demo]
+    image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/trouped.json
+      GF_LOG_LEVEL: warn
+    ports:
+      - "127.0.0.1:3000:3000"
+    volumes:
+      - ./deploy/demo/grafana-datasources.yaml:/etc/grafana/provisioning/datasources/trouped.yaml:ro
+      - ./deploy/demo/grafana-dashboards.yaml:/etc/grafana/provisioning/dashboards/trouped.yaml:ro
+      - ./deploy/grafana/trouped.json:/etc/grafana/dashboards/trouped.json:ro
+
 volumes:
+  m1-run:
+    driver_opts: {type: tmpfs, device: tmpfs, o: "mode=1777,size=16m"}
   m1:
   m2:
   m3:

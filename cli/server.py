@@ -1,4 +1,4 @@
-"""The `trouped` command: runs a member or a proxy, or prints help or the version.
+"""The `trouped` command: runs a member, a proxy or the demo, or prints help or the version.
 
 Help and version are printed without importing the member's modules.
 """
@@ -32,6 +32,10 @@ def main() -> None:
 
 def run(argv: list[str]) -> int:
     """Run a member with these arguments until it is stopped; return the exit code."""
+    if argv[:1] == ["demo"]:
+        from trouped.cli.demo.command import run as run_demo
+
+        return run_demo(argv[1:])
     if argv and argv[0] in SUBCOMMANDS:
         from trouped.proxy.commands import run as run_proxy
 

@@ -1,7 +1,7 @@
 PYTHON_IMAGE ?= python:3.11-slim
 IMAGE ?= trouped:latest
 
-.PHONY: image image-test wheelhouse up down
+.PHONY: image image-test wheelhouse up down demo
 
 image:          ## build the container image, using ./wheelhouse if it exists
 	docker build --build-arg PYTHON_IMAGE=$(PYTHON_IMAGE) -t $(IMAGE) .
@@ -10,11 +10,16 @@ wheelhouse:     ## collect the wheels that the image needs, for an offline build
 	$(PYTHON) -m pip wheel --wheel-dir=wheelhouse . 'setuptools>=68' wheel
 	rm -f wheelhouse/trouped-*.whl
 
-image-test:     ## build the image and run fault tests in containers; needs a container engine
+image-test:     ## build the image, and test it and the compose files; needs a container engine
 	PYTHON_IMAGE=$(PYTHON_IMAGE) $(PYTHON) -m pytest -m slow -rs tests/integration/image
 
 up:             ## start three members in containers
 	docker compose up --detach --build --wait
+
+demo:           ## the demo in containers, with Prometheus and Grafana; Ctrl-C deletes its data
+	export COMPOSE_PROJECT_NAME=trouped-demo COMPOSE_PROFILES=demo ENABLE_FAULTS=true; \
+	trap 'docker compose down --volumes' EXIT; trap 'exit 0' INT TERM; \
+	docker compose up --build --attach demo
 
 down:
 	docker compose down

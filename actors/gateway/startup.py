@@ -84,4 +84,5 @@ class Startup:
                 },
             )
             log.info("ready to serve client requests")
+            log.info("grpc service status changed", service="", status="SERVING")
         log.info("serving client traffic", gateway=resources.actor.name)

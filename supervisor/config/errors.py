@@ -55,11 +55,13 @@ class StartError(Exception):
     """The member cannot start because a resource (a port, directory or lock) is unavailable.
 
     `msg` is the log message. For failures that etcd also has, it is the message that etcd uses.
+    `advice` tells the operator what to do.
     """
 
-    def __init__(self, text: str, msg: str = "cannot start") -> None:
+    def __init__(self, text: str, msg: str = "cannot start", *, advice: str = "") -> None:
         super().__init__(text)
         self.msg = msg
+        self.advice = advice
 
     @classmethod
     def as_etcd(cls, text: str) -> StartError:

@@ -27,6 +27,9 @@ Usage:
     Start a member from a YAML or JSON file; all other flags and variables are
     then ignored. Durations in the file are whole nanoseconds.
 
+  trouped demo
+    Start a temporary cluster of three members with a light load.
+
   trouped gateway
     Run a TCP proxy that forwards connections to the members of a cluster.
 

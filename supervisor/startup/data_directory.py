@@ -80,7 +80,8 @@ def check_data_dir(data_dir: str | Path) -> None:
         return
     except OSError as error:
         what = "readdirent" if os.path.isfile(directory) else "open"
-        raise StartError(f"{what} {_reason(error)}", "failed to list data directory") from None
+        text, advice = f"{what} {_reason(error)}", _remedy(directory, error)
+        raise StartError(text, "failed to list data directory", advice=advice) from None
     if is_etcds:
         raise StartError(
             f'data dir "{directory}" is etcd\'s: trouped uses its own storage format. To migrate, '
@@ -103,12 +104,12 @@ def lock_data_dir(data_dir: str | Path) -> int:
     except FileExistsError as error:
         raise StartError(f'cannot use data dir "{directory}": {error.filename} is a file') from None
     except OSError as error:
-        raise _no_access("mkdir", error) from None
+        raise _no_access("mkdir", directory, error) from None
     try:
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(member / "lock", flags, 0o600)
     except OSError as error:
-        raise _no_access("open", error) from None
+        raise _no_access("open", directory, error) from None
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
@@ -138,8 +139,23 @@ def lock_wal_dir(wal_dir: str) -> int:
     return descriptor
 
 
-def _no_access(what: str, error: OSError) -> StartError:
-    return StartError.as_etcd(f"cannot access data directory: {what} {_reason(error)}")
+def _no_access(what: str, directory: Path, error: OSError) -> StartError:
+    msg = "cannot access data directory"
+    return StartError(f"{msg}: {what} {_reason(error)}", msg, advice=_remedy(directory, error))
+
+
+def _remedy(directory: Path, error: OSError) -> str:
+    """Return how to make a data directory writable, or "" if `error` is about something else."""
+    if error.errno == errno.EROFS:
+        return f"mount a writable volume at {directory.absolute()}, or choose another --data-dir"
+    if not isinstance(error, PermissionError):
+        return ""
+    user = f"{os.geteuid()}:{os.getegid()}"
+    return (
+        f"the member runs as user {user}, which must own {directory.absolute()}: create the "
+        f"directory and `chown -R {user}` it (for a bind mount, on the host), or run the member "
+        "as its owner (docker run --user, or runAsUser in Kubernetes)"
+    )
 
 
 def _lock_error(what: str, error: OSError) -> StartError:

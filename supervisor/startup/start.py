@@ -17,6 +17,7 @@ from trouped.supervisor.config.resolver import retrying_resolver
 from trouped.supervisor.config.validation import check_bootstrap
 from trouped.supervisor.logs.sink import LogSink, fatal
 from trouped.supervisor.spawn.child import raise_descriptor_limit
+from trouped.supervisor.startup.container import refuse_root_password, warn_if_unreachable
 from trouped.supervisor.startup.data_directory import (
     check_data_dir,
     check_wal_not_left_behind,
@@ -55,7 +56,7 @@ def run(settings: Settings) -> int:
         _log_error(sink, error)
         return error.exit_code
     except StartError as error:
-        _log_error(sink, ConfigError(str(error), level="fatal", msg=error.msg))
+        _log_error(sink, ConfigError(str(error), level="fatal", msg=error.msg), error.advice)
         return 1
 
 
@@ -68,10 +69,11 @@ def refused(error: ConfigError) -> int:
     return error.exit_code
 
 
-def _log_error(sink: LogSink, error: ConfigError) -> None:
+def _log_error(sink: LogSink, error: ConfigError, remedy: str = "") -> None:
     from trouped.supervisor.config.hints import advice
 
-    sink.log(error.level, error.msg, **error.fields, **advice(str(error)))
+    hint = {"advice": remedy} if remedy else advice(str(error))
+    sink.log(error.level, error.msg, **error.fields, **hint)
 
 
 def start(config: Config, sink: LogSink) -> int:
@@ -79,6 +81,8 @@ def start(config: Config, sink: LogSink) -> int:
     for level, lines in (("info", config.notes), ("warn", config.warnings)):
         for msg, found in lines:
             sink.log(level, msg, **found)
+    refuse_root_password(os.environ)
+    warn_if_unreachable(config, os.environ, sink)
     config = _checked(config, sink)
     raise_descriptor_limit()
     # Bind the ports first, so that an accidental second start fails instead of waiting for the

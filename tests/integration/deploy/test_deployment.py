@@ -6,10 +6,10 @@ import configparser
 import json
 import re
 from pathlib import Path
-from typing import Any
 
 import yaml
 
+from tests.support.deploy.compose_files import members, services
 from trouped.supervisor.config.load import parse
 from trouped.supervisor.config.validation import check_bootstrap
 
@@ -28,16 +28,11 @@ def last(name: str) -> str:
     return next(rest for found, rest in reversed(instructions()) if found == name)
 
 
-def services(file: str = "compose.yaml") -> dict[str, dict[str, Any]]:
-    found: dict[str, dict[str, Any]] = yaml.safe_load((ROOT / file).read_text())["services"]
-    return found
-
-
 def test_neither_image_nor_compose_file_sets_a_variable_of_a_flag() -> None:
     settings = [rest for name, rest in instructions() if name in ("ENV", "ARG")]
 
     assert not any("ETCD_" in rest for rest in settings)
-    for found in services().values():
+    for found in members().values():
         assert "environment" not in found
         assert "env_file" not in found
 
@@ -59,7 +54,7 @@ def test_the_image_is_built_without_anything_from_a_registry_but_its_base() -> N
 
 
 def test_the_image_runs_the_supervisor_as_pid_1_and_not_as_root() -> None:
-    assert json.loads(last("ENTRYPOINT")) == ["trouped"]
+    assert json.loads(last("ENTRYPOINT")) == ["trouped-entrypoint"]
     assert int(last("USER").partition(":")[0]) > 0
 
 
@@ -80,7 +75,7 @@ def test_the_image_holds_every_package_and_command_there_is() -> None:
 
 
 def test_the_compose_file_starts_three_members_that_listen_everywhere_and_keep_their_data() -> None:
-    found = services()
+    found = members()
 
     assert list(found) == ["m1", "m2", "m3"]
     for name, service in found.items():
@@ -91,12 +86,12 @@ def test_the_compose_file_starts_three_members_that_listen_everywhere_and_keep_t
         assert [url.text for url in config.listen_peer_urls] == ["http://0.0.0.0:2380"]
         assert config.initial_cluster == {other: (f"http://{other}:2380",) for other in found}
         assert config.data_dir.startswith("/var/lib/trouped/")
-        assert service["volumes"] == [f"{name}:/var/lib/trouped"]
+        assert service["volumes"][0] == f"{name}:/var/lib/trouped"
     assert len({tuple(service["ports"]) for service in found.values()}) == 3
 
 
 def test_a_single_member_is_the_first_of_the_three_by_itself() -> None:
-    (found,) = services("compose.single.yaml").values()
+    (found,) = members("compose.single.yaml").values()
 
     config = parse(found["command"], {})
 
@@ -107,16 +102,44 @@ def test_a_single_member_is_the_first_of_the_three_by_itself() -> None:
 
 def test_stopped_member_is_restarted_but_removed_member_is_not() -> None:
     for name in ("compose.yaml", "compose.single.yaml", "compose.tls.yaml"):
-        for found in services(name).values():
+        for found in members(name).values():
             assert found.get("restart", "on-failure") == "on-failure"
             assert parse(found["command"], {}).stopped_exit_code == 143
 
 
 def test_members_have_a_read_only_root_a_tmpfs_for_sockets_and_a_grace_period() -> None:
-    for found in services().values():
+    for found in members().values():
         assert found["read_only"] is True
-        assert any(entry.startswith("/run/trouped:") for entry in found["tmpfs"])
+        assert any("/run/trouped" in entry for entry in found["tmpfs"] + found["volumes"])
         assert found["stop_grace_period"] == "10s"
+
+
+def test_one_service_builds_the_image() -> None:
+    assert [name for name, found in services().items() if "build" in found] == ["m1"]
+
+
+def test_fault_injection_is_off_unless_it_is_switched_on() -> None:
+    for name in ("compose.yaml", "compose.single.yaml", "compose.tls.yaml"):
+        for environ, enabled in (({}, False), ({"ENABLE_FAULTS": "true"}, True)):
+            for found in members(name, environ).values():
+                assert parse(found["command"], {}).enable_faults is enabled
+
+
+def test_the_demo_profile_provisions_grafana_from_files_that_exist() -> None:
+    found = services()
+    mounts = dict(
+        volume.split(":")[1::-1]
+        for name in ("prometheus", "grafana")
+        for volume in found[name]["volumes"]
+    )
+    files = {place: yaml.safe_load((ROOT / source).read_text()) for place, source in mounts.items()}
+
+    (provider,) = files["/etc/grafana/provisioning/dashboards/trouped.yaml"]["providers"]
+    (source,) = files["/etc/grafana/provisioning/datasources/trouped.yaml"]["datasources"]
+    (job,) = files["/etc/prometheus/prometheus.yaml"]["scrape_configs"]
+    assert files[provider["options"]["path"] + "/trouped.json"]["uid"] == "trouped"
+    assert source["url"] == "http://prometheus:9090"
+    assert job["static_configs"] == [{"targets": [f"{name}:2379" for name in members()]}]
 
 
 def test_the_systemd_unit_has_a_private_run_directory_and_an_orderly_stop() -> None:

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.e2e
 MESSAGES = (
     "ready to serve client requests",
     "serving client traffic",
+    "grpc service status changed",
     "starting an etcd server",
     "request stats",
     "finished scheduled compaction",

@@ -1,0 +1,1 @@
+"""`trouped demo`: a temporary cluster with a light load, for trying out trouped."""

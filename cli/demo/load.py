@@ -1,0 +1,122 @@
+"""The demo's light load: puts, reads, transactions, leases and a watch, all under PREFIX.
+
+Each member has its own clients, so a fault in one member stops only that member's share.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from trouped.cli.etcdctl.client import Client
+from trouped.cli.etcdctl.config import (
+    KEEPALIVE_SECONDS_MIN,
+    REQUEST_BYTES_MAX,
+    ClientConfig,
+    parse_endpoint,
+)
+from trouped.cli.etcdctl.dialer import DialError
+from trouped.cli.etcdctl.errors import CommandError
+from trouped.cli.etcdctl.terminal import warn
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.net.grpc.client import MESSAGE_BYTES_MAX
+
+PREFIX: Final = b"/demo/"
+PREFIX_END: Final = b"/demo0"
+KEYS: Final = 100
+ROUND_SECONDS: Final = 0.2
+LEASE_EVERY_ROUNDS: Final = 10
+LEASE_TTL_SECONDS: Final = 5
+RETRY_SECONDS: Final = 1.0
+TIMEOUT_SECONDS: Final = 2.0
+
+
+def plaintext_config(text: str) -> ClientConfig:
+    """Return the settings of a client of one endpoint. Raises CommandError."""
+    endpoint = parse_endpoint(text, prefers_tls=False)
+    if endpoint.is_secure or endpoint.port is None:
+        raise CommandError(f"invalid endpoint {text!r}: the demo connects over TCP without TLS")
+    return ClientConfig(
+        endpoints=(endpoint,),
+        tls=None,
+        server_name="",
+        user="",
+        password="",
+        token="",
+        dial_seconds=TIMEOUT_SECONDS,
+        command_seconds=TIMEOUT_SECONDS,
+        keepalive_seconds=KEEPALIVE_SECONDS_MIN,
+        keepalive_timeout_seconds=TIMEOUT_SECONDS,
+        request_bytes_max=REQUEST_BYTES_MAX,
+        response_bytes_max=MESSAGE_BYTES_MAX,
+    )
+
+
+async def run_load(config: ClientConfig) -> None:
+    """Send the load to the member in `config` until cancelled. Outages are reported, not fatal."""
+    await asyncio.gather(_repeat(config, "requests", _requests), _repeat(config, "watch", _watch))
+
+
+async def is_serving(config: ClientConfig) -> bool:
+    """Return whether the member answers a linearizable read within the command timeout."""
+    with Client(config) as client:
+        try:
+            await client.connect()
+            await client.request(
+                "KV/Range", pb.RangeRequest(key=PREFIX), pb.RangeResponse, is_read=True
+            )
+        except (CommandError, DialError):
+            return False
+    return True
+
+
+async def _repeat(
+    config: ClientConfig, what: str, work: Callable[[Client], Awaitable[None]]
+) -> None:
+    """Run `work` again after each failure. A failure is reported unless it repeats the last one."""
+    reported = ""
+    while True:
+        with Client(config) as client:
+            try:
+                await client.connect()
+                await work(client)
+            except (CommandError, DialError) as error:
+                if str(error) != reported:
+                    reported = str(error)
+                    warn(f"The load's {what} at {config.endpoints[0].text} failed: {error}")
+        await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _requests(client: Client) -> None:
+    for number in itertools.count():
+        # The distribution is skewed, so that some keys are hot.
+        key = PREFIX + b"items/%d" % int(random.triangular(0, KEYS, 0))
+        put = pb.PutRequest(key=key, value=b"round %d" % number)
+        await client.request("KV/Put", put, pb.PutResponse, is_read=False)
+        await client.request("KV/Range", pb.RangeRequest(key=key), pb.RangeResponse, is_read=True)
+        if number % LEASE_EVERY_ROUNDS == 0:
+            await _open_session(client)
+        await asyncio.sleep(random.uniform(0, 2 * ROUND_SECONDS))
+
+
+async def _open_session(client: Client) -> None:
+    """Create a key with a new lease in a transaction, and leave the lease to expire."""
+    grant = pb.LeaseGrantRequest(TTL=LEASE_TTL_SECONDS)
+    lease = await client.request("Lease/LeaseGrant", grant, pb.LeaseGrantResponse, is_read=False)
+    key = PREFIX + b"sessions/%x" % lease.ID
+    txn = pb.TxnRequest(
+        compare=[pb.Compare(key=key, target=pb.Compare.CREATE, create_revision=0)],
+        success=[pb.RequestOp(request_put=pb.PutRequest(key=key, lease=lease.ID))],
+    )
+    await client.request("KV/Txn", txn, pb.TxnResponse, is_read=False)
+
+
+async def _watch(client: Client) -> None:
+    create = pb.WatchCreateRequest(key=PREFIX, range_end=PREFIX_END)
+    request = pb.WatchRequest(create_request=create)
+    async for response in client.stream("Watch/Watch", request, pb.WatchResponse, half_close=False):
+        if response.canceled:
+            raise CommandError(f"the watch was canceled: {response.cancel_reason}")

@@ -1,0 +1,93 @@
+"""`trouped demo`, run as a user runs it."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+
+from tests.support.supervisor.toys import eventually
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.client import Client
+from trouped.pytest_trouped.member import alive, process_tree, trouped_binary
+
+pytestmark = pytest.mark.e2e
+TROUPECTL = Path(trouped_binary()).with_name("troupectl")
+
+
+@pytest.fixture
+def demo(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """A demo that has printed its instructions to the file `output`."""
+    output = tmp_path / "output"
+    # A member would refuse to start with this variable beside its --name.
+    environ = os.environ | {"TMPDIR": str(tmp_path), "ETCD_NAME": "other"}
+    with output.open("wb") as file:
+        command = [trouped_binary(), "demo", "--port=0"]
+        process = subprocess.Popen(command, stdout=file, stderr=file, env=environ)
+    try:
+        eventually(lambda: "Ctrl-C" in output.read_text(), "the demo is ready", 120.0)
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+@pytest.mark.long
+def test_the_demo_serves_under_load_and_cleans_up(
+    demo: subprocess.Popen[bytes], tmp_path: Path
+) -> None:
+    printed = (tmp_path / "output").read_text()
+    (page,) = re.findall(r"Status page: +(http://127\.0\.0\.1:\d+/debug/actors#key=\w+)", printed)
+    endpoints = re.findall(r"127\.0\.0\.1:\d+", re.findall(r"Endpoints:.*", printed)[0])
+    count = pb.RangeRequest(key=b"/demo/", range_end=b"/demo0", count_only=True)
+
+    with urlopen(page, timeout=30) as response:
+        assert response.headers.get_content_type() == "text/html"
+    with Client(endpoints[2]) as client:
+        eventually(lambda: client.call(count, pb.RangeResponse).count > 5, "the load writes")
+    for suggestion in re.findall(r"^  troupectl ((?:put|fault) .*)", printed, re.M):
+        subprocess.run([TROUPECTL, *shlex.split(suggestion)], check=True, timeout=60)
+    pids = process_tree(demo.pid)
+    demo.send_signal(signal.SIGINT)
+
+    assert demo.wait(60) == 0
+    eventually(lambda: not any(map(alive, pids)), "every process has exited")
+    assert list(tmp_path.glob("trouped-demo-*")) == []
+
+
+@pytest.mark.long
+def test_no_member_outlives_a_killed_demo(demo: subprocess.Popen[bytes]) -> None:
+    pids = process_tree(demo.pid)
+
+    demo.kill()
+
+    eventually(lambda: not any(map(alive, pids)), "every process has exited")
+
+
+def test_bad_arguments_are_refused_before_anything_starts(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        for argument, error in (
+            (f"--port={port}", f"cannot listen on port {port}; choose another"),
+            ("--port=70000", "is not a port number"),
+            ("--endpoints=", "invalid endpoint"),
+        ):
+            ended = subprocess.run(
+                [trouped_binary(), "demo", argument],
+                capture_output=True,
+                text=True,
+                env=os.environ | {"TMPDIR": str(tmp_path)},
+                timeout=60,
+                check=False,
+            )
+            assert ended.returncode != 0
+            assert error in ended.stderr
+    assert list(tmp_path.iterdir()) == []

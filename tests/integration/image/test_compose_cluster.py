@@ -1,0 +1,173 @@
+"""Builds and runs compose.yaml with `docker compose`, and injects faults into its containers."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+from urllib.request import Request, urlopen
+
+import pytest
+
+from tests.support.image.compose import MEMBERS, PORTS, Compose
+from tests.support.image.engine import EngineError, docker, published, why_not
+from tests.support.supervisor.toys import eventually
+from trouped.etcdpb import rpc_pb2 as pb
+from trouped.pytest_trouped.client import CallError
+
+pytestmark = [pytest.mark.slow, pytest.mark.e2e]
+
+
+@pytest.fixture(scope="module")
+def compose(checkout: Path) -> Iterator[Compose]:
+    """Three members that are healthy."""
+    try:
+        docker("compose", "version")
+    except EngineError:
+        pytest.skip("docker has no compose plugin")
+    with Compose(checkout) as running:
+        wait_for(lambda: all(map(running.is_healthy, MEMBERS)), "all members are healthy")
+        yield running
+
+
+def wait_for(holds: Callable[[], bool], what: str) -> None:
+    eventually(holds, what, 90.0)
+
+
+def start_service(compose: Compose, name: str) -> None:
+    """Start a service of the demo profile, or skip the test if its image is not available."""
+    if reason := why_not(compose.image_of(name)):
+        pytest.skip(reason)
+    compose.run("--profile=demo", "up", "--detach", "--no-recreate", name)
+
+
+def fetch(compose: Compose, name: str, path: str) -> Any:
+    """GET JSON from a service's published port. Returns None while the service is starting."""
+    address = published(compose.container(name), PORTS[name])
+    try:
+        with urlopen(f"http://{address}{path}", timeout=10) as response:
+            return json.load(response)
+    except OSError:
+        return None
+
+
+def test_an_offline_build_has_no_etcdctl(compose: Compose) -> None:
+    with pytest.raises(EngineError, match="not found"):
+        docker("run", "--rm", compose.image, "etcdctl", "version")
+
+
+def test_troupectl_page_prints_an_address_that_a_browser_can_open(compose: Compose) -> None:
+    address = compose.troupectl("m1", "page")
+
+    assert re.fullmatch(r"http://localhost:2379/debug/actors#key=\w+", address)
+
+
+def test_the_demo_profile_sends_a_load_and_prints_the_key_for_faults(compose: Compose) -> None:
+    start_service(compose, "demo")
+    wait_for(lambda: "Status page:" in compose.log("demo"), "the demo prints the page's address")
+    page = compose.troupectl("m1", "page")
+    count = pb.RangeRequest(key=b"/demo/", range_end=b"/demo0", count_only=True)
+    wait_for(lambda: compose.client("m2").call(count, pb.RangeResponse).count > 5, "keys appear")
+    fault = Request(
+        f"http://{published(compose.container('m1'), 2379)}/debug/actors/faults",
+        b'{"verb": "kill", "target": "lessor"}',
+        {"Authorization": f"Bearer {page.partition('#key=')[2]}"},
+    )
+
+    with urlopen(fault, timeout=10) as response:
+        assert response.status == 200
+    assert page in compose.log("demo")
+    compose.run("stop", "demo")
+    assert compose.state("demo")["State"]["ExitCode"] == 0
+
+
+def test_the_demo_profiles_prometheus_scrapes_every_member(compose: Compose) -> None:
+    start_service(compose, "prometheus")
+
+    def scraped() -> set[str]:
+        found = fetch(compose, "prometheus", "/api/v1/query?query=etcd_server_has_leader")
+        return {row["metric"]["instance"] for row in found["data"]["result"]} if found else set()
+
+    wait_for(lambda: scraped() == {f"{name}:2379" for name in MEMBERS}, "all members are scraped")
+    assert fetch(compose, "prometheus", "/api/v1/rules")["data"]["groups"]
+
+
+def test_the_demo_profiles_grafana_has_the_dashboard(compose: Compose) -> None:
+    start_service(compose, "grafana")
+
+    wait_for(lambda: bool(fetch(compose, "grafana", "/api/dashboards/uid/trouped")), "it loads")
+
+
+def leader(compose: Compose, among: list[str]) -> str:
+    """Return the leader according to the members in `among`."""
+    ids = {}
+    named = set()
+    for name in among:
+        status = compose.client(name).call(pb.StatusRequest(), pb.StatusResponse, timeout=3.0)
+        ids[status.header.member_id] = name
+        named.add(status.leader)
+    (only,) = named
+    return ids[only]
+
+
+def serves(compose: Compose, name: str) -> bool:
+    try:
+        compose.client(name).put(b"probe", b"value", timeout=2.0)
+    except (CallError, EngineError, KeyError):
+        return False
+    return True
+
+
+def test_three_containers_are_one_cluster(compose: Compose) -> None:
+    for number, name in enumerate(MEMBERS):
+        compose.client(name).put(b"key", b"%d" % number)
+
+        read = [compose.client(other).get(b"key") for other in MEMBERS]
+
+        assert read == [b"%d" % number] * 3
+
+
+def test_cluster_fails_over_when_the_leader_is_killed_and_it_rejoins(
+    compose: Compose,
+) -> None:
+    names = list(MEMBERS)
+    killed = leader(compose, names)
+    rest = [name for name in names if name != killed]
+    docker("kill", "--signal=KILL", compose.container(killed))
+
+    wait_for(lambda: serves(compose, rest[0]), "the rest serves")
+    compose.client(rest[1]).put(b"killed", killed.encode())
+    docker("start", compose.container(killed))
+    wait_for(lambda: compose.is_healthy(killed), "the killed one is healthy")
+
+    assert compose.client(killed).get(b"killed") == killed.encode()
+
+
+def test_cluster_fails_over_when_the_leader_is_partitioned_and_it_catches_up(
+    compose: Compose,
+) -> None:
+    names = list(MEMBERS)
+    cut = leader(compose, names)
+    rest = [name for name in names if name != cut]
+    compose.cut(cut)
+
+    wait_for(lambda: serves(compose, rest[0]), "the rest serves")
+    compose.client(rest[1]).put(b"cut", cut.encode())
+    alone = compose.is_healthy(cut)
+    compose.reconnect(cut)
+    wait_for(lambda: compose.is_healthy(cut), "the cut one is healthy")
+
+    assert not alone
+    assert compose.client(cut).get(b"cut") == cut.encode()
+
+
+def test_a_container_stops_in_order_within_its_grace(compose: Compose) -> None:
+    docker("stop", compose.container("m1"))
+
+    state = compose.state("m1")["State"]
+    docker("start", compose.container("m1"))
+    wait_for(lambda: compose.is_healthy("m1"), "it is healthy again")
+
+    assert (state["ExitCode"], state["OOMKilled"]) == (143, False)

@@ -1,0 +1,125 @@
+"""Runs the image in the ways in which etcd's image is run.
+
+Set TROUPED_TEST_IMAGE to test an existing image instead of building one.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.image.engine import build, docker, log_of, published, why_not
+from tests.support.supervisor.toys import eventually
+from trouped.pytest_trouped.client import Client
+
+pytestmark = [pytest.mark.slow, pytest.mark.e2e]
+Start = Callable[..., str]
+SERVING = '"msg":"grpc service status changed","service":"","status":"SERVING"'
+PUBLISH = "--publish=127.0.0.1::2379"
+
+
+@pytest.fixture(scope="module")
+def image(request: pytest.FixtureRequest) -> str:
+    if given := os.environ.get("TROUPED_TEST_IMAGE"):
+        if reason := why_not(given):
+            pytest.skip(reason)
+        return given
+    build(request.getfixturevalue("checkout"), "trouped:image-test")
+    return "trouped:image-test"
+
+
+@pytest.fixture
+def start(image: str) -> Iterator[Start]:
+    """`start(*command, options=...)` starts a container and returns its ID."""
+    containers: list[str] = []
+
+    def run(*command: str, options: tuple[str, ...] = ()) -> str:
+        containers.append(docker("run", "--detach", *options, image, *command))
+        return containers[-1]
+
+    yield run
+    for container in containers:
+        docker("rm", "--force", "--volumes", container)
+
+
+def serving(container: str) -> str:
+    """Wait for the log line that tools wait for, and return the container."""
+    eventually(lambda: SERVING in log_of(container), "the member logs SERVING", 90.0)
+    return container
+
+
+def entries(container: str, level: str) -> list[dict[str, Any]]:
+    lines = map(json.loads, log_of(container).splitlines())
+    return [line for line in lines if line["level"] == level]
+
+
+@pytest.mark.parametrize(
+    ("options", "program"),
+    [((), ()), ((), ("etcd",)), ((), ("/usr/local/bin/etcd",)), (("--entrypoint=etcd",), ())],
+    ids=["flags alone", "etcd", "path of etcd", "entrypoint"],
+)
+def test_a_member_starts_as_pid_1_and_stops_cleanly(
+    start: Start, options: tuple[str, ...], program: tuple[str, ...]
+) -> None:
+    container = serving(start(*program, "--name", "x", options=options))
+
+    assert json.loads(docker("exec", container, "troupectl", "tree", "--json"))["member"] == "x"
+    docker("stop", container)
+    assert docker("wait", container) == "0"
+
+
+def test_other_commands_run(image: str) -> None:
+    assert docker("run", "--rm", image, "--version").startswith("etcd Version: 3.")
+    assert docker("run", "--rm", image, "/usr/local/bin/etcdctl", "version").startswith("etcdctl")
+    assert "usage: trouped demo" in docker("run", "--rm", image, "demo", "--help")
+
+
+def test_etcdctl_is_a_health_check(start: Start) -> None:
+    container = serving(start())
+
+    docker("exec", container, "etcdctl", "endpoint", "health")
+    assert docker("exec", container, "etcdctl", "put", "a", "b") == "OK"
+
+
+def test_a_new_volume_at_etcds_usual_path_is_writable(start: Start) -> None:
+    serving(start("etcd", "--data-dir=/etcd-data", options=("--volume=/etcd-data",)))
+
+
+@pytest.mark.parametrize("mode", [0o755, 0o700], ids=oct)
+def test_an_unwritable_data_directory_names_the_user_and_the_remedy(
+    start: Start, tmp_path: Path, mode: int
+) -> None:
+    tmp_path.chmod(mode)
+
+    container = start("--data-dir=/data", options=(f"--volume={tmp_path}:/data",))
+
+    assert docker("wait", container) == "1"
+    (line,) = entries(container, "fatal")
+    assert "data directory" in line["msg"]
+    assert "runs as user 65532:65532" in line["advice"]
+    assert "chown -R 65532:65532" in line["advice"]
+
+
+def test_the_flags_that_the_default_member_logs_make_it_reachable(start: Start) -> None:
+    default = serving(start(options=(PUBLISH,)))
+    (warning,) = [line for line in entries(default, "warn") if "loopback" in line["msg"]]
+
+    advised = serving(start(*warning["advice"].split()[1:], options=(PUBLISH,)))
+
+    with Client(published(advised, 2379)) as client:
+        client.put(b"key", b"value")
+    assert "loopback" not in log_of(advised)
+
+
+def test_bitnamis_root_password_is_refused(start: Start) -> None:
+    container = start(options=("--env=ETCD_ROOT_PASSWORD=swordfish",))
+
+    assert docker("wait", container) == "1"
+    (line,) = entries(container, "fatal")
+    assert "etcdctl auth enable" in line["advice"]
+    assert "swordfish" not in log_of(container)

@@ -1,0 +1,69 @@
+"""What a member says about settings that users bring along from etcd's container images."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+
+from trouped.supervisor.config.command_line import read_arguments
+from trouped.supervisor.config.errors import StartError
+from trouped.supervisor.config.load import parse
+from trouped.supervisor.logs.sink import LogSink
+from trouped.supervisor.startup import start
+from trouped.supervisor.startup.container import IN_CONTAINER, warn_if_unreachable
+from trouped.supervisor.startup.data_directory import lock_data_dir
+
+LISTENS = ["--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://a:1"]
+
+
+@pytest.mark.parametrize("variable", ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"])
+def test_a_root_password_in_the_environment_stops_the_start(
+    variable: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(variable, "swordfish")
+    log, data = tmp_path / "log", tmp_path / "data"
+
+    code = start.run(read_arguments([*LISTENS, f"--data-dir={data}", f"--log-outputs={log}"]))
+
+    assert code == 1
+    assert f'"advice":"unset {variable};' in log.read_text().splitlines()[-1]
+    assert not data.exists()
+
+
+@pytest.mark.parametrize(
+    ("flags", "environ", "warns"),
+    [([], {IN_CONTAINER: "true"}, True), (LISTENS, {IN_CONTAINER: "true"}, False), ([], {}, False)],
+)
+def test_only_the_default_client_url_in_a_container_gets_advice(
+    flags: list[str], environ: dict[str, str], warns: bool, tmp_path: Path
+) -> None:
+    sink = LogSink(level="info", log_format="json", outputs=[str(tmp_path / "log")])
+
+    warn_if_unreachable(parse(flags, {}), environ, sink)
+
+    assert ("--listen-client-urls=http://0.0.0.0:2379" in (tmp_path / "log").read_text()) is warns
+
+
+@pytest.mark.parametrize(
+    ("number", "remedy"),
+    [
+        (errno.EACCES, f"chown -R {os.geteuid()}:{os.getegid()}"),
+        (errno.EROFS, "mount a writable volume"),
+    ],
+)
+def test_an_unwritable_data_directory_gets_a_remedy(
+    number: int, remedy: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(path: Path, **_: object) -> None:  # permissions do not stop root
+        raise OSError(number, os.strerror(number), str(path))
+
+    monkeypatch.setattr(Path, "mkdir", refuse)
+
+    with pytest.raises(StartError) as caught:
+        lock_data_dir(tmp_path / "data")
+
+    assert caught.value.msg == "cannot access data directory"
+    assert remedy in caught.value.advice
