@@ -6,42 +6,22 @@ and keeps its data in the test's directory. Signals go only to the member's own 
 
 from __future__ import annotations
 
-import errno
 import importlib.util
-import itertools
 import os
-import random
-import re
-import shutil
-import signal
-import socket
-import subprocess
-import sys
-import time
-from collections.abc import Iterator, Sequence
-from functools import cache
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, Self
 
 from trouped.etcdpb import rpc_pb2 as pb
 from trouped.kv.errors import USER_EMPTY
-from trouped.observe.member_view import MemberView, ObserveError, can_run
 from trouped.pytest_trouped.client import Client
 from trouped.pytest_trouped.faults import Faults
-from trouped.supervisor.isolate.running import Running
-from trouped.transport.local.run_directory import RunDirectoryError, find_run_directory
-
-READY_SECONDS: Final = 180.0
-ENDED_SECONDS: Final = 30.0  # generous, for busy machines
-STARTS_MAX: Final = 5  # another process may take a port between our probe and the start
-# Below the kernel's ephemeral port range, so that the ports are still free at a restart.
-PORTS: Final = range(12_000, 32_000)
-CLASH: Final = "address already in use"
-_TITLE = re.compile(r"^trouped: (\S+)")
-
-
-class MemberError(Exception):
-    """A member did not start, or did not stop."""
+from trouped.supervisor.local.member import PROBE_SECONDS, LocalMember, installed_binary
+from trouped.supervisor.local.member import MemberError as MemberError
+from trouped.supervisor.local.ports import free_port as free_port
+from trouped.supervisor.local.processes import alive as alive
+from trouped.supervisor.local.processes import freeze_all as freeze_all
+from trouped.supervisor.local.processes import process_tree as process_tree
+from trouped.supervisor.local.processes import signal_all as signal_all
 
 
 def distro_binary(name: str) -> str | None:
@@ -56,109 +36,11 @@ def distro_binary(name: str) -> str | None:
 def trouped_binary() -> str:
     """Return the path of the program under test: `TROUPED_TEST_BINARY`, or else trouped."""
     chosen = os.environ.get("TROUPED_TEST_BINARY")
-    return chosen or str(Path(sys.executable).parent / "trouped")
+    return chosen or installed_binary()
 
 
-def free_port(host: str = "127.0.0.1") -> int:
-    """Return a port that is free now and that this process has not returned recently.
-
-    Each pytest-xdist worker draws from its own set of ports. Otherwise one worker could take the
-    port of another worker's member, which looks free while that member restarts. Raises OSError if
-    `host` is not a local address.
-    """
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    while True:
-        port = next(_own_ports())
-        with socket.socket(family) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((host, port))
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE:
-                    raise
-                continue
-            return port
-
-
-@cache
-def _own_ports() -> Iterator[int]:
-    worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    own = PORTS[int(worker) :: workers] if worker.isdigit() else PORTS
-    begin = random.randrange(len(own))
-    return itertools.cycle([*own[begin:], *own[:begin]])
-
-
-def process_tree(root: int) -> list[int]:
-    """Return the pid `root`, followed by the pids of its live descendants."""
-    parents: dict[int, list[int]] = {}
-    for entry in os.listdir("/proc"):
-        if entry.isdigit() and (stat := _stat(int(entry))) and stat[0] != "Z":
-            parents.setdefault(int(stat[1]), []).append(int(entry))
-    tree = [root]
-    for pid in tree:  # the list grows during iteration
-        tree.extend(parents.get(pid, ()))
-    return tree
-
-
-def alive(pid: int) -> bool:
-    """Whether the process still runs (a zombie does not)."""
-    stat = _stat(pid)
-    return stat is not None and stat[0] not in "ZX"
-
-
-def _stat(pid: int) -> list[str] | None:
-    """Return the fields of /proc/PID/stat, starting with the process state (the third field).
-
-    Returns None if the process no longer exists.
-    """
-    try:
-        text = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return None
-    return text[text.rindex(")") + 2 :].split()
-
-
-def _title(pid: int) -> str:
-    try:
-        return (
-            Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode("utf8", "replace")
-        )
-    except (FileNotFoundError, ProcessLookupError):
-        return ""
-
-
-def signal_all(pids: Sequence[int], number: int) -> None:
-    """Send a signal to each process, skipping those that have exited."""
-    for pid in pids:
-        try:
-            os.kill(pid, number)
-        except ProcessLookupError:
-            continue
-
-
-def freeze_all(pids: Sequence[int]) -> None:
-    """SIGSTOP the processes, and wait until all their threads have stopped."""
-    signal_all(pids, signal.SIGSTOP)
-    for pid in pids:
-        while any(can_run(thread) for thread in _threads(pid)):
-            time.sleep(0.001)
-
-
-def _threads(pid: int) -> list[int]:
-    try:
-        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
-    except (FileNotFoundError, ProcessLookupError):
-        return []
-
-
-class Member(Running):
-    """A trouped or etcd member that a test runs as a subprocess.
-
-    As a context manager, it starts the member on entry and kills it on exit. The data directory and
-    the log file are in `folder`. `binary` is the program to run (default: trouped). `flags` are
-    appended to the default flags.
-    """
+class Member(LocalMember):
+    """A trouped or etcd member that a test runs as a subprocess; see LocalMember."""
 
     def __init__(
         self,
@@ -168,194 +50,15 @@ class Member(Running):
         name: str = "m1",
         environ: dict[str, str] | None = None,
     ) -> None:
-        self.name = name
-        self.binary = binary or trouped_binary()
-        self.is_trouped = Path(self.binary).name == "trouped"
-        self.flags = list(flags)
-        self.folder = folder
-        self.data_dir = folder / f"{name}.etcd"
-        self.log_path = folder / f"{name}.log"
-        self.client_port = self.peer_port = 0
-        self.process: subprocess.Popen[bytes] | None = None
-        self._environ = environ or {}
-        folder.mkdir(parents=True, exist_ok=True)
-
-    @property
-    def endpoint(self) -> str:
-        """The host:port at which clients reach this member."""
-        return f"127.0.0.1:{self.client_port}"
-
-    @property
-    def url(self) -> str:
-        """The client URL."""
-        return f"http://{self.endpoint}"
-
-    @property
-    def pid(self) -> int:
-        """The pid of the member's main process. Raises MemberError if it is not running."""
-        if self.process is None:
-            raise MemberError(f"{self.name} is not running")
-        return self.process.pid
-
-    @property
-    def view(self) -> MemberView:
-        """The MemberView through which troupectl inspects this member.
-
-        Raises MemberError if the member is not running.
-        """
-        try:
-            return MemberView(find_run_directory(str(self.data_dir), {}))
-        except (RunDirectoryError, ObserveError) as error:
-            raise MemberError(str(error)) from None
+        super().__init__(folder, binary or trouped_binary(), flags, name, environ)
 
     @property
     def faults(self) -> Faults:
         """The member's fault injector. The member must have been started with --enable-faults."""
         return Faults(self.view)
 
-    @property
-    def log(self) -> str:
-        """The member's log so far, without an incomplete last line."""
-        text = self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
-        return text[: text.rfind("\n") + 1]
-
-    def command(self) -> list[str]:
-        """Return the command line. It uses only etcd's flags and loopback addresses."""
-        peer = f"http://127.0.0.1:{self.peer_port}"
-        return [
-            self.binary,
-            f"--name={self.name}",
-            f"--data-dir={self.data_dir}",
-            f"--listen-client-urls={self.url}",
-            f"--advertise-client-urls={self.url}",
-            f"--listen-peer-urls={peer}",
-            f"--initial-advertise-peer-urls={peer}",
-            f"--initial-cluster={self.name}={peer}",
-            *self.flags,
-        ]
-
-    def spawn(self) -> subprocess.Popen[bytes]:
-        """Start the process without waiting for it to be ready."""
-        if not self.client_port:
-            self.client_port, self.peer_port = free_port(), free_port()
-        environ = {k: v for k, v in os.environ.items() if not k.startswith("ETCD")}
-        with self.log_path.open("ab") as log:
-            self.process = subprocess.Popen(
-                self.command(),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                cwd=self.folder,
-                env=environ | self._environ,
-            )
-        return self.process
-
-    def start(self, timeout: float = READY_SECONDS) -> Self:
-        """Start the member and wait until it serves. Raises MemberError."""
-        for _ in range(STARTS_MAX):
-            fresh = not self.data_dir.exists()
-            self.spawn()
-            try:
-                self.wait_ready(timeout)
-            except MemberError:
-                gone = self.process is None or self.process.poll() is not None
-                self.kill()
-                if not (fresh and gone and CLASH in self.log):
-                    raise
-                shutil.rmtree(self.data_dir, ignore_errors=True)
-                self.log_path.unlink()
-                self.client_port = 0
-                continue
-            return self
-        raise MemberError(f"no free ports for {self.name} in {STARTS_MAX} tries")
-
-    def wait_ready(self, timeout: float = READY_SECONDS) -> None:
-        """Wait until the member serves a linearizable Range request.
-
-        Raises MemberError if the member exits or the timeout passes. The error includes the last
-        lines of the member's log.
-        """
-        deadline = time.monotonic() + timeout
+    def serves(self) -> bool:
+        """Return whether the member serves a linearizable Range request."""
         with Client(self.endpoint) as client:
-            while time.monotonic() < deadline:
-                status = self.process.poll() if self.process else None
-                if status is not None:
-                    raise MemberError(f"{self.name} exited with {status}:\n{self._log_end()}")
-                answer = client.answer(pb.RangeRequest(key=b"ready"), timeout=1.0)
-                if answer.ok or answer.text == USER_EMPTY.text:  # serving, with auth enabled
-                    return
-                time.sleep(0.01)
-        raise MemberError(f"{self.name} not ready after {timeout} s:\n{self._log_end()}")
-
-    def pids(self) -> list[int]:
-        """Return the pids of all the member's processes, starting with its main process.
-
-        The list is empty if the member is not running.
-        """
-        return process_tree(self.pid) if self.process and self.process.poll() is None else []
-
-    def actors(self) -> dict[str, int]:
-        """Return the pid of each of the member's child processes, keyed by actor name.
-
-        The names are taken from the process titles. The result is empty for an etcd member.
-        """
-        found: dict[str, int] = {}
-        for pid in self.pids()[1:]:
-            if match := _TITLE.match(_title(pid)):
-                found[match[1]] = pid
-        return found
-
-    def kill(self) -> float:
-        """SIGKILL every process of the member at once, and wait until all have exited.
-
-        Returns the time.monotonic() at which the signals were sent. The caller cannot measure that
-        moment itself, because finding the processes first takes some milliseconds.
-        """
-        if self.process is None:
-            return time.monotonic()
-        pids = self.pids()
-        signal_all(pids, signal.SIGKILL)
-        moment = time.monotonic()
-        self._reap(pids)
-        return moment
-
-    def terminate(self, timeout: float = ENDED_SECONDS) -> int:
-        """SIGTERM the member and return its exit status. Raises MemberError if it does not stop."""
-        pids = self.pids()
-        os.kill(self.pid, signal.SIGTERM)
-        assert self.process is not None
-        try:
-            status = self.process.wait(timeout)
-        except subprocess.TimeoutExpired:
-            self.kill()
-            raise MemberError(f"{self.name} still runs {timeout} s after SIGTERM") from None
-        self._reap(pids)
-        return status
-
-    def restart(self) -> Self:
-        """Restart the member with the same data and ports, killing it first if it is running."""
-        self.kill()
-        return self.start()
-
-    def close(self) -> None:
-        """Kill all remaining processes of the member. This is the same as `stop`."""
-        self.stop()
-
-    def stop(self) -> None:
-        """Kill all remaining processes of the member."""
-        pids = self.pids()
-        signal_all(pids, signal.SIGCONT)  # a frozen actor must not survive the test
-        self.kill()
-
-    def _reap(self, pids: Sequence[int]) -> None:
-        if self.process is not None:
-            self.process.wait(ENDED_SECONDS)
-            self.process = None
-        deadline = time.monotonic() + ENDED_SECONDS
-        while left := [pid for pid in pids if alive(pid)]:
-            if time.monotonic() > deadline:
-                raise MemberError(f"{self.name}: processes {left} outlive the main process")
-            time.sleep(0.005)
-
-    def _log_end(self, lines: int = 30) -> str:
-        return "\n".join(self.log.splitlines()[-lines:])
+            answer = client.answer(pb.RangeRequest(key=b"ready"), PROBE_SECONDS)
+        return answer.ok or answer.text == USER_EMPTY.text  # serving, with auth enabled

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from tests.sim.model import Answer, Compare, Delete, Op, Put, Range, Request, Txn
 from tests.sim.translate import from_body
-from tests.sim.verdict import Operation
 from trouped.kv.errors import Status
+from trouped.scenario.checker.model import Answer, Compare, Delete, Op, Put, Range, Request, Txn
+from trouped.scenario.checker.verdict import Operation
 
 if TYPE_CHECKING:
     from tests.sim.cluster import Cluster

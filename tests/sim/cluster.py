@@ -19,19 +19,19 @@ from typing import Any
 
 from tests.sim.clients import Client
 from tests.sim.invariants import Invariants, require
-from tests.sim.linearizability import check
 from tests.sim.member import Member
-from tests.sim.model import Put, Range
 from tests.sim.nemesis import Nemesis
 from tests.sim.network import Network
 from tests.sim.node import SimRaftNode
 from tests.sim.process import installed, set_sizes
-from tests.sim.verdict import Operation, UndecidedError
 from tests.sim.world import World
 from trouped.actors.applier.actor import Applier
 from trouped.actors.messages import PeerLinks
 from trouped.kv.store import Session
 from trouped.raft.errors import RaftError
+from trouped.scenario.checker.linearizability import check
+from trouped.scenario.checker.model import Put, Range
+from trouped.scenario.checker.verdict import Operation, UndecidedError
 
 MEMBERS_MAX = 6
 RECOVERY_SECONDS_MAX = 40.0

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, cast
 import msgpack
 
 from tests.sim.database import SimReader, View
-from tests.sim.model import Delete, Put, Range, Txn
 from tests.sim.translate import range_request, to_message
 from trouped.actors.gateway.kv.proposals import Proposals
 from trouped.actors.gateway.kv.reads import Reads
@@ -21,6 +20,7 @@ from trouped.actors.shared.applier_state import ApplierState
 from trouped.actors.shared.raft_state import RaftState
 from trouped.kv.batch import Op
 from trouped.kv.range import range_response
+from trouped.scenario.checker.model import Delete, Put, Range, Txn
 from trouped.transport.local.mailbox import Flush, Tick
 from trouped.transport.local.streams import Welcome
 

@@ -8,8 +8,9 @@ from typing import Literal
 
 import pytest
 
-from tests.sim.linearizability import Method, check
-from tests.sim.model import (
+from tests.support.seeds import some
+from trouped.scenario.checker.linearizability import Method, check
+from trouped.scenario.checker.model import (
     KV,
     Answer,
     Body,
@@ -26,8 +27,7 @@ from tests.sim.model import (
     Txned,
     apply,
 )
-from tests.sim.verdict import Operation
-from tests.support.seeds import some
+from trouped.scenario.checker.verdict import Operation
 
 pytestmark = pytest.mark.thorough
 

@@ -4,20 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from tests.sim.model import (
-    KV,
-    Body,
-    Compare,
-    Delete,
-    Deleted,
-    Op,
-    Put,
-    Putted,
-    Range,
-    Ranged,
-    Request,
-    Txned,
-)
 from trouped.etcdpb.kv_pb2 import KeyValue
 from trouped.etcdpb.rpc_pb2 import (
     Compare as ComparePb,
@@ -32,6 +18,20 @@ from trouped.etcdpb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
     TxnResponse,
+)
+from trouped.scenario.checker.model import (
+    KV,
+    Body,
+    Compare,
+    Delete,
+    Deleted,
+    Op,
+    Put,
+    Putted,
+    Range,
+    Ranged,
+    Request,
+    Txned,
 )
 
 RESULTS: Final = {

@@ -14,7 +14,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PACKAGES = (
     "raft", "kv", "storage", "transport", "api", "actors", "supervisor", "observe",
-    "base", "net", "proxy", "cli", "pytest_trouped", "benchmarks", "tests",
+    "base", "net", "proxy", "scenario", "cli", "pytest_trouped", "benchmarks", "tests",
 )  # fmt: skip
 FUNCTION_LINES_MAX = 60
 # This limit only finds files that have grown out of hand. Split by responsibility, not by length.
@@ -40,6 +40,7 @@ LAYERS: Final = (
     {"actors"},
     {"supervisor"},
     {"proxy"},
+    {"scenario"},
     {"cli"},
     {"pytest_trouped"},
 )

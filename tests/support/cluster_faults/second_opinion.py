@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from tests.sim import model
-from tests.sim.linearizability import Verdict, check
-from tests.sim.verdict import Operation as Judged
 from tests.support.cluster_faults.history import (
     EVERYTHING,
     KeyState,
@@ -19,6 +16,9 @@ from tests.support.cluster_faults.history import (
     Outcome,
     State,
 )
+from trouped.scenario.checker import model
+from trouped.scenario.checker.linearizability import Verdict, check
+from trouped.scenario.checker.verdict import Operation as Judged
 
 
 def judge(revision: int, state: State, operations: Iterable[Operation]) -> Verdict:

@@ -14,8 +14,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 
-from tests.sim.model import KV, Answer, Changes, apply, shown, written
-from tests.sim.verdict import Operation, UndecidedError, Verdict, describe, is_effective
+from trouped.scenario.checker.model import KV, Answer, Changes, apply, shown, written
+from trouped.scenario.checker.verdict import (
+    Operation,
+    UndecidedError,
+    Verdict,
+    describe,
+    is_effective,
+)
 
 Keys = dict[bytes, KV]
 CONTRADICTION = -1

@@ -35,7 +35,7 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """RangeRequest of the newest state, in key order; `end` empty: one key, b"\\0": no end."""
+    """RangeRequest of the newest state, in key order. An empty `end` means one key; NUL, no end."""
 
     key: bytes
     end: bytes = b""

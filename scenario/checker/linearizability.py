@@ -21,9 +21,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from tests.sim.model import KV, Answer, Request, Txn, apply, touched
-from tests.sim.revisions import ByRevision
-from tests.sim.verdict import Operation, UndecidedError, Verdict, describe
+from trouped.scenario.checker.model import KV, Answer, Request, Txn, apply, touched
+from trouped.scenario.checker.revisions import ByRevision
+from trouped.scenario.checker.verdict import Operation, UndecidedError, Verdict, describe
 
 __all__ = ["Answer", "Operation", "UndecidedError", "Verdict", "check"]
 

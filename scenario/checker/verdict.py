@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.sim.model import Answer, Body, Deleted, Putted, Request, Txned
+from trouped.scenario.checker.model import Answer, Body, Deleted, Putted, Request, Txned
 
 
 class UndecidedError(Exception):

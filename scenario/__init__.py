@@ -1,0 +1,1 @@
+"""`troupectl scenario`: runs a load and timed faults against a cluster, and checks the history."""

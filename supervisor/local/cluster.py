@@ -1,0 +1,195 @@
+"""Runs a cluster of member processes on this machine.
+
+with local_cluster(folder, 3, ["--enable-faults"]) as cluster:
+print(cluster.endpoints)
+"""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, Generic, Self, TypeVar
+
+from trouped.supervisor.isolate.running import Running
+from trouped.supervisor.local.member import CLASH, READY_SECONDS, LocalMember, MemberError
+from trouped.supervisor.local.ports import free_port
+from trouped.supervisor.local.processes import freeze_all, signal_all
+
+STARTS_MAX: Final = 4
+POLL_SECONDS: Final = 0.01
+
+
+class ClusterError(Exception):
+    """A cluster did not reach the expected state. The text ends with the members' recent logs."""
+
+
+class LocalClusterMember(LocalMember):
+    """A member of a cluster. `prefix` is prepended to its command, e.g. to enter a namespace."""
+
+    def __init__(
+        self,
+        folder: Path,
+        name: str,
+        binary: str | None = None,
+        flags: Sequence[str] = (),
+        environ: dict[str, str] | None = None,
+        *,
+        host: str = "127.0.0.1",
+        prefix: Sequence[str] = (),
+    ) -> None:
+        super().__init__(folder, binary, flags, name, environ)
+        self.host = host
+        self.initial_cluster = ""
+        self.token = "token"
+        self.state = "new"
+        self._prefix = list(prefix)
+
+    @property
+    def endpoint(self) -> str:
+        """The host:port at which clients reach this member."""
+        return f"{self.host}:{self.client_port}"
+
+    @property
+    def peer_url(self) -> str:
+        """The URL at which peers reach this member."""
+        secure = any(
+            flag.startswith(("--peer-cert-file", "--peer-auto-tls")) for flag in self.flags
+        )
+        return f"{'https' if secure else 'http'}://{self.host}:{self.peer_port}"
+
+    @property
+    def running(self) -> bool:
+        """Whether the member's supervisor process exists, even if it is frozen."""
+        return self.process is not None and self.process.poll() is None
+
+    def command(self) -> list[str]:
+        """Return the command line that starts this member as part of `initial_cluster`."""
+        return [
+            *self._prefix,
+            self.binary,
+            f"--name={self.name}",
+            f"--data-dir={self.data_dir}",
+            f"--listen-client-urls={self.url}",
+            f"--advertise-client-urls={self.url}",
+            f"--listen-peer-urls={self.peer_url}",
+            f"--initial-advertise-peer-urls={self.peer_url}",
+            f"--initial-cluster={self.initial_cluster}",
+            f"--initial-cluster-token={self.token}",
+            f"--initial-cluster-state={self.state}",
+            *self.flags,
+        ]
+
+    def actor(self, name: str, timeout: float = READY_SECONDS) -> int:
+        """Return an actor's pid, waiting for its restart if it is not running."""
+        deadline = time.monotonic() + timeout
+        while (pid := self.actors().get(name)) is None:
+            if time.monotonic() > deadline:
+                raise MemberError(f"{self.name}: no {name} for {timeout} s")
+            time.sleep(POLL_SECONDS)
+        return pid
+
+    def freeze(self) -> None:
+        """SIGSTOP every process of the member, the supervisor first."""
+        freeze_all(self.pids())
+
+    def thaw(self) -> None:
+        """Resume the member's processes after `freeze`, by sending them SIGCONT.
+
+        The supervisor is resumed last. Otherwise it could mistake a child that is still frozen for
+        a stuck one.
+        """
+        signal_all(self.pids()[::-1], signal.SIGCONT)
+
+
+M = TypeVar("M", bound=LocalClusterMember)
+
+
+class LocalCluster(Running, Generic[M]):
+    """Members that start together as a new cluster. Those that have no ports get free ones.
+
+    As a context manager, it starts the members on entry and kills them on exit.
+    """
+
+    def __init__(self, folder: Path, members: Sequence[M]) -> None:
+        self.folder = folder
+        self.members = list(members)
+
+    @property
+    def endpoints(self) -> list[str]:
+        """Client endpoints of all members, running or not."""
+        return [member.endpoint for member in self.members]
+
+    def start(self) -> Self:
+        """Start all members of a new cluster and wait until each serves. Raises ClusterError."""
+        for attempt in range(STARTS_MAX):
+            self._assign_ports()
+            self.spawn()
+            try:
+                self.wait_ready()
+            except ClusterError:
+                if attempt == STARTS_MAX - 1 or not any(CLASH in m.log for m in self.members):
+                    raise
+                self.stop()
+                for member in self.members:
+                    shutil.rmtree(member.data_dir, ignore_errors=True)
+                    member.log_path.unlink(missing_ok=True)
+                    member.client_port = 0
+            else:
+                break
+        return self
+
+    def spawn(self, members: Sequence[M] | None = None) -> None:
+        """Start the given members (default: all) that are not running, without waiting."""
+        for member in self.members if members is None else members:
+            if not member.running:
+                member.spawn()
+
+    def wait_ready(self, timeout: float = READY_SECONDS) -> None:
+        """Wait until every running member serves linearizable reads. Raises ClusterError."""
+        deadline = time.monotonic() + timeout
+        for member in self.members:
+            if member.process is not None:
+                try:
+                    member.wait_ready(max(deadline - time.monotonic(), 0.1))
+                except MemberError as error:
+                    raise ClusterError(f"{error}\n{self.log_ends(10)}") from None
+
+    def close(self) -> None:
+        """Kill all remaining processes of all members. This is the same as `stop`."""
+        self.stop()
+
+    def stop(self) -> None:
+        """Kill all remaining processes of all members. Their directories are kept."""
+        for member in self.members:
+            member.stop()
+
+    def log_ends(self, lines: int = 25) -> str:
+        """Return the last lines of every member's log."""
+        return "\n".join(
+            f"--- {member.name}\n" + "\n".join(member.log.splitlines()[-lines:])
+            for member in self.members
+        )
+
+    def _assign_ports(self) -> None:
+        for member in self.members:
+            if not member.client_port:
+                member.client_port, member.peer_port = free_port(), free_port()
+            elif not member.peer_port:
+                member.peer_port = free_port()
+        listed = ",".join(f"{member.name}={member.peer_url}" for member in self.members)
+        for member in self.members:
+            member.initial_cluster = listed
+            member.token = self.folder.name
+
+
+def local_cluster(
+    folder: Path, size: int, flags: Sequence[str] = (), binary: str | None = None
+) -> LocalCluster[LocalClusterMember]:
+    """Return a cluster of members m1, m2, … with their files in `folder`, without starting it."""
+    names = [f"m{number + 1}" for number in range(size)]
+    return LocalCluster(
+        folder, [LocalClusterMember(folder / name, name, binary, flags) for name in names]
+    )

@@ -1,0 +1,75 @@
+"""Finds the processes of a member in /proc, and sends them signals."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from trouped.observe.member_view import can_run
+
+
+def process_tree(root: int) -> list[int]:
+    """Return the pid `root`, followed by the pids of its live descendants."""
+    parents: dict[int, list[int]] = {}
+    for entry in os.listdir("/proc"):
+        if entry.isdigit() and (stat := _stat(int(entry))) and stat[0] != "Z":
+            parents.setdefault(int(stat[1]), []).append(int(entry))
+    tree = [root]
+    for pid in tree:  # the list grows during iteration
+        tree.extend(parents.get(pid, ()))
+    return tree
+
+
+def alive(pid: int) -> bool:
+    """Whether the process still runs (a zombie does not)."""
+    stat = _stat(pid)
+    return stat is not None and stat[0] not in "ZX"
+
+
+def _stat(pid: int) -> list[str] | None:
+    """Return the fields of /proc/PID/stat, starting with the process state (the third field).
+
+    Returns None if the process no longer exists.
+    """
+    try:
+        text = Path(f"/proc/{pid}/stat").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return None
+    return text[text.rindex(")") + 2 :].split()
+
+
+def title(pid: int) -> str:
+    """Return the command line that `ps` shows for a process, or "" if it has exited."""
+    try:
+        return (
+            Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode("utf8", "replace")
+        )
+    except (FileNotFoundError, ProcessLookupError):
+        return ""
+
+
+def signal_all(pids: Sequence[int], number: int) -> None:
+    """Send a signal to each process, skipping those that have exited."""
+    for pid in pids:
+        try:
+            os.kill(pid, number)
+        except ProcessLookupError:
+            continue
+
+
+def freeze_all(pids: Sequence[int]) -> None:
+    """SIGSTOP the processes, and wait until all their threads have stopped."""
+    signal_all(pids, signal.SIGSTOP)
+    for pid in pids:
+        while any(can_run(thread) for thread in _threads(pid)):
+            time.sleep(0.001)
+
+
+def _threads(pid: int) -> list[int]:
+    try:
+        return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
+    except (FileNotFoundError, ProcessLookupError):
+        return []
